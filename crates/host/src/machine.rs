@@ -1,12 +1,22 @@
 //! State machines: the traits that a user implements, and the replicated state around them.
 //!
-//! * This file defines [`StateMachine`], `disk` the kind with its own disk, `output` their results, and `service` what a service adds.
-//! * `replica` applies the entries that `command` encodes. `state` is the data beside the state machine, with `results` against
-//!   repeated writes, and the groups in `group_list` and `group_file`. `items` collects the data for consistency checks.
-//! * `fence` decides whether a fenced write is applied.
-//! * `shared` lets jobs and handles use a replica. `applier` and `saving` are its jobs, and `callers` receive the results.
-//! * `losses` records what the state of a service lacks during an upgrade, and `history` keeps the data that still has it.
-//! * `opening` restores a group from the directory, and `recovery` continues it in a recovered cluster.
+//! A [`Replica`] wraps the user's state machine in the data that the host replicates with it: the members, the list of groups, and the results of recent writes. Hosts retry their writes, so the log can contain a write several times. The stored results turn this into exactly-once application.
+//!
+//! **Invariant:** the state of a replica depends only on its log. The data of the host and that of the state machine are always saved together, at the same entry: in one snapshot, or in one transaction of a [`DiskStateMachine`]. For such a transaction, the data of the host is encoded as the position.
+//!
+//! The way of a committed entry:
+//!
+//! 1. `Applier::add` queues it. A job calls `Applier::run`, which takes as many entries as the state machine applies in a short time.
+//! 2. `AnyReplica::perform` locks the state against readers, and turns a panic of the user's code into an error.
+//! 3. `Replica::take_command` decodes the command. `Requests::admit` detects a duplicate, which gets the stored result.
+//! 4. `Replica::execute` checks the fence, and applies the command. A state machine on a disk gets the whole batch in `Replica::complete`, as one transaction.
+//! 5. `Applier::perform` reports the outcome to the engine, and then `answer` passes the results to the waiting callers.
+//!
+//! The way of the state to the disk and back:
+//!
+//! * `Applier::save` flushes a state machine on a disk, or copies the state. `Saving::step` writes the copy while further entries are applied.
+//! * During an upgrade, the state of a service can lack fields of another program version. `LossSummary::keeps_history` then prevents its snapshot from replacing the data that still has them.
+//! * At a start, `Opening::open` loads the later one of the position and the last snapshot. The log supplies the entries after it.
 
 mod applier;
 mod callers;

@@ -2,12 +2,12 @@
 //!
 //! The way of a call:
 //!
-//! 1. The handle encodes the command with `format`, after `depth` has checked its shape. `envelope` adds the versions and the key.
-//! 2. The leader appends it with a stamp, which contains the time and the version of the group.
+//! 1. The handle encodes the command with `format`, after `depth` has checked its shape. `envelope` adds the versions and the idempotency key.
+//! 2. The leader appends it with a timestamp, which contains the time and the version of the group.
 //! 3. On each host, `served` decodes the command. `structure` finds what this would lose, and `reading` decides whether the replica has
 //!    to pause before this entry. Both see the bytes as a `value`.
 //! 4. `served` looks for the key in `keys`, calls [`Service::apply`], and encodes the reply.
-//! 5. `consistency` compares the replies with those of the other replicas, with the help of `equality`. It also provides the stamps.
+//! 5. `consistency` compares the replies with those of the other replicas, with the help of `equality`. It also provides the timestamps.
 //!
 //! `snapshot` encodes the whole state, and checks that it comes back. For a large one, it compares only a `fingerprint`.
 //! `effects` is the work that follows a command outside of the state. `own_types` decodes the messages of the host itself.
@@ -109,8 +109,8 @@ pub trait Service:
 
     /// The version of this program, from 1 on.
     ///
-    /// A group begins with version 1. Its version rises as soon as all members that can hold it run a later one, and have read their
-    /// data with it. All placed groups of a kind rise together. Until then, a host can go back to the older program. Afterwards, the
+    /// A group begins with version 1. Its version rises as soon as all members that can store it run a later one, and have read their
+    /// data with it. All placed groups of a kind rise together. Until then, a host can roll back to the older program. Afterwards, the
     /// older program refuses to open the group. [`hold_version`](crate::HostBuilder::hold_version) delays this.
     const VERSION: u32 = 1;
 
@@ -182,7 +182,7 @@ impl Context {
 /// Returns a hash of an encoded value. It is the same in all releases, and does not depend on the order of maps. Returns 0 if the bytes
 /// are incomplete or nested too deeply.
 pub(crate) fn digest_of(encoded: &[u8]) -> u64 {
-    value::Value::split(encoded).map_or(0, |it| it.0.digest())
+    value::Value::first(encoded).map_or(0, value::Value::digest)
 }
 
 /// Converts milliseconds since 1970 to a time.

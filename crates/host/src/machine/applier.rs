@@ -2,10 +2,6 @@
 //!
 //! The engine adds tasks to an [`Applier`], and starts a job for them. The job sends the results directly to the callers. If the
 //! disk of the state machine fails, the task stays in the queue until the engine starts another attempt.
-//!
-//! The *engine* is the event loop of the host, and a *job* is work that it hands off. An *inline* job runs on the thread of the engine.
-//! A *split* copies a group into a new one, its *child*. A later entry completes the split, and drops the data of the child from the
-//! parent.
 
 use std::collections::VecDeque;
 use std::hash::Hasher;
@@ -81,7 +77,7 @@ pub(crate) struct Applier {
     is_stopped: AtomicBool,
     /// Whether the replica applies nothing any more. It can still save its state.
     is_paused: AtomicBool,
-    /// The number of further tasks that have to be fast enough for an inline job, before this is expected of the next one.
+    /// The number of further tasks that have to be fast, before jobs run inline on the thread of the engine again.
     needed_fast_tasks: AtomicU8,
     /// The children of the last split whose command had to wait, and of the last one whose command may be applied.
     awaited_child: AtomicU64,
@@ -185,7 +181,8 @@ impl Applier {
     /// Writes a backup of the whole state into the directory, if `set_state_aside_first` has requested one.
     fn set_state_aside(&self) -> io::Result<()> {
         if self.keeps_state.load(Ordering::Relaxed) {
-            let (group, child) = (self.key.group, self.released_child.load(Ordering::Acquire));
+            let group = self.key.group;
+            let child = self.released_child.load(Ordering::Acquire);
             let name = format!("before-split-{group}-{child}");
             self.snapshots
                 .write_state_aside(&name, &mut self.replica.backup()?, &|| ())?;
@@ -214,7 +211,8 @@ impl Applier {
         };
         child.filter(is_parent).is_some_and(|child| {
             self.awaited_child.store(child.0, Ordering::Relaxed);
-            self.awaits_child(child) && !planted!(PlacedUncopiedChild)
+            planted!(PlacedUncopiedChild => return false);
+            self.awaits_child(child)
         })
     }
 
@@ -249,12 +247,17 @@ impl Applier {
                 self.put_back(tasks);
                 return report(MachineReport::Stuck(Operation::Snapshot, error));
             }
-            let task = (!progress.is_incomplete)
-                .then(|| self.next_task(&mut tasks, progress.slice))
-                .flatten();
+            let task = if progress.is_incomplete {
+                None
+            } else {
+                self.next_task(&mut tasks, progress.slice)
+            };
             let start = clock();
             match self.perform(task.as_ref(), report) {
-                Ok(()) => (progress.is_stuck, progress.is_incomplete) = (false, false),
+                Ok(()) => {
+                    progress.is_stuck = false;
+                    progress.is_incomplete = false;
+                }
                 Err(ReplicaError::Disk(error)) => {
                     // A restore is repeated as a whole. Failed commands stay in the replica, and `perform(None)` retries them.
                     let restore = task.filter(|task| matches!(task, Task::Restore(_)));
@@ -262,7 +265,8 @@ impl Applier {
                         Some(_) => Operation::Restore,
                         None => Operation::Apply,
                     };
-                    (progress.is_stuck, progress.is_incomplete) = (true, restore.is_none());
+                    progress.is_stuck = true;
+                    progress.is_incomplete = restore.is_none();
                     self.put_back(restore.into_iter().chain(tasks));
                     return report(MachineReport::Stuck(operation, error));
                 }
@@ -272,25 +276,24 @@ impl Applier {
                 }
             }
             let took = clock() - start;
-            if let Some(Task::Apply(_)) = task {
+            if let Some(Task::Apply(runs)) = task {
                 metrics::histogram!("almadia_apply_seconds").record(took);
-            }
-            if let Some(Task::Apply(runs)) = task.filter(|_| !self.replica.has_disk()) {
-                let count: usize = runs.iter().map(Entries::len).sum();
-                // Each `INLINE_APPLY_TIME` that this task took demands one fast task before the jobs run inline again.
-                let new =
-                    (took.div_duration_f64(INLINE_APPLY_TIME) as u8).min(MAX_NEEDED_FAST_TASKS);
-                let old = self
-                    .needed_fast_tasks
-                    .load(Ordering::Relaxed)
-                    .saturating_sub(1);
-                self.needed_fast_tasks
-                    .store(old.max(new), Ordering::Relaxed);
-                // The next batch gets as many entries as fit into `SLICE_TIME`, but grows at most to twice the size of this one.
-                let fitting = count as f64 * SLICE_TIME.div_duration_f64(took);
-                progress.slice = (fitting as usize).clamp(1, progress.slice.max(2 * count));
+                if !self.replica.has_disk() {
+                    self.adapt_to_speed(&mut progress, runs.iter().map(Entries::len).sum(), took);
+                }
             }
         }
+    }
+
+    /// Adapts the size of the next batch, and whether jobs run inline, to the time that `count` entries have taken.
+    fn adapt_to_speed(&self, progress: &mut ApplyProgress, count: usize, took: Duration) {
+        // Each `INLINE_APPLY_TIME` that this task took demands one fast task before the jobs run inline again.
+        let new = (took.div_duration_f64(INLINE_APPLY_TIME) as u8).min(MAX_NEEDED_FAST_TASKS);
+        let old = self.needed_fast_tasks.load(Ordering::Relaxed).saturating_sub(1);
+        self.needed_fast_tasks.store(old.max(new), Ordering::Relaxed);
+        // The next batch gets as many entries as fit into `SLICE_TIME`, but grows at most to twice the size of this one.
+        let fitting = count as f64 * SLICE_TIME.div_duration_f64(took);
+        progress.slice = (fitting as usize).clamp(1, progress.slice.max(2 * count));
     }
 
     /// Like [`next_task`], but ends the task at an entry at which the replicas compare their states, and before one that
@@ -317,8 +320,10 @@ impl Applier {
         task: Option<&Task>,
         report: &dyn Fn(MachineReport),
     ) -> Result<(), ReplicaError> {
-        let (group, mut writes) = (self.key.group, Vec::new());
-        let (snapshots, origin) = (&*self.snapshots, self.callers.origin);
+        let group = self.key.group;
+        let snapshots = &*self.snapshots;
+        let origin = self.callers.origin;
+        let mut writes = Vec::new();
         // `writes` receives the outcomes of the writes that this run of the host has sent, and of all writes routed from any host.
         let own = (origin, &mut writes);
         let summary = self
@@ -329,15 +334,18 @@ impl Applier {
         if is_unknown {
             self.pause();
         }
-        let task = task.filter(|_| !is_unknown);
-        if let Some(Task::Restore(snapshot)) = task {
-            // The snapshot may contain writes of this host. Repeating them would make the log grow, and so need the next snapshot.
+        let restored = match task {
+            Some(Task::Restore(snapshot)) if !is_unknown => Some(snapshot),
+            Some(Task::Restore(_) | Task::Apply(_)) | None => None,
+        };
+        if let Some(snapshot) = restored {
+            // The snapshot may contain writes of this host. Retrying them would make the log grow, and so need the next snapshot.
             writes.extend(self.replica.results_of(origin));
-            // The next snapshot also removes these files.
+            // An error does no harm, because the next snapshot also removes these files.
             drop(snapshots.remove_replaced(group, snapshot.last_included));
         }
         let taken = self.callers.take(&writes);
-        let has_restored = matches!(task, Some(Task::Restore(_)));
+        let has_restored = restored.is_some();
         // The engine gets its report before any later call of these callers.
         report(MachineReport::Applied(writes, summary, has_restored));
         answer(taken, Caller::deliver);
@@ -345,13 +353,13 @@ impl Applier {
     }
 
     /// Begins to save the state. For [`SaveReason::Log`], a state machine with its own disk only makes its data durable. Otherwise
-    /// takes a copy of the state, which `write` then stores in steps. `leave` contains the reasons for which a service may replace its
-    /// old snapshot during an upgrade. `inspection` receives the progress and the errors of the encoding.
+    /// takes a copy of the state, which `write` then stores in steps. `reasons` contains the reasons for which a service may replace its
+    /// old snapshot during an upgrade. `monitor` receives the progress and the errors of the encoding.
     pub(crate) fn save(
         &self,
         purpose: SaveReason,
-        leave: ReplacementReasons,
-        inspection: Arc<EncodingMonitor>,
+        reasons: ReplacementReasons,
+        monitor: Arc<EncodingMonitor>,
     ) -> SaveReport {
         if purpose == SaveReason::Log && self.replica.has_disk() {
             match self.replica.flush() {
@@ -360,9 +368,9 @@ impl Applier {
                 Err(error) => return SaveReport::Saved(Err((Operation::Flush, error))),
             }
         }
-        match self.replica.capture(Arc::clone(&inspection)) {
+        match self.replica.capture(Arc::clone(&monitor)) {
             Ok((copy, service)) => SaveReport::Saving(
-                Saving::new(copy, service, leave, inspection),
+                Saving::new(copy, service, reasons, monitor),
                 Duration::ZERO,
             ),
             Err(error) => SaveReport::Saved(Err((Operation::Snapshot, error))),
@@ -377,15 +385,15 @@ impl Applier {
         {
             return None;
         }
-        let inspection = EncodingMonitor::streaming(self.snapshots.large_bytes);
-        let captured = self.replica.capture(Arc::clone(&inspection));
+        let monitor = EncodingMonitor::streaming(self.snapshots.large_bytes);
+        let captured = self.replica.capture(Arc::clone(&monitor));
         let result = captured.and_then(|((_, mut content), _)| {
             let Err(error) = io::copy(&mut content, &mut io::sink()) else {
                 return Ok(false);
             };
             // For a state above `large_bytes`, the reader fails and leaves a stream, which only a real snapshot runs. Dropping the
             // stream can run code of the user, so `guarded` catches a panic.
-            let stream = inspection.take_stream().ok_or(error)?;
+            let stream = monitor.take_stream().ok_or(error)?;
             guarded(|| {
                 drop(stream);
                 Ok(true)
@@ -395,18 +403,18 @@ impl Applier {
         Some(TrialEncoding {
             key: self.key,
             result,
-            flaw: inspection.flaw(),
+            flaw: monitor.flaw(),
         })
     }
 
     fn check_running(&self) -> io::Result<()> {
-        match self.is_stopped.load(Ordering::Relaxed) {
-            true => Err(io::Error::other("the group is stopping")),
-            false => Ok(()),
+        if self.is_stopped.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the group is stopping"));
         }
+        Ok(())
     }
 
-    /// Passes the copy of a state to `take`, piece by piece. Fails when the group stops. Counts each read in `steps`, so that another
+    /// Passes the copy of a state to `take`, chunk by chunk. Fails when the group stops. Counts each read in `steps`, so that another
     /// thread can distinguish a slow copy from one that hangs.
     pub(crate) fn read_copy(
         &self,
@@ -414,13 +422,13 @@ impl Applier {
         steps: &StepCounter,
         take: &mut dyn FnMut(&[u8]),
     ) -> io::Result<()> {
-        let mut piece = vec![0; 64 << 10];
+        let mut chunk = vec![0; 64 << 10];
         loop {
             self.check_running()?;
             steps.add();
-            match copy.read(&mut piece) {
+            match copy.read(&mut chunk) {
                 Ok(0) => return Ok(()),
-                Ok(length) => take(&piece[..length]),
+                Ok(length) => take(&chunk[..length]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -433,10 +441,11 @@ impl Applier {
         copy: Box<dyn Read + Send>,
         steps: &StepCounter,
     ) -> io::Result<(u32, u64)> {
-        let (mut first, mut second) = (crc32fast::Hasher::new(), XxHash64::with_seed(0));
-        self.read_copy(copy, steps, &mut |piece| {
-            first.update(piece);
-            second.write(piece);
+        let mut first = crc32fast::Hasher::new();
+        let mut second = XxHash64::with_seed(0);
+        self.read_copy(copy, steps, &mut |chunk| {
+            first.update(chunk);
+            second.write(chunk);
         })?;
         Ok((first.finalize(), second.finish()))
     }
@@ -444,7 +453,8 @@ impl Applier {
     /// Writes the next step of a copy, while further commands are applied. `pace` provides the clock and the pauses. An unfinished copy
     /// is returned with the duration of this step, and a panic becomes an error.
     pub(crate) fn write(&self, saving: Box<Saving>, pace: &SnapshotPacer<'_>) -> SaveReport {
-        let (clock, to) = (pace.now, (self.key.group, &*self.snapshots));
+        let clock = pace.now;
+        let to = (self.key.group, &*self.snapshots);
         let start = clock();
         let step = guarded(|| saving.step(to, pace, &|| self.check_running()));
         match step {
@@ -465,10 +475,16 @@ fn next_task(tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
     let mut task = tasks.pop_front()?;
     if let Task::Apply(runs) = &mut task {
         let mut room = slice;
-        let mut fits = |run: &Entries| room.checked_sub(run.len()).map(|it| room = it).is_some();
-        if let Some(at) = runs.iter().position(|run| !fits(run)) {
-            let mut rest = runs.split_off(at);
-            runs.extend((room > 0).then(|| rest[0].slice(0, room)));
+        let mut whole_runs = 0;
+        while whole_runs < runs.len() && runs[whole_runs].len() <= room {
+            room -= runs[whole_runs].len();
+            whole_runs += 1;
+        }
+        if whole_runs < runs.len() {
+            let mut rest = runs.split_off(whole_runs);
+            if room > 0 {
+                runs.push(rest[0].slice(0, room));
+            }
             rest[0] = rest[0].slice(room, rest[0].len());
             tasks.push_front(Task::Apply(rest));
         }

@@ -43,7 +43,7 @@ impl Caller {
         reply(self.result, Ok(delivery));
     }
 
-    /// Like `deliver`, for a write that this host has routed to the leader of a placed group (a shard). Also names the host of the
+    /// Like `deliver`, for a write that this host has routed to the leader of a placed group. Also names the host of the
     /// leader that has answered.
     pub(crate) fn deliver_from((caller, leader): (Self, HostId), delivery: Delivery) {
         caller.deliver(Delivery { leader, ..delivery });
@@ -99,7 +99,6 @@ impl Callers {
         // The requests of the engine itself have numbers too, but no callers.
         let position = (number - waiting.first) as usize;
         waiting.callers.resize_with(position, || None);
-        // `grow_queue` grows a short queue by only one slot, which saves memory with many groups.
         grow_queue(&mut waiting.callers).push_back(Some(caller));
     }
 
@@ -141,8 +140,10 @@ impl Callers {
         let mut waiting = self.waiting.lock();
         let mut taken = Vec::with_capacity(writes.len().min(waiting.callers.len()));
         // The list also has the writes that any host has routed to this group, and their numbers are independent.
-        let is_own = |it: &&Applied| {
-            it.id.origin == self.origin || planted!(OtherOrigin) || planted!(RoutedResult)
+        let is_own = |write: &&Applied| {
+            planted!(OtherOrigin => return true);
+            planted!(RoutedResult => return true);
+            write.id.origin == self.origin
         };
         for write in writes.iter().filter(is_own) {
             let Some(position) = write.id.number.checked_sub(waiting.first) else {
@@ -176,9 +177,11 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
-    /// Returns the result, or `None` if it is lost. First answers the other callers.
+    /// Returns the result, or `None` if it is lost. First sends the results of the other callers of the same batch: see [`answer`].
     pub(crate) fn accept(self) -> Option<Bytes> {
-        self.others.inspect(|it| it());
+        if let Some(answer_others) = self.others {
+            answer_others();
+        }
         self.result
     }
 }

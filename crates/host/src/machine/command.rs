@@ -3,11 +3,8 @@
 //! Defines how commands are encoded. All integers are little-endian. `replica.rs` processes the commands.
 //!
 //! The header of a command contains its kind (1 byte), its origin (8 and 4 bytes), its number (8 bytes), and its distance from `oldest`
-//! (4 bytes). The *origin* is the run of the host that has sent it. `oldest` is the number of the oldest request of that run without a
+//! (4 bytes). The origin identifies the run of the host that has sent it. `oldest` is the number of the oldest request of that run without a
 //! result.
-//!
-//! A *fenced* write is applied only in the `Period` of its earlier read, that is, in the same term and with no step of a split in
-//! between. A *split* copies a group into a new one, and the group applies no writes until the *thaw*.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -140,7 +137,7 @@ pub(super) fn result_of(command: &[u8], output: Bytes) -> Bytes {
 /// Returns the id of a user's write.
 #[must_use]
 pub fn write_id(command: &[u8]) -> Option<RequestId> {
-    is_write(command).then(|| id_of(command))?
+    if is_write(command) { id_of(command) } else { None }
 }
 
 /// Reads the id from the header of a command of any kind. Returns `None` if the header is incomplete.
@@ -156,7 +153,7 @@ fn id_of(command: &[u8]) -> Option<RequestId> {
     })
 }
 
-/// Returns whether the router of a host has sent this command to a placed group (a shard), rather than a replica of that group. A
+/// Returns whether the router of a host has sent this command to a placed group, rather than a replica of that group. A
 /// router uses a reserved replica id in its origin.
 pub(crate) fn is_routed(command: &[u8]) -> bool {
     let replica = command.get(1..9);
@@ -170,18 +167,20 @@ pub(crate) fn is_split_completion(command: &[u8]) -> bool {
 
 /// Returns the id of the new group, if a command completes a split.
 pub(crate) fn child_in(command: &[u8]) -> Option<GroupId> {
-    let decoded = is_split_completion(command).then(|| Decoded::of(command))??;
-    Some(GroupId(decoded.id.number))
+    if !is_split_completion(command) {
+        return None;
+    }
+    Some(GroupId(Decoded::of(command)?.id.number))
 }
 
 /// Returns the content of a command, if it is a reset. A reset is the entry with which an unsafe recovery replaces all members of a
 /// group.
 #[inline]
 pub(crate) fn reset_in(command: &[u8]) -> Option<Box<Reset>> {
-    let json = command
-        .get(HEADER_BYTES..)
-        .filter(|_| command[0] == RESET)?;
-    serde_json::from_slice(json).ok()
+    if command.first() != Some(&RESET) {
+        return None;
+    }
+    serde_json::from_slice(command.get(HEADER_BYTES..)?).ok()
 }
 
 pub(super) fn is_verify(command: &[u8]) -> bool {
@@ -338,8 +337,7 @@ impl LogCommand {
         Self::without_origin(RESET, 0, &json)
     }
 
-    /// Encodes a write for the catalog that no host waits for. `number` must be higher than that of each earlier such write. The
-    /// catalog is the group that records where the placed groups are.
+    /// Encodes a write for the catalog that no host waits for. `number` must be higher than that of each earlier such write.
     pub(crate) fn write_of_recovery(number: u64, data: &[u8]) -> Bytes {
         Self::without_origin(WRITE, number, data)
     }
@@ -380,10 +378,11 @@ impl LogCommand {
         chunk.put_u64_le(id.number);
         chunk.put_u32_le(unfinished);
         chunk.put_slice(content);
-        match chunk.len() == chunk.capacity() {
-            // A split would allocate a counter.
-            true => std::mem::take(chunk).freeze(),
-            false => chunk.split().freeze(),
+        if chunk.len() == chunk.capacity() {
+            // `BytesMut::split` would allocate a reference count.
+            std::mem::take(chunk).freeze()
+        } else {
+            chunk.split().freeze()
         }
     }
 

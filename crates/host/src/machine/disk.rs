@@ -170,15 +170,15 @@ pub trait Machine: Send + Sync + 'static {
         None
     }
 
-    /// Receives the [first state](ServiceSchedule::first_state) of a leader. Returns the reason if it is unknown.
+    /// Receives the [initial state](ServiceSchedule::first_state) of a leader. Returns the reason if it is unknown.
     #[doc(hidden)]
     fn begin_with(&mut self, _first_state: &[u8]) -> Result<(), String> {
         Ok(())
     }
 
-    /// Receives each write before it is applied, also if it repeats an earlier one. Returns the reason if it is unknown.
+    /// Receives each write before it is applied, even a duplicate. Returns the reason if it is unknown.
     #[doc(hidden)]
-    fn prepare(&mut self, _command: &Command<'_>, _stamp: Option<Timestamp>) -> Result<(), String> {
+    fn prepare(&mut self, _command: &Command<'_>, _timestamp: Option<Timestamp>) -> Result<(), String> {
         Ok(())
     }
 
@@ -193,7 +193,7 @@ pub trait Machine: Send + Sync + 'static {
     #[doc(hidden)]
     fn leave_cluster(&mut self) {}
 
-    /// Returns for how many milliseconds a service has all keys of calls with this time and this memory.
+    /// Returns for how many milliseconds a service has all idempotency keys. `limits` contains the time for which keys are kept, in milliseconds, and their memory in bytes.
     #[doc(hidden)]
     fn key_span(&self, _limits: (u64, u64)) -> u64 {
         0
@@ -227,11 +227,11 @@ pub trait Machine: Send + Sync + 'static {
     #[doc(hidden)]
     fn save(&self) -> io::Result<Box<dyn Read + Send>>;
 
-    /// Like `save`. A service also reports the progress and the errors of its encoding through the inspection.
+    /// Like `save`. A service also reports the progress and the errors of its encoding through the monitor.
     #[doc(hidden)]
     fn save_inspected(
         &self,
-        _inspection: Arc<EncodingMonitor>,
+        _monitor: Arc<EncodingMonitor>,
     ) -> io::Result<Box<dyn Read + Send>> {
         self.save()
     }
@@ -343,8 +343,11 @@ impl<M: DiskStateMachine> Machine for OnDisk<M> {
 
 /// Converts the result of `knows` into that of `prepare`, whose error makes the replica pause.
 fn known(is_known: bool) -> Result<(), String> {
-    let reason = || "the state machine does not know it".to_owned();
-    is_known.then_some(()).ok_or_else(reason)
+    if is_known {
+        Ok(())
+    } else {
+        Err("the state machine does not know it".to_owned())
+    }
 }
 
 /// Returns the message of a panic.

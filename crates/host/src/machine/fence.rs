@@ -3,11 +3,9 @@
 //! **Invariant:** only entries of one leader, and no step of a split, lie between the state that a fenced read has seen and a write that is
 //! applied with its fence.
 //!
-//! The log of a group consists of *periods*. Each term begins a new one, and so do the beginning and the end of a split. A period never
+//! The log of a group consists of periods. Each term begins a new one, and so do the beginning and the end of a split. A period never
 //! returns. So after one copy of a write was refused, all later ones would be too. A refusal is stored like a result, and an earlier result
 //! comes first.
-//!
-//! A *split* copies a group into a new one, its *child*. The group is *frozen* meanwhile, and applies no writes.
 
 use almadia::Term;
 use bytes::{Buf, Bytes};
@@ -17,6 +15,7 @@ use crate::membership::{Split, SplitStage};
 /// The byte before the result of a fenced write that was applied. A refused one has an empty result.
 const APPLIED: u8 = 1;
 
+/// A part of the log with one leader, and without a step of a split. A fenced write is applied only in the period of its read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Period {
     pub(crate) term: u64,
@@ -38,7 +37,8 @@ impl Period {
 
     /// Returns the period for a term and the last split of the group. The lowest bit of `split` is 0 while that split is in progress.
     pub(crate) fn new(term: Term, split: Option<Split>) -> Self {
-        let number = |it: Split| it.child.0 << 1 | u64::from(it.stage != SplitStage::Frozen);
+        let number =
+            |split: Split| split.child.0 << 1 | u64::from(split.stage != SplitStage::Frozen);
         Self {
             term: term.0,
             split: split.map_or(0, number),
@@ -47,8 +47,11 @@ impl Period {
 
     /// Returns whether an entry in this period may apply a write with this fence.
     pub(super) fn admits(self, fence: Self) -> bool {
-        (self.term == fence.term || planted!(FenceTerm))
-            && (self.split == fence.split || planted!(FenceSplit))
+        let is_same_term = self.term == fence.term;
+        let is_same_split = self.split == fence.split;
+        planted!(FenceTerm => let is_same_term = true);
+        planted!(FenceSplit => let is_same_split = true);
+        is_same_term && is_same_split
     }
 
     /// Returns whether a split is in progress.

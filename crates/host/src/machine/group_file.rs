@@ -4,8 +4,6 @@
 //! state machine back to an earlier position, whose part of the file is still the same.
 //!
 //! The host keeps the content in memory too, so that it can replace a damaged file by one that fits all these positions.
-//!
-//! A *position* is the data of the host that the state machine stores with each transaction. A *mark* is a `FilePrefix`.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -81,8 +79,7 @@ impl GroupFile {
         Ok(FilePrefix::default())
     }
 
-    /// Adds records after a mark, and makes them durable. Overwrites any bytes that follow the mark. Returns the mark that includes the
-    /// new records.
+    /// Adds records after a prefix of the file, and makes them durable. Overwrites any bytes that follow it. Returns the prefix that includes the new records.
     pub(crate) fn append(
         &self,
         after: FilePrefix,
@@ -95,9 +92,7 @@ impl GroupFile {
         let mut content = self.content.lock();
         let file = self.files.open(NAME)?;
         file.write_at(&bytes, after.size_bytes)?;
-        if !planted!(ListUnsynced) {
-            file.sync()?;
-        }
+        planted!(ListUnsynced => (), else file.sync()?);
         content.truncate(after.size_bytes as usize);
         content.extend_from_slice(&bytes);
         let mut checksum = crc32fast::Hasher::new_with_initial(after.checksum);
@@ -108,9 +103,9 @@ impl GroupFile {
         })
     }
 
-    /// Continues with the file that a stored position refers to. Loads the part up to `mark` into memory, and verifies its checksum.
-    pub(super) fn resume(&self, mark: FilePrefix) -> io::Result<()> {
-        *self.content.lock() = read_bytes(&self.files, mark)?;
+    /// Continues with the file that a stored position refers to. Loads `prefix` into memory, and verifies its checksum.
+    pub(super) fn resume(&self, prefix: FilePrefix) -> io::Result<()> {
+        *self.content.lock() = read_bytes(&self.files, prefix)?;
         Ok(())
     }
 
@@ -123,14 +118,16 @@ impl GroupFile {
             file.drop_cache();
             file.read_at(&mut bytes, 0)?;
         }
-        let changed = || io::Error::new(io::ErrorKind::InvalidData, "it was changed");
-        let size = (bytes == *content).then_some(bytes.len() as u64);
-        size.ok_or_else(changed)
+        if bytes != *content {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "it was changed"));
+        }
+        Ok(bytes.len() as u64)
     }
 
     /// Repairs the file from its content in memory. The rename of a durable temporary file makes this atomic.
     pub(crate) fn replace(&self) -> io::Result<()> {
-        let (content, draft) = (self.content.lock(), format!("{NAME}{INCOMPLETE}"));
+        let content = self.content.lock();
+        let draft = format!("{NAME}{INCOMPLETE}");
         let file = self.files.create(&draft)?;
         file.write_at(&content, 0)?;
         file.sync()?;
@@ -139,20 +136,20 @@ impl GroupFile {
     }
 }
 
-/// Reads the prefix of the file that `mark` describes, and verifies its checksum.
-fn read_bytes(files: &impl Files, mark: FilePrefix) -> io::Result<Vec<u8>> {
+/// Reads a prefix of the file, and verifies its checksum.
+fn read_bytes(files: &impl Files, prefix: FilePrefix) -> io::Result<Vec<u8>> {
     let file = files.open(NAME)?;
-    let mut bytes = vec![0; mark.size_bytes.min(file.size_bytes()?) as usize];
+    let mut bytes = vec![0; prefix.size_bytes.min(file.size_bytes()?) as usize];
     file.read_at(&mut bytes, 0)?;
-    if crc32fast::hash(&bytes) != mark.checksum {
+    if crc32fast::hash(&bytes) != prefix.checksum {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "it is damaged"));
     }
     Ok(bytes)
 }
 
-/// Returns the records up to a mark.
-pub(crate) fn read(files: &impl Files, mark: FilePrefix) -> io::Result<Vec<GroupFileRecord>> {
-    let bytes = read_bytes(files, mark)?;
+/// Returns the records in a prefix of the file.
+pub(crate) fn read(files: &impl Files, prefix: FilePrefix) -> io::Result<Vec<GroupFileRecord>> {
+    let bytes = read_bytes(files, prefix)?;
     let records = serde_json::Deserializer::from_slice(&bytes).into_iter();
     Ok(records.collect::<Result<_, _>>()?)
 }

@@ -1,9 +1,8 @@
 //! The list of all further groups of a cluster. It is a part of the state of the first group.
 //!
-//! It lists the groups that run on all hosts. A group is *adopted* when it becomes a placed group (a shard), which the catalog manages.
+//! It lists the groups that run on all hosts, and remembers those that were deleted, or that the catalog has adopted as placed groups.
 //!
-//! A state machine on a disk stores the list in its *position*, with each transaction. A long list is in the file `groups` instead, and
-//! the position contains only a *mark*: the length and the checksum of its part of that file.
+//! A state machine on a disk stores the list in its position, with each transaction. A long list is in the file `groups` instead, and the position contains only a [`FilePrefix`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,7 +36,13 @@ struct ListContent {
     /// The groups that have changed since the last [`GroupListChanges`].
     unreported: Vec<GroupId>,
     /// The part of the list that is in its file, and the groups that have changed since.
-    filed: Option<(FilePrefix, Vec<GroupId>)>,
+    filed: Option<FiledPart>,
+}
+
+#[derive(Debug)]
+struct FiledPart {
+    prefix: FilePrefix,
+    unwritten: Vec<GroupId>,
 }
 
 #[derive(Debug, Default)]
@@ -81,15 +86,15 @@ impl GroupList {
     }
 
     /// Records what has happened to a group. Also queues the change for `take_changes`, and for the file if there is one.
-    pub(crate) fn set(&mut self, id: GroupId, fate: ListedState) {
+    pub(crate) fn set(&mut self, id: GroupId, listed: ListedState) {
         let content = self.0.get_or_insert_default();
         let ids = &mut content.ids;
         ids.created.remove(&id);
-        match fate {
+        match listed {
             ListedState::Created(voters) => {
                 let voters: Arc<[_]> = voters.into_iter().filter_map(ReplicaId::node).collect();
                 // Most groups have the voters of their neighbor.
-                let neighbor = ids.created.range(..id).next_back().map(|it| it.1);
+                let neighbor = ids.created.range(..id).next_back().map(|(_, voters)| voters);
                 let same = neighbor.filter(|it| **it == voters).cloned();
                 ids.created.insert(id, same.unwrap_or(voters));
             }
@@ -97,7 +102,9 @@ impl GroupList {
             ListedState::Adopted => drop(ids.adopted.insert(id)),
         }
         content.unreported.push(id);
-        content.filed.iter_mut().for_each(|it| it.1.push(id));
+        if let Some(filed) = &mut content.filed {
+            filed.unwritten.push(id);
+        }
     }
 
     /// Removes a group that is not deleted, as if it had never existed, and queues this for `take_changes`. The file has no record for
@@ -130,36 +137,39 @@ impl GroupList {
     /// Returns the changes since the last call. `replica` is the id of this replica. A new group is flagged if that replica is not
     /// among its first voters.
     pub(super) fn take_changes(&mut self, replica: ReplicaId) -> GroupListChanges {
-        let mut news = GroupListChanges::default();
+        let mut changes = GroupListChanges::default();
         let changed = self.0.as_mut().map(|it| std::mem::take(&mut it.unreported));
         for id in changed.into_iter().flatten() {
             match self.ids().state_of(id) {
                 Some(ListedState::Created(voters)) => {
-                    news.created.push((id, !voters.contains(&replica)))
+                    changes.created.push((id, !voters.contains(&replica)))
                 }
-                Some(ListedState::Deleted) => news.deleted.push(id),
-                Some(ListedState::Adopted) => news.adopted.push(id),
-                None => news.forgotten.push(id),
+                Some(ListedState::Deleted) => changes.deleted.push(id),
+                Some(ListedState::Adopted) => changes.adopted.push(id),
+                None => changes.forgotten.push(id),
             }
         }
-        news
+        changes
     }
 
     pub(super) fn has_file(&self) -> bool {
         self.0.as_ref().is_some_and(|it| it.filed.is_some())
     }
 
-    /// Returns the mark of the file, if the file contains the whole list.
+    /// Returns the prefix of the file, if the file contains the whole list.
     pub(crate) fn file_prefix(&self) -> Option<FilePrefix> {
-        let (mark, unfiled) = self.0.as_ref()?.filed.as_ref()?;
-        unfiled.is_empty().then_some(*mark)
+        let filed = self.0.as_ref()?.filed.as_ref()?;
+        filed.unwritten.is_empty().then_some(filed.prefix)
     }
 
     /// Creates an empty file, and marks all groups as unwritten. `update_file` then writes them.
     pub(super) fn begin_file(&mut self, file: &GroupFile) -> io::Result<()> {
         let ListContent { ids, filed, .. } = &mut **self.0.get_or_insert_default();
         let all = ids.created.keys().chain(&ids.deleted).chain(&ids.adopted);
-        *filed = Some((file.create()?, all.copied().collect()));
+        *filed = Some(FiledPart {
+            prefix: file.create()?,
+            unwritten: all.copied().collect(),
+        });
         Ok(())
     }
 
@@ -168,27 +178,28 @@ impl GroupList {
         let Some(ListContent { ids, filed, .. }) = self.0.as_deref_mut() else {
             return Ok(());
         };
-        if let Some((mark, unfiled)) = filed.as_mut().filter(|it| !it.1.is_empty()) {
-            let records = unfiled
-                .iter()
-                .filter_map(|&id| Some((id, ids.state_of(id)?)));
-            *mark = file.append(*mark, records)?;
-            *unfiled = Vec::new();
+        if let Some(filed) = filed.as_mut().filter(|filed| !filed.unwritten.is_empty()) {
+            let record = |&id: &GroupId| Some((id, ids.state_of(id)?));
+            filed.prefix = file.append(filed.prefix, filed.unwritten.iter().filter_map(record))?;
+            filed.unwritten = Vec::new();
         }
         Ok(())
     }
 
     /// Rebuilds the list from the prefix of the file that a stored position refers to.
-    pub(super) fn read_file(files: &impl Files, mark: FilePrefix) -> io::Result<Self> {
+    pub(super) fn read_file(files: &impl Files, prefix: FilePrefix) -> io::Result<Self> {
         let mut list = Self::default();
-        for (id, fate) in group_file::read(files, mark)? {
-            list.set(id, fate);
+        for (id, listed) in group_file::read(files, prefix)? {
+            list.set(id, listed);
         }
         let content = list.0.get_or_insert_default();
         // The file can have several records for a group, but `take_changes` should report it once.
         content.unreported.sort_unstable();
         content.unreported.dedup();
-        content.filed = Some((mark, Vec::new()));
+        content.filed = Some(FiledPart {
+            prefix,
+            unwritten: Vec::new(),
+        });
         Ok(list)
     }
 }

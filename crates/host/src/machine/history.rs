@@ -1,11 +1,8 @@
 //! The stored data of a replica of a service: as a backup, as a file that is set aside, and with a shortcut for the next start.
 //!
-//! A replica that [keeps its history](super::losses) would apply all of it again at each start. So it also writes *provisional* snapshots,
+//! A replica that [keeps its history](super::losses) would apply all of it again at each start. So it also writes provisional snapshots,
 //! which only the same program on the same host reads. Such a file begins with the size of a [`Preface`] (8 bytes, little-endian), and
 //! that preface as JSON.
-//!
-//! The *history* of a replica is its last snapshot and the entries after it. A replica keeps it during an upgrade, because its own
-//! state can lack fields of another program version. To *set data aside* means to copy it into a file for the operator.
 
 use std::io::{self, BufReader, Cursor, Read};
 use std::sync::Arc;
@@ -33,6 +30,7 @@ struct Preface {
     record: LossRecord,
 }
 
+/// The last snapshot of a replica, and the entries after it. During an upgrade, they can have fields that the state in memory lacks.
 #[derive(Clone)]
 pub(crate) struct History {
     pub(super) log: GroupLog<AnyFiles>,
@@ -73,7 +71,10 @@ pub(super) fn entries_of(
     let entries = std::iter::from_fn(move || {
         let request =
             EntriesRequest::new(prev_log.index.next(), last, ENTRIES_BYTES, Purpose::Scan);
-        let entries = (prev_log.index < last).then(|| log.entries(&request))?;
+        if prev_log.index >= last {
+            return None;
+        }
+        let entries = log.entries(&request);
         Some(entries.map_err(io::Error::other).and_then(|entries| {
             let end = entries.last_id().ok_or(io::ErrorKind::UnexpectedEof)?;
             let prev_log = std::mem::replace(&mut prev_log, end);
@@ -104,26 +105,25 @@ impl History {
     }
 
     /// Writes the [backup](Self::backup) into a file that only the operator deletes. Its name begins with `label`. If the snapshot is
-    /// missing or damaged, saves its remains and the entries instead. Counts the progress in `inspection`, so that the job does not
+    /// missing or damaged, saves its remains and the entries instead. Counts the progress in `monitor`, so that the job does not
     /// seem to hang.
     pub(super) fn set_aside(
         &self,
         label: &str,
         last: LogIndex,
-        inspection: &EncodingMonitor,
+        monitor: &EncodingMonitor,
     ) -> io::Result<()> {
-        let (group, name) = (self.log.id(), format!("{label}-{}", last.0));
-        let write = |mut it| {
-            self.snapshots
-                .write_state_aside(&name, &mut it, &|| inspection.steps.add())
-        };
+        let group = self.log.id();
+        let name = format!("{label}-{}", last.0);
+        let on_chunk = || monitor.steps.add();
+        let write = |mut backup| self.snapshots.write_state_aside(&name, &mut backup, &on_chunk);
         match self.backup(last).and_then(write) {
             Ok(()) => {
                 tracing::warn!(%group, name, "a snapshot lacks values. The earlier snapshot and the entries are set aside")
             }
             // Only the new snapshot can repair this.
             Err(error) if is_permanent(&error) => {
-                self.set_remains_aside(&name, last, inspection)?;
+                self.set_remains_aside(&name, last, monitor)?;
                 tracing::warn!(%group, %error, "a snapshot lacks values, and the earlier one is damaged. Its remains and the entries are set aside")
             }
             Err(error) => return Err(error),
@@ -131,21 +131,23 @@ impl History {
         Ok(())
     }
 
-    /// Keeps a damaged snapshot and the entries after it in two files. They are no backup, but may have the only copy of some values.
+    /// Keeps a damaged snapshot and the entries after it in two files. They are not a backup, but may have the only copy of some values.
     fn set_remains_aside(
         &self,
         name: &str,
         last: LogIndex,
-        inspection: &EncodingMonitor,
+        monitor: &EncodingMonitor,
     ) -> io::Result<()> {
-        let Some(id) = self.snapshot_id()?.filter(|_| !planted!(RemainsDropped)) else {
+        let Some(id) = self.snapshot_id()? else {
             return Ok(());
         };
-        let (snapshots, on_piece) = (&self.snapshots, || inspection.steps.add());
+        planted!(RemainsDropped => return Ok(()));
+        let snapshots = &self.snapshots;
+        let on_chunk = || monitor.steps.add();
         let file = format!("damaged-{name}.snapshot");
-        snapshots.copy_aside((self.log.id(), id), &file, &on_piece)?;
+        snapshots.copy_aside((self.log.id(), id), &file, &on_chunk)?;
         let file = format!("damaged-{name}.entries");
-        snapshots.write_state_aside(&file, &mut entries_of(&self.log, id, last), &on_piece)
+        snapshots.write_state_aside(&file, &mut entries_of(&self.log, id, last), &on_chunk)
     }
 
     /// Returns the id in the name of a provisional snapshot. No entry has such a term, so the file never replaces another snapshot. The
@@ -171,9 +173,10 @@ impl History {
             .provisional(group)
             .into_iter()
             .rfind(is_usable)?;
-        // This reads the whole file, to verify its checksum before the state is replaced.
+        // The checksum is at the end of the file, and has to be verified before the state is replaced.
         self.snapshots.check(group, id).ok()?.ok()?;
-        let (mut file, mut size) = (BufReader::new(self.snapshots.read(group, id).ok()?), [0; 8]);
+        let mut file = BufReader::new(self.snapshots.read(group, id).ok()?);
+        let mut size = [0; 8];
         file.read_exact(&mut size).ok()?;
         let mut json = Vec::new();
         file.by_ref()

@@ -1,7 +1,7 @@
-//! The mark in the backup of one inert group. Only the catalog knows otherwise that the group must run no timers and no effects.
+//! The flag in the backup of one inert group. Only the catalog knows otherwise that the group must run no timers and no effects.
 //!
 //! A backup is either a plain snapshot, or a header with the size of a snapshot, that snapshot, and entries. A snapshot begins with the
-//! data of the host, a `ReplicatedState`, which contains the mark. The data of the state machine follows.
+//! data of the host, a `ReplicatedState`, which contains the flag. The data of the state machine follows.
 
 use std::io::{self, Cursor, Read};
 
@@ -10,7 +10,9 @@ use super::state::ReplicatedState;
 
 /// Reads the data of the host in both formats of a backup. If entries follow, also returns the size of the data of the state machine.
 fn read_head(from: &mut dyn Read) -> io::Result<(ReplicatedState, Option<u64>)> {
-    let (mut first, mut state) = ([[0; 8]; 2], ReplicatedState::default());
+    let mut state = ReplicatedState::default();
+    // In a backup with entries, these are the magic bytes and the size of the snapshot.
+    let mut first = [[0; 8]; 2];
     from.read_exact(first.as_flattened_mut())?;
     let size = u64::from_le_bytes(first[1]);
     if first.as_flattened() != ReplicaBackup::header(size) {
@@ -31,7 +33,7 @@ pub(crate) fn with_inert_flag(mut backup: impl Read, is_inert: bool) -> io::Resu
         let (mut state, rest) = read_head(&mut backup)?;
         state.is_inert = true;
         head = state.to_bytes();
-        // The mark changes the size of the snapshot, so a backup with entries needs a new header.
+        // The flag changes the size of the snapshot, so a backup with entries needs a new header.
         let header = rest.map(|it| ReplicaBackup::header(it + head.len() as u64));
         head.splice(..0, header.unwrap_or_default());
     }
@@ -41,5 +43,5 @@ pub(crate) fn with_inert_flag(mut backup: impl Read, is_inert: bool) -> io::Resu
 /// Returns whether a backup marks its group as running no timers and no effects. Returns false for a damaged backup, because its
 /// restore reports the cause.
 pub(crate) fn is_inert(mut backup: Box<dyn Read>) -> bool {
-    read_head(&mut backup).is_ok_and(|it| it.0.is_inert)
+    read_head(&mut backup).is_ok_and(|(state, _)| state.is_inert)
 }

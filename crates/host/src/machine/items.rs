@@ -1,7 +1,4 @@
 //! The results and the states that replicas compare, on their way from the state machine to the engine.
-//!
-//! An *item* is the encoded result of a command, or an encoded state, with its log index. `SMALL_BYTES` is the size up to which
-//! allocations are cheapest. `grow_queue` grows a short queue by only one slot, to save memory.
 
 use std::collections::VecDeque;
 
@@ -15,7 +12,7 @@ const BLOCK_BYTES: usize = 80;
 /// The contents of small batches share a buffer of at most this size. So most batches need no allocation for them.
 const SHARED_BYTES: usize = 1024;
 
-/// Items in the order of their indexes. Their hashes are computed outside of the engine's thread.
+/// Encoded results of commands or encoded states, in the order of their log indexes. Their hashes are computed outside of the engine's thread.
 #[derive(Debug)]
 pub(crate) struct Items {
     pub(crate) list: Vec<ItemSummary>,
@@ -118,10 +115,21 @@ pub(crate) struct Contents {
     /// The offset of the first item, and that of the end of each item.
     start: u64,
     ends: VecDeque<u64>,
-    /// The blocks, with their offsets. A block is freed with its last item.
-    blocks: VecDeque<(u64, Bytes)>,
+    /// A block is freed with its last item.
+    blocks: VecDeque<ContentBlock>,
     /// The bytes after the last block, up to [`SMALL_BYTES`]. The few results of a rarely used group need no block.
     tail: Vec<u8>,
+}
+
+struct ContentBlock {
+    offset: u64,
+    bytes: Bytes,
+}
+
+impl ContentBlock {
+    fn end(&self) -> u64 {
+        self.offset + self.bytes.len() as u64
+    }
 }
 
 impl Contents {
@@ -149,13 +157,20 @@ impl Contents {
         };
         let mut end = self.offset(self.ends.len());
         if !self.tail.is_empty() && self.tail.len() + block.len() > SMALL_BYTES {
-            let full = (self.tail_offset(), Bytes::copy_from_slice(&self.tail));
+            let full = ContentBlock {
+                offset: self.tail_offset(),
+                bytes: Bytes::copy_from_slice(&self.tail),
+            };
             grow_queue(&mut self.blocks).push_back(full);
             self.tail.clear();
         }
-        match block.len() > SMALL_BYTES {
-            true => grow_queue(&mut self.blocks).push_back((end, block.freeze())),
-            false => self.tail.extend_from_slice(&block),
+        if block.len() > SMALL_BYTES {
+            grow_queue(&mut self.blocks).push_back(ContentBlock {
+                offset: end,
+                bytes: block.freeze(),
+            });
+        } else {
+            self.tail.extend_from_slice(&block);
         }
         self.ends.extend(items.list.iter().map(|it| {
             end += it.size_bytes as u64;
@@ -165,15 +180,16 @@ impl Contents {
 
     /// Returns the content of the item at position `at` in the queue, or `None` beyond its end.
     pub(crate) fn get(&self, at: usize) -> Option<Bytes> {
-        let (end, start) = (*self.ends.get(at)?, self.offset(at));
+        let end = *self.ends.get(at)?;
+        let start = self.offset(at);
         if let Some(first) = start.checked_sub(self.tail_offset()) {
             return Some(Bytes::copy_from_slice(
                 &self.tail[first as usize..][..(end - start) as usize],
             ));
         }
-        let blocks = self.blocks.partition_point(|it| it.0 <= start);
-        let (offset, block) = &self.blocks[blocks - 1];
-        Some(block.slice((start - offset) as usize..(end - offset) as usize))
+        let blocks = self.blocks.partition_point(|block| block.offset <= start);
+        let ContentBlock { offset, bytes } = &self.blocks[blocks - 1];
+        Some(bytes.slice((start - offset) as usize..(end - offset) as usize))
     }
 
     /// Removes the first `count` items, and frees the blocks that contain no other items.
@@ -186,7 +202,7 @@ impl Contents {
         while self
             .blocks
             .front()
-            .is_some_and(|it| it.0 + it.1.len() as u64 <= self.start)
+            .is_some_and(|block| block.end() <= self.start)
         {
             self.blocks.pop_front();
         }

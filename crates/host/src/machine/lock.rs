@@ -67,17 +67,19 @@ impl<T> StateLock<T> {
     /// Locks the state for reading. Usually, a reader lets a waiting change go first. But that change cannot begin during
     /// [`read_long`](Self::read_long), so readers then go first.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
-        match self.has_slow_reader.load(Ordering::Relaxed) {
-            true => self.state.read_recursive(),
-            false => self.state.read(),
+        if self.has_slow_reader.load(Ordering::Relaxed) {
+            self.state.read_recursive()
+        } else {
+            self.state.read()
         }
     }
 
     /// Like `read`, but returns `None` instead of waiting.
     pub(crate) fn try_read(&self) -> Option<RwLockReadGuard<'_, T>> {
-        match self.has_slow_reader.load(Ordering::Relaxed) {
-            true => self.state.try_read_recursive(),
-            false => self.state.try_read(),
+        if self.has_slow_reader.load(Ordering::Relaxed) {
+            self.state.try_read_recursive()
+        } else {
+            self.state.try_read()
         }
     }
 
@@ -88,7 +90,7 @@ impl<T> StateLock<T> {
             if let Some(state) = self.try_read() {
                 return read(&state);
             }
-            // This ends the turn from the last wake-up, so that the next change does not wait for this reader.
+            // Otherwise the next change would wait for this reader, which waits for that change.
             drop(turn);
             let (reader, woken) = oneshot::channel();
             self.readers.lock().waiting.push(reader);

@@ -1,12 +1,8 @@
 //! What the state of a service lacks, and when a snapshot of it may replace the stored data.
 //!
 //! During an upgrade, an older program ignores added fields, and a newer one drops removed fields and writes a format that the older one
-//! may not read. So neither replaces the *history* of its replica: the last snapshot, and the entries after it. Another program
+//! may not read. So neither replaces the history of its replica: the last snapshot, and the entries after it. Another program
 //! then builds its state from the same data, on this host or on one that catches up.
-//!
-//! A *loss* is a field that this program has skipped while it decoded data of another version. It is *blank* if its value was `None`,
-//! false, zero or empty. To *set the history aside* means to copy it into a file for the operator. The *first state* is the state that
-//! the user supplies to a new group.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -22,7 +18,7 @@ const MAX_VALUES: usize = 256;
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LossSummary {
     program: u32,
-    /// Whether the program has a higher version than the group, so that it can still be taken back.
+    /// Whether the program has a higher version than the group, so that it can still be rolled back.
     is_ahead: bool,
     /// Rises with each loss, and with each restored snapshot.
     events: u64,
@@ -40,7 +36,7 @@ pub(crate) struct LossSummary {
 /// The reasons for which a snapshot may replace a history early.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReplacementReasons {
-    /// No host has run a newer program for a long time, so its upgrade was taken back.
+    /// No host has run a newer program for a long time, so its upgrade was rolled back.
     pub(crate) is_upgrade_undone: bool,
     /// The kept entries of this host have reached their limit.
     pub(crate) is_over_limit: bool,
@@ -53,12 +49,10 @@ impl LossSummary {
     ///
     /// They stay while this program can still be rolled back, or while it has ignored fields of a newer program whose upgrade
     /// continues. They do not stay if their snapshot is lost, or if they exceed their size limit and no lost field had a value.
-    pub(crate) fn keeps_history(self, leave: ReplacementReasons) -> bool {
-        let waits = self.is_ahead || self.has_ignored && !leave.is_upgrade_undone;
-        waits
-            && (self.has_values || !leave.is_over_limit)
-            && !leave.is_history_lost
-            && !planted!(ServiceHistoryReplaced)
+    pub(crate) fn keeps_history(self, reasons: ReplacementReasons) -> bool {
+        planted!(ServiceHistoryReplaced => return false);
+        let is_upgrading = self.is_ahead || self.has_ignored && !reasons.is_upgrade_undone;
+        is_upgrading && (self.has_values || !reasons.is_over_limit) && !reasons.is_history_lost
     }
 
     /// Returns whether a copy of the state lacks values that the group may still need.
@@ -66,7 +60,7 @@ impl LossSummary {
         self.has_ignored || self.has_dropped && self.is_ahead
     }
 
-    /// Returns whether the history has to be set aside before a snapshot replaces it. A blank value counts too, because the default of its
+    /// Returns whether the history has to be copied into a file for the operator before a snapshot replaces it. A blank value counts too, because the default of its
     /// field can be another value.
     pub(crate) const fn needs_copy(self) -> bool {
         self.has_ignored || self.has_dropped
@@ -79,21 +73,23 @@ impl LossSummary {
 
     /// Returns [`dropped_by`](Self::dropped_by) for a snapshot of this state.
     pub(crate) const fn dropped_by_snapshot(self) -> u32 {
-        match self.needs_copy() {
-            true => self.program,
-            false => self.dropped_by,
+        if self.needs_copy() {
+            self.program
+        } else {
+            self.dropped_by
         }
     }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LossRecord {
-    pub(crate) lacks: LossSummary,
+    #[serde(rename = "lacks")]
+    pub(crate) summary: LossSummary,
     /// The flag is true for the fields of a newer program.
     values: Vec<(LostValue, bool)>,
 }
 
-/// The record of one replica. Its state machine adds to it, and its host reads it.
+/// The fields that one replica has skipped while it decoded data of another program version. Its state machine adds to it, and its host reads it.
 #[derive(Debug, Default)]
 pub struct Losses {
     record: Mutex<LossRecord>,
@@ -107,13 +103,13 @@ impl Losses {
     /// Creates an empty record for a program with this version. The group counts as version 1 until its real version is known.
     pub(crate) fn new(program: u32) -> Self {
         let losses = Self::default();
-        losses.record.lock().lacks.program = program;
+        losses.record.lock().summary.program = program;
         losses.set_group_version(1);
         losses
     }
 
     pub(crate) fn summary(&self) -> LossSummary {
-        self.record.lock().lacks
+        self.record.lock().summary
     }
 
     /// Returns the fields that the program has lost. The flag is true for a field of a newer program.
@@ -138,55 +134,58 @@ impl Losses {
 
     /// Records the version of the group. A program with a higher version can still be rolled back.
     pub(crate) fn set_group_version(&self, version: u32) {
-        let lacks = &mut self.record.lock().lacks;
-        lacks.is_ahead = lacks.program > version;
+        let summary = &mut self.record.lock().summary;
+        summary.is_ahead = summary.program > version;
     }
 
     /// Records that a command was applied although the log does not contain the initial state. Only a snapshot can then store that
     /// state.
     pub(crate) fn lack_first_state(&self) {
-        self.record.lock().lacks.first_state = true;
+        self.record.lock().summary.first_state = true;
         self.has_news.store(true, Ordering::Release);
     }
 
     /// Records that a snapshot has replaced the state. Clears the flags of the earlier losses. `version` is the version of the group in
     /// the snapshot, and `dropped_by` is its value for the field of that name.
     pub(crate) fn reset_for_snapshot(&self, version: u32, dropped_by: u32) {
-        let lacks = &mut self.record.lock().lacks;
-        lacks.forget(dropped_by);
-        (lacks.events, lacks.is_ahead) = (lacks.events + 1, lacks.program > version);
+        let summary = &mut self.record.lock().summary;
+        summary.forget(dropped_by);
+        summary.events += 1;
+        summary.is_ahead = summary.program > version;
     }
 
     /// Records fields that this program has lost from data of the version `writer`. They count as ignored if that version is newer, and
     /// otherwise as dropped. Only the first loss of each sort, and a newly listed field, count as news.
     pub(crate) fn add(&self, writer: u32, lost: Vec<LostValue>) {
-        let LossRecord { lacks, values } = &mut *self.record.lock();
+        let LossRecord { summary, values } = &mut *self.record.lock();
         for value in lost {
-            let is_newer = writer > lacks.program;
+            let is_newer = writer > summary.program;
             let flag = if is_newer {
-                &mut lacks.has_ignored
+                &mut summary.has_ignored
             } else {
-                &mut lacks.has_dropped
+                &mut summary.has_dropped
             };
             let mut is_news = !std::mem::replace(flag, true);
-            (lacks.events, lacks.has_values) =
-                (lacks.events + 1, lacks.has_values || !value.is_blank);
+            summary.events += 1;
+            summary.has_values |= !value.is_blank;
             let has_room = values.len() < MAX_VALUES;
             match values
                 .iter_mut()
-                .find(|it| it.0.field == value.field && it.1 == is_newer)
+                .find(|(known, of_newer)| known.field == value.field && *of_newer == is_newer)
             {
                 Some((known, _)) => {
                     known.count += value.count;
                     // The path should lead to an example that had a value.
                     if known.is_blank && !value.is_blank {
-                        (known.path, known.is_blank) = (value.path, false);
+                        known.path = value.path;
+                        known.is_blank = false;
                     }
                 }
-                None => {
-                    values.extend(has_room.then_some((value, is_newer)));
-                    is_news |= has_room;
+                None if has_room => {
+                    values.push((value, is_newer));
+                    is_news = true;
                 }
+                None => {}
             }
             self.has_news.fetch_or(is_news, Ordering::Release);
         }
@@ -194,13 +193,13 @@ impl Losses {
 
     /// Clears the recorded losses after a snapshot has replaced the history. `saved` describes the state at the time of its copy.
     pub(crate) fn replaced(&self, saved: LossSummary) {
-        let lacks = &mut self.record.lock().lacks;
-        lacks.first_state &= !saved.first_state;
+        let summary = &mut self.record.lock().summary;
+        summary.first_state &= !saved.first_state;
         // A state that has lost further values since then still lacks those.
-        if lacks.events == saved.events {
-            let first_state = lacks.first_state;
-            lacks.forget(saved.dropped_by_snapshot());
-            lacks.first_state = first_state;
+        if summary.events == saved.events {
+            let first_state = summary.first_state;
+            summary.forget(saved.dropped_by_snapshot());
+            summary.first_state = first_state;
         }
     }
 }
@@ -208,8 +207,11 @@ impl Losses {
 impl LossSummary {
     /// Clears the flags of all losses, and sets the version of the last program whose snapshot has dropped values.
     const fn forget(&mut self, dropped_by: u32) {
-        (self.has_ignored, self.has_dropped, self.has_values) = (false, false, false);
-        (self.first_state, self.dropped_by) = (false, dropped_by);
+        self.has_ignored = false;
+        self.has_dropped = false;
+        self.has_values = false;
+        self.first_state = false;
+        self.dropped_by = dropped_by;
     }
 }
 
@@ -232,9 +234,9 @@ mod tests {
                 is_blank,
             };
             losses.add(writer, vec![value]);
-            let lacks = losses.summary();
-            assert!(lacks.keeps_history(ReplacementReasons::default()) && lacks.needs_copy());
-            assert_eq!(lacks.keeps_history(over_limit), !is_blank);
+            let summary = losses.summary();
+            assert!(summary.keeps_history(ReplacementReasons::default()) && summary.needs_copy());
+            assert_eq!(summary.keeps_history(over_limit), !is_blank);
         }
     }
 }

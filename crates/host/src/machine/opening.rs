@@ -2,9 +2,6 @@
 //!
 //! This work reads and writes files, so it runs as a job. Only the first group of a restarted host is opened by the caller, who
 //! then receives its errors.
-//!
-//! A *placed* group is a shard, which runs on some of the hosts. The *catalog* is the group that records them. A *position* is the log
-//! position with the data of the host, which a state machine on a disk stores with each transaction.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -34,7 +31,7 @@ use crate::storage::{
 /// Opens a backup. The reader returns an error at its end if the backup is damaged.
 pub type Backup = Box<dyn FnOnce() -> Result<Box<dyn Read>, OpenError> + Send>;
 
-/// Where the first state of a group comes from.
+/// Where the initial state of a group comes from.
 pub(crate) enum StateSource {
     /// The group begins empty.
     Empty,
@@ -54,7 +51,7 @@ pub(crate) struct PlacedSource {
     pub(crate) replica: ReplicaId,
     pub(crate) founders: ConfState,
     pub(crate) create: Create,
-    /// The first state: a backup, or a copy of the parent.
+    /// The initial state: a backup, or a copy of the parent.
     pub(crate) copy: Option<Backup>,
     pub(crate) is_child: bool,
     pub(crate) campaigns: bool,
@@ -107,17 +104,17 @@ impl Opening {
 
     /// Returns the access to the stored snapshot and entries of a service. The service needs them while its state lacks fields of
     /// another program version.
-    pub(super) fn history(&self, rules: &ServiceHooks) -> History {
+    pub(super) fn history(&self, hooks: &ServiceHooks) -> History {
         History {
             log: self.log.clone(),
             snapshots: Arc::clone(&self.snapshots),
-            losses: Arc::clone(&rules.losses),
-            program: rules.program,
+            losses: Arc::clone(&hooks.losses),
+            program: hooks.program,
             build: self.build,
         }
     }
 
-    /// Restores the state of the group into `machine`. First completes a pending recovery, and creates the first state of a new group.
+    /// Restores the state of the group into `machine`. First completes a pending recovery, and creates the initial state of a new group.
     /// Returns the replica and the storage for its Raft node. Only a service has a `history`.
     pub(super) fn open<M: Machine>(
         mut self,
@@ -138,10 +135,8 @@ impl Opening {
                 replica
                     .restore_backup(self.watched(open()?))
                     .map_err(OpenError::State)?;
-                if !planted!(RestoredResults) {
-                    // This group counts its writes from 0, so the stored results would make them look like duplicates.
-                    replica.forget_results();
-                }
+                // This group counts its writes from 0, so the stored results would make them look like duplicates.
+                planted!(RestoredResults => (), else replica.forget_results());
                 self.restart_log(replica)?
             }
         };
@@ -176,19 +171,25 @@ impl Opening {
     /// Removes the entries that a state machine already has on its disk. After further commands, its flush could need the space that
     /// these entries take.
     fn free_log<M: Machine>(&self, replica: &Replica<M>) -> io::Result<()> {
-        let (id, last) = (self.log.id(), replica.last_applied());
+        let id = self.log.id();
+        let last = replica.last_applied();
         let is_in_log =
             last.index >= self.log.first_index() && self.log.term(last.index) == Ok(last.term);
-        // `flush` makes the state durable. It returns `None` for a state machine in memory, which still needs its entries.
-        let skips_flush = planted!(FullStartUnflushed) && M::HAS_DISK;
-        if !is_in_log || !skips_flush && replica.flush()?.is_none() {
+        if !is_in_log {
             return Ok(());
         }
-        let (mut batch, mut hard_state) = (Batch::default(), self.log.hard_state());
+        // A state machine in memory has nothing to flush, and still needs its entries.
+        let is_durable =
+            planted!(FullStartUnflushed => M::HAS_DISK, else replica.flush()?.is_some());
+        if !is_durable {
+            return Ok(());
+        }
+        let mut batch = Batch::default();
+        let mut hard_state = self.log.hard_state();
         // The log must not begin after the commit index.
         hard_state.commit_index = hard_state.commit_index.max(last.index);
         batch.set_hard_state(id, hard_state);
-        // This compacts the log up to `last`, and drops its reference to a snapshot. The snapshot files up to `last` can then go.
+        // The compacted log refers to no snapshot, so the snapshot files up to `last` can go too.
         write_durable(&mut batch, id, last);
         self.writer.write_now(&batch).map_err(io::Error::other)?;
         self.snapshots
@@ -200,7 +201,7 @@ impl Opening {
         if let Some((first, last)) = read_diverged(&self.log) {
             return Err(ReplicaError::Diverged(first, last));
         }
-        // Only a service has rules with a version, and only the log of a service stores one.
+        // Only a service has a version, and only the log of a service stores one.
         let own = machine.rules().map(|it| it.version);
         let unknown = match (read_version(&self.log), own) {
             (Some(_), None) => {
@@ -231,7 +232,7 @@ impl Opening {
     fn derive<M: Machine>(&self, machine: M, has_state: bool) -> Result<M, OpenError> {
         let mut replica = self.replica(machine);
         replica.set_members(Members::clone(&self.members));
-        // This sets the voters, and gives the state the log index 1.
+        // The state gets the log index 1, so that a replica with an empty log has to fetch it as a snapshot.
         replica.continue_with(self.voters.clone());
         if self.log.last_index() == LogIndex(0)
             && replica.begins(has_state).map_err(OpenError::State)?
@@ -242,7 +243,7 @@ impl Opening {
         Ok(replica.into_machine())
     }
 
-    /// Loads the first state of a placed replica from a backup or from the parent of a split. Then makes the log begin after that
+    /// Loads the initial state of a placed replica from a backup or from the parent of a split. Then makes the log begin after that
     /// state. Returns the state machine unchanged if the replica begins empty.
     fn begin_placed<M: Machine>(&self, machine: M, placed: PlacedSource) -> Result<M, OpenError> {
         let Some(copy) = placed.copy else {
@@ -261,7 +262,7 @@ impl Opening {
     /// they were not known to be committed.
     fn recover<M: Machine>(&self, machine: M) -> Result<M, OpenError> {
         if self.log.last_index() == LogIndex(0) {
-            // The log is empty, so only the mark that demands the recovery has to be removed.
+            // The log is empty, so only the flag that demands the recovery has to be removed.
             let mut batch = Batch::default();
             write_to_recover(&mut batch, self.log.id(), false);
             self.writer.write_now(&batch)?;
@@ -276,7 +277,7 @@ impl Opening {
     }
 
     /// Replaces the whole log by a snapshot of the current state. From now on, the group has its new first voters. Also advances the
-    /// state by one index, and removes the mark that demands a recovery.
+    /// state by one index, and removes the flag that demands a recovery.
     fn restart_log<M: Machine>(&self, mut replica: Replica<M>) -> Result<M, OpenError> {
         replica.continue_with(self.voters.clone());
         let mut batch =

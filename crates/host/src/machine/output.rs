@@ -72,7 +72,8 @@ macro_rules! tuples {
 
             fn from_bytes(bytes: &Bytes) -> Option<Self> {
                 let mut rest = bytes.clone();
-                Some(($(next::<$part>(&mut rest)?,)*)).filter(|_| rest.is_empty())
+                let parts = ($(next::<$part>(&mut rest)?,)*);
+                rest.is_empty().then_some(parts)
             }
         }
     )*};
@@ -93,7 +94,10 @@ fn joined(parts: impl IntoIterator<Item = Bytes>) -> Bytes {
 /// Decodes the first part that `joined` has written, and removes it from `rest`. Returns `None` if the bytes are invalid.
 fn next<T: Output>(rest: &mut Bytes) -> Option<T> {
     let length = usize::try_from(rest.try_get_u64_le().ok()?).ok()?;
-    T::from_bytes(&(length <= rest.len()).then(|| rest.split_to(length))?)
+    if length > rest.len() {
+        return None;
+    }
+    T::from_bytes(&rest.split_to(length))
 }
 
 /// Has 8 bytes on all machines.
@@ -113,7 +117,10 @@ impl Output for u8 {
     }
 
     fn from_bytes(bytes: &Bytes) -> Option<Self> {
-        bytes.first().copied().filter(|_| bytes.len() == 1)
+        match **bytes {
+            [byte] => Some(byte),
+            _ => None,
+        }
     }
 
     fn list_into_bytes(list: Vec<Self>) -> Bytes {

@@ -30,7 +30,6 @@ pub fn look_ahead<M: Machine, F: Files>(
             if let Payload::Change(change) = &entry.payload {
                 // An impossible change has no effect.
                 replicas = replicas.changed(change).unwrap_or(replicas);
-                // This records the names and the addresses of the added replicas.
                 members.changed(change);
             }
         }
@@ -52,11 +51,12 @@ pub fn replay<M: Machine, F: Files>(
         replica.apply(&[entries?], drop)?;
     }
     // `apply` finds a gap only before an entry, and the log can be empty.
-    let (last, start) = (replica.last_applied(), log.begins_after());
-    match last.index < start.index {
-        true => Err(ReplicaError::Gap(last, start)),
-        false => Ok(()),
+    let last = replica.last_applied();
+    let start = log.begins_after();
+    if last.index < start.index {
+        return Err(ReplicaError::Gap(last, start));
     }
+    Ok(())
 }
 
 /// Writes the current state of a group into a snapshot file. Returns the changes that replace the log of the group with this
@@ -86,10 +86,10 @@ pub fn replace_log<M: Machine, F: Files>(
 /// term and the old vote, so that the replica cannot vote twice in one term.
 fn hard_state_at<F: Files>(last: LogId, log: &GroupLog<F>) -> HardState {
     let old = log.hard_state();
-    let is_later = old.current_term >= last.term;
+    let keeps_term = old.current_term >= last.term;
     HardState {
         current_term: old.current_term.max(last.term),
-        voted_for: old.voted_for.filter(|_| is_later),
+        voted_for: if keeps_term { old.voted_for } else { None },
         commit_index: last.index,
     }
 }

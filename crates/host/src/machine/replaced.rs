@@ -1,9 +1,6 @@
-//! How a closed replica is set aside, because a recovery has continued its group without its last writes.
+//! How a closed replica is saved in a file for the operator, because a recovery has continued its group without its last writes.
 //!
 //! The file is the backup of one group. It has all entries of the log, because a follower does not know which ones were acknowledged.
-//!
-//! To *set aside* means to save the data in a file for the operator, before the replica is removed. An *inert* group runs no timers and
-//! no effects, and its backup records that.
 
 use std::io;
 use std::sync::Arc;
@@ -52,11 +49,12 @@ impl Replaced {
             Err(error) if error.is_lost_state() => return Err(io::ErrorKind::InvalidData.into()),
             Err(error) => return Err(io::Error::other(error.to_string())),
         }
-        let Some(id) = Some(replica.last_applied()).filter(|&it| it != LogId::ZERO) else {
+        let id = replica.last_applied();
+        if id == LogId::ZERO {
             return Ok(None);
-        };
-        self.snapshots
-            .write(self.log.id(), id, &mut replica.snapshot()?.1)?;
+        }
+        let (_, mut content) = replica.snapshot()?;
+        self.snapshots.write(self.log.id(), id, &mut content)?;
         Ok(Some(id))
     }
 
@@ -70,7 +68,8 @@ impl Replaced {
         // Unless the log contains the last entry that the recovered group has, any of its data may be missing there.
         let has_kept =
             after <= self.kept.index && self.log.term(self.kept.index) == Ok(self.kept.term);
-        let (mut last, mut has_further) = (after, !has_kept);
+        let mut last = after;
+        let mut has_further = !has_kept;
         for entries in entries_from(&self.log, after.next()) {
             let entries = match entries {
                 Err(StorageError::Other(error)) if !is_temporary(&*error) => {
@@ -91,8 +90,10 @@ impl Replaced {
         &self,
         snapshot: impl FnOnce() -> io::Result<Option<LogId>>,
     ) -> io::Result<Option<String>> {
-        let (log, snapshots, start) = (&self.log, &self.snapshots, self.log.begins_after());
-        let (group, end) = (log.id(), log.last_index());
+        let Self { log, snapshots, .. } = self;
+        let group = log.id();
+        let start = log.begins_after();
+        let end = log.last_index();
         let name = format!(
             "replaced-{:016x}-{:016x}-{:016x}",
             group.0, self.replica.0, end.0
@@ -104,13 +105,17 @@ impl Replaced {
                 return Ok(Some(file));
             }
         }
-        let (readable, true) = self.scan(start.index)? else {
+        let (readable, has_lost_writes) = self.scan(start.index)?;
+        if !has_lost_writes {
             return Ok(None);
-        };
+        }
         let write = |id: Option<LogId>| {
             // The log must continue the snapshot without a gap. Otherwise the snapshot counts as missing.
-            let after = Some(id.unwrap_or(LogId::ZERO).index).filter(|&it| it >= start.index);
-            let (last, _) = self.scan(after.ok_or(io::ErrorKind::NotFound)?)?;
+            let after = id.unwrap_or(LogId::ZERO).index;
+            if after < start.index {
+                return Err(io::ErrorKind::NotFound.into());
+            }
+            let (last, _) = self.scan(after)?;
             snapshots.write_state_aside(
                 &name,
                 &mut super::with_inert_flag(

@@ -2,10 +2,6 @@
 //!
 //! Makes sure that each write is applied only once, and that stored data belongs to this group. This code does not access the
 //! Raft node.
-//!
-//! A *position* is the log position with the data of the host, which a state machine on a disk stores with each transaction. A *split*
-//! copies a group into a new one, its *child*. The group is *frozen* and applies no writes until the *thaw*, the write that completes
-//! the split. A *fenced* write is refused if the term or the split has changed since its read.
 
 mod backup;
 mod beginning;
@@ -137,13 +133,14 @@ impl<M: Machine> Replica<M> {
             return Ok(());
         };
         let is_cluster = cluster == own.cluster || self.former_clusters.contains(&cluster);
-        match is_cluster && group == own.group || planted!(OtherOwner) {
-            true => Ok(()),
-            false => Err(ReplicaError::OtherOwner {
-                cluster,
-                group: group.0,
-            }),
+        planted!(OtherOwner => return Ok(()));
+        if is_cluster && group == own.group {
+            return Ok(());
         }
+        Err(ReplicaError::OtherOwner {
+            cluster,
+            group: group.0,
+        })
     }
 
     /// Restores the state that this host had before it stopped. A new group begins with `members`.
@@ -172,10 +169,10 @@ impl<M: Machine> Replica<M> {
     ) -> Result<(), ReplicaError> {
         self.state.replicas.clone_from(storage.first_members());
         self.state.members = members;
-        // A position can refer to a part of the file `groups`, instead of listing the groups. `mark` describes that part.
-        let mut mark = None;
+        // A position can refer to a prefix of the file `groups`, instead of listing the groups.
+        let mut prefix = None;
         if let Some(position) = self.stored_position()? {
-            mark = self.state.read_position(&mut &*position.data)?;
+            prefix = self.state.read_position(&mut &*position.data)?;
             self.check_owner(self.state.owner)?;
             self.state.owner = self.owner;
             self.state.replicas = position.conf_state;
@@ -184,16 +181,16 @@ impl<M: Machine> Replica<M> {
         let snapshot = storage.last_snapshot()?;
         if let Some(snapshot) = snapshot.filter(|it| it.last_included > self.last_applied()) {
             self.restore_file(&snapshot, (storage.id(), snapshots), ReplicaError::Io)?;
-            mark = None;
+            prefix = None;
         }
         let LogId { index, .. } = self.last_applied();
         // The log must continue the state without a gap, and must not end before it.
         if index.next() < storage.first_index()? || index > storage.last_index()? {
             return Err(ReplicaError::OtherDirectory(self.last_applied()));
         }
-        if let Some(mark) = mark {
+        if let Some(prefix) = prefix {
             self.state.groups =
-                GroupList::read_file(snapshots.files(), mark).map_err(ReplicaError::GroupFile)?;
+                GroupList::read_file(snapshots.files(), prefix).map_err(ReplicaError::GroupFile)?;
         }
         // The Raft node starts with the members of the applied state.
         storage.begin_with(self.state.replicas.clone());
@@ -335,14 +332,13 @@ impl<M: Machine> Replica<M> {
         let mut known = entries.try_for_each(|entry| self.take(entry, &mut report));
         if let Err(ReplicaError::NeedsUpgrade(reason)) = known {
             // The disk can fail first. The call that completes the earlier commands then has to return this error.
-            (self.unknown, known) = (Some(reason.into()), Ok(()));
+            self.unknown = Some(reason.into());
+            known = Ok(());
         }
         self.complete(report).and(known)
     }
 
-    /// Processes the next committed entry, and skips duplicate requests and the writes during a split. A state machine in memory
-    /// applies the command at once. A transaction on a disk has a fixed cost, so there the command waits until `complete` applies all
-    /// of them.
+    /// Processes the next committed entry. After an error, the entry does not count as applied.
     fn take(
         &mut self,
         entry: &Entry,
@@ -353,67 +349,78 @@ impl<M: Machine> Replica<M> {
         }
         match &entry.payload {
             Payload::Data(data) if data.is_empty() => {}
-            Payload::Data(data) => {
-                let command = Decoded::of(data).ok_or(ReplicaError::UnknownCommand(entry.id))?;
-                let frozen = self.state.frozen();
-                let is_write = matches!(command.content, Content::Write | Content::FencedWrite(_));
-                let is_split_completion = matches!(command.content, Content::CompleteSplit);
-                if is_write && frozen.is_some() && !planted!(PlacedFrozenWrites)
-                    || is_split_completion
-                        && frozen.is_none_or(|it| it.child != GroupId(command.id.number))
-                {
-                    // The host of a write sends it again after the split.
-                    self.state.last_applied = entry.id;
-                    return Ok(());
-                }
-                if is_write || is_split_completion {
-                    self.prepare(
-                        &Command::new(entry.id.index, written_data(data)),
-                        &entry.context,
-                    )?;
-                }
-                let id = command.id;
-                if let Some(mut split) = frozen.filter(|_| is_split_completion) {
-                    split.stage = SplitStage::Done;
-                    self.state.directed_mut().split = Some(split);
-                }
-                // The listed kinds belong to no caller, so they bypass the detection of duplicates. For all others, `admit` also drops
-                // the results that the sender no longer needs.
-                let admission = match is_split_completion
-                    || matches!(
-                        command.content,
-                        Content::Directive(_)
-                            | Content::Reset(_)
-                            | Content::ChangeCluster(ClusterChange::BeginFormats(_))
-                    ) {
-                    true => Admission::New,
-                    false => self.state.requests.admit(id, command.oldest),
-                };
-                self.repeated += u64::from(admission != Admission::New);
-                let outcome = match admission {
-                    _ if planted!(FenceRepetition) && self.refuses(entry.id, &command.content) => {
-                        RequestOutcome::Known(Some(Bytes::new()))
-                    }
-                    Admission::New => self.request(id, (entry.id, data), command.content),
-                    Admission::Pending => RequestOutcome::Repeated,
-                    Admission::Applied(result) => RequestOutcome::Known(Some(result)),
-                    Admission::Forgotten => RequestOutcome::Known(None),
-                };
-                // On a disk, even a known outcome waits, so that all outcomes are reported in the order of the log.
-                match (outcome, M::HAS_DISK) {
-                    (RequestOutcome::Known(result), false) => report(Applied { id, result }),
-                    (outcome, _) => self.pending.push(PendingRequest { id, outcome }),
-                }
-            }
+            Payload::Data(data) => self.take_command(entry, data, report)?,
             Payload::Change(change) => self.state.change(change),
         }
         self.state.last_applied = entry.id;
         Ok(())
     }
 
-    /// Passes a write to the state machine before it is applied, with the stamp and the initial state from the context of its entry.
-    /// Returns `NeedsUpgrade` if the program does not know the command or that state. The stamp is the time and the version that the
-    /// leader of a service has assigned.
+    /// Processes the command `data` of an entry, and skips duplicate requests and the writes during a split. A state machine in memory applies the command at once. A transaction on a disk has a fixed cost, so there the command waits until `complete` applies all of them.
+    #[inline]
+    fn take_command(
+        &mut self,
+        entry: &Entry,
+        data: &Bytes,
+        report: &mut impl FnMut(Applied),
+    ) -> Result<(), ReplicaError> {
+        let command = Decoded::of(data).ok_or(ReplicaError::UnknownCommand(entry.id))?;
+        let id = command.id;
+        let frozen = self.state.frozen();
+        let is_write = matches!(command.content, Content::Write | Content::FencedWrite(_));
+        let completes_split = matches!(command.content, Content::CompleteSplit);
+        // The host of such a write sends it again after the split.
+        let is_during_split = is_write && frozen.is_some();
+        planted!(PlacedFrozenWrites => let is_during_split = false);
+        // That split was completed or aborted by an earlier entry.
+        let is_outdated =
+            completes_split && frozen.is_none_or(|split| split.child != GroupId(id.number));
+        if is_during_split || is_outdated {
+            return Ok(());
+        }
+        if is_write || completes_split {
+            let write = Command::new(entry.id.index, written_data(data));
+            self.prepare(&write, &entry.context)?;
+        }
+        if let (true, Some(mut split)) = (completes_split, frozen) {
+            split.stage = SplitStage::Done;
+            self.state.directed_mut().split = Some(split);
+        }
+        // These commands have no origin, so they bypass the detection of duplicates.
+        let has_no_caller = matches!(
+            command.content,
+            Content::CompleteSplit
+                | Content::Directive(_)
+                | Content::Reset(_)
+                | Content::ChangeCluster(ClusterChange::BeginFormats(_))
+        );
+        let admission = if has_no_caller {
+            Admission::New
+        } else {
+            self.state.requests.admit(id, command.oldest)
+        };
+        self.repeated += u64::from(admission != Admission::New);
+        planted!(FenceRepetition => let admission = if self.refuses(entry.id, &command.content) {
+            Admission::Applied(Bytes::new())
+        } else {
+            admission.clone()
+        });
+        let outcome = match admission {
+            Admission::New => self.execute(id, entry.id, data, command.content),
+            Admission::Pending => RequestOutcome::Repeated,
+            Admission::Applied(result) => RequestOutcome::Known(Some(result)),
+            Admission::Forgotten => RequestOutcome::Known(None),
+        };
+        // On a disk, even a known outcome waits, so that all outcomes are reported in the order of the log.
+        match outcome {
+            RequestOutcome::Known(result) if !M::HAS_DISK => report(Applied { id, result }),
+            outcome => self.pending.push(PendingRequest { id, outcome }),
+        }
+        Ok(())
+    }
+
+    /// Passes a write to the state machine before it is applied, with the timestamp and the initial state from the context of its entry.
+    /// Returns `NeedsUpgrade` if the program does not know the command or that state.
     #[inline]
     fn prepare(&mut self, write: &Command<'_>, context: &[u8]) -> Result<(), ReplicaError> {
         if let Some(first) = Timestamp::first_state_in(context) {
@@ -430,15 +437,19 @@ impl<M: Machine> Replica<M> {
 
     /// Returns whether an entry is a fenced write that must be refused, because the term or the split has changed since its read.
     fn refuses(&self, entry: LogId, content: &Content) -> bool {
-        matches!(content, &(Content::FencedWrite(it) | Content::Response(it)) if !Period::new(entry.term, self.state.split()).admits(it))
+        let &(Content::FencedWrite(fence) | Content::Response(fence)) = content else {
+            return false;
+        };
+        !Period::new(entry.term, self.state.split()).admits(fence)
     }
 
     /// Carries out a new request, and returns the result. A write on a disk is left for later. Stores the result for later duplicates.
     /// A refused fenced write gets an empty result.
-    fn request(
+    fn execute(
         &mut self,
         id: RequestId,
-        (entry, data): (LogId, &Bytes),
+        entry: LogId,
+        data: &Bytes,
         content: Content,
     ) -> RequestOutcome {
         let index = entry.index;
@@ -490,10 +501,10 @@ impl<M: Machine> Replica<M> {
     /// [`ReplicaError::Results`] if the state machine returns a wrong number of results.
     pub fn complete(&mut self, mut report: impl FnMut(Applied)) -> Result<(), ReplicaError> {
         if self.pending_commands().is_some() {
-            // This writes the changes of a long list of groups into its file, so that the position need not contain the list.
             self.shorten_position();
         }
-        let (state, pending) = (&mut self.state, &mut self.pending);
+        let state = &mut self.state;
+        let pending = &mut self.pending;
         let mut commands = Vec::with_capacity(pending.len());
         for request in &*pending {
             if let RequestOutcome::Apply(index, data) = &request.outcome {
@@ -552,9 +563,7 @@ impl<M: Machine> Replica<M> {
         if !M::HAS_DISK {
             return Ok(None);
         }
-        if !planted!(NotDurable) {
-            self.machine.make_durable()?;
-        }
+        planted!(NotDurable => (), else self.machine.make_durable()?);
         let position = self.machine.stored_position()?;
         let position = position.map(Snapshot::decode).transpose();
         position.map_err(io::Error::other)
@@ -629,29 +638,36 @@ impl<M: Machine> Replica<M> {
         let last = snapshot.last_included;
         // A service first tries to decode a large snapshot as a stream, which needs less memory. After an error, it uses the normal
         // way.
-        if let Some(mut file) = M::IS_TYPED
-            .then(|| snapshots.read_if_large(group, last))
-            .flatten()
-        {
+        let large_file = if M::IS_TYPED {
+            snapshots.read_if_large(group, last)
+        } else {
+            None
+        };
+        if let Some(mut file) = large_file {
             let streamed = self.load(&mut file, &snapshot.conf_state, Some(last), M::load_stream);
             if streamed.is_ok() {
                 return streamed;
             }
         }
-        let file = snapshots.read(group, last);
-        let file = file.map(BufReader::new);
         // The first read happens before the state changes, so that its error still allows another attempt.
-        let file = file.and_then(|mut it| it.fill_buf().map(drop).map(|()| it));
-        let file = file.map_err(|error| match is_permanent(&error) {
-            true => ReplicaError::of_lost_state(error),
-            false => unreadable(error),
-        })?;
-        // Damage can look like another format, another owner, or a failing state machine.
-        self.restore(snapshot, file)
-            .map_err(|error| match (!M::HAS_DISK).then(check) {
-                Some(Ok(Err(damage))) => ReplicaError::of_lost_state(damage),
-                Some(Ok(Ok(_)) | Err(_)) | None => error,
-            })
+        let open = || {
+            let mut file = BufReader::new(snapshots.read(group, last)?);
+            file.fill_buf()?;
+            io::Result::Ok(file)
+        };
+        let file = match open() {
+            Ok(file) => file,
+            Err(error) if is_permanent(&error) => return Err(ReplicaError::of_lost_state(error)),
+            Err(error) => return Err(unreadable(error)),
+        };
+        let restored = self.restore(snapshot, file);
+        if restored.is_err() && !M::HAS_DISK {
+            // Damage can look like another format, another owner, or a failing state machine.
+            if let Ok(Err(damage)) = check() {
+                return Err(ReplicaError::of_lost_state(damage));
+            }
+        }
+        restored
     }
 
     /// Reads the data of the host from a snapshot, validates it, and replaces the whole state. `last` is the entry at which the
@@ -689,19 +705,23 @@ impl<M: Machine> Replica<M> {
         from: &mut dyn Read,
         load: SnapshotLoader<M>,
     ) -> Result<(), ReplicaError> {
-        // Only a backup can carry the mark `is_inert`, which disables timers and effects. A running state never has it.
-        (state.owner, state.is_inert) = (self.owner, false);
+        state.owner = self.owner;
+        // Only a backup carries this flag. For a running group, the catalog has it.
+        state.is_inert = false;
         let loaded = load(&mut self.machine, from, &state.position());
-        // A disk can be full for a while. In that case, the old state is still there.
-        loaded.map_err(|error| match M::HAS_DISK {
-            _ if is_unknown(&error) => ReplicaError::NeedsUpgrade(format!("the snapshot: {error}")),
-            true => ReplicaError::Disk(error),
-            false => ReplicaError::Io(error),
+        loaded.map_err(|error| {
+            if is_unknown(&error) {
+                ReplicaError::NeedsUpgrade(format!("the snapshot: {error}"))
+            } else if M::HAS_DISK {
+                // A disk can be full for a while. In that case, the old state is still there.
+                ReplicaError::Disk(error)
+            } else {
+                ReplicaError::Io(error)
+            }
         })?;
         // Reading to the end of a file shows whether the file has changed.
         io::copy(from, &mut io::sink())?;
         self.stored = state.last_applied;
-        // This queues a report for each group that only the old list contains.
         state.groups.report_missing_from(&self.state.groups);
         self.state = state;
         self.pending.clear();

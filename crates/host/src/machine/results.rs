@@ -6,9 +6,6 @@
 //! All replicas of a group must have the same [`Requests`]. Their clocks differ, so a replica cannot use its clock to decide when
 //! to delete a result. Instead, each command contains the number of the oldest write for which its host still waits. When a
 //! replica applies the command, it deletes the results of all earlier writes of that host.
-//!
-//! A *route* is the origin of the writes that a host sends to a placed group (a shard) through its router. `grow_map` and `grow_queue`
-//! return their collection, and grow a small one by only one element.
 
 use std::collections::VecDeque;
 
@@ -127,11 +124,16 @@ impl Requests {
             Entry::Vacant(vacant) => vacant.insert(Session::new(id.origin.start)),
             Entry::Occupied(occupied) => occupied.into_mut(),
         };
-        if session.start > id.origin.start && !planted!(OldProcess) {
+        let is_earlier_run = id.origin.start < session.start;
+        planted!(OldProcess => let is_earlier_run = false);
+        if is_earlier_run {
             // The process that has sent the write has ended.
             return Admission::Forgotten;
         }
-        if session.start < id.origin.start && !planted!(NewProcess) {
+        let is_later_run = id.origin.start > session.start;
+        planted!(NewProcess => let is_later_run = false);
+        if is_later_run {
+            // Each run counts its writes from 0.
             *session = Session::new(id.origin.start);
         }
         session.finish_before(oldest);
@@ -143,10 +145,14 @@ impl Requests {
             grow_queue(&mut session.results).resize(position + 1, ResultSlot::Unknown);
         }
         match &mut session.results[position] {
-            ResultSlot::Applied(_) if planted!(RepeatedWrite) => Admission::New,
-            ResultSlot::Pending if planted!(SameBatch) => Admission::New,
-            ResultSlot::Applied(result) => Admission::Applied(result.clone()),
-            ResultSlot::Pending => Admission::Pending,
+            ResultSlot::Applied(result) => {
+                planted!(RepeatedWrite => return Admission::New);
+                Admission::Applied(result.clone())
+            }
+            ResultSlot::Pending => {
+                planted!(SameBatch => return Admission::New);
+                Admission::Pending
+            }
             unknown @ ResultSlot::Unknown => {
                 *unknown = ResultSlot::Pending;
                 Admission::New
@@ -175,9 +181,9 @@ impl Requests {
         let former = self.origins.iter_mut();
         let former = former.filter(|(id, it)| !it.results.is_empty() && !is_member(**id));
         let mut former: Vec<&mut Session> = former.map(|(_, session)| session).collect();
-        // This is the number of sessions to clear. They keep their raised `oldest`, so that their old writes are never applied again.
-        let kept = former.len().saturating_sub(MAX_FORMER);
-        for session in former.drain(..kept) {
+        let excess = former.len().saturating_sub(MAX_FORMER);
+        for session in former.drain(..excess) {
+            // The session keeps its raised `oldest`, so that its old writes are never applied again.
             session.finish_before(session.oldest + session.results.len() as u64);
             session.results = VecDeque::new();
         }
@@ -194,7 +200,7 @@ impl Requests {
         }
     }
 
-    /// Returns the replicas and the routes whose results need much room. These have more than `KEPT_RESULT_BYTES` in the encoding,
+    /// Returns the replicas and the routers whose results need much room. These have more than `KEPT_RESULT_BYTES` in the encoding,
     /// which adds 8 bytes to each result.
     pub(super) fn large_origins(&self) -> Vec<ReplicaId> {
         let size = |slot: &ResultSlot| match slot {
@@ -204,8 +210,8 @@ impl Requests {
         let large = self
             .origins
             .iter()
-            .filter(|it| it.1.results.iter().map(size).sum::<usize>() > KEPT_RESULT_BYTES);
-        large.map(|it| ReplicaId(*it.0)).collect()
+            .filter(|(_, session)| session.results.iter().map(size).sum::<usize>() > KEPT_RESULT_BYTES);
+        large.map(|(&id, _)| ReplicaId(id)).collect()
     }
 
     /// Returns the stored results of one run of a host.

@@ -2,9 +2,6 @@
 //!
 //! It works in steps, and returns to the engine after each of them. So the engine sees its progress, and can make it pause.
 //! Only the [stream](super::streaming) of a large service is one long step.
-//!
-//! The *history* of a service is its last snapshot and the entries after it. It has to stay while an upgrade makes the state lack
-//! fields of another program version. To *set it aside* means to copy it into a file for the operator.
 
 use std::io::{self, Cursor, Read};
 use std::sync::Arc;
@@ -40,14 +37,14 @@ pub(crate) struct Saving {
     /// `None` before the first step.
     file: Option<(Partial<AnyFiles>, Writing)>,
     service: Option<ServiceSave>,
-    inspection: Arc<EncodingMonitor>,
+    monitor: Arc<EncodingMonitor>,
 }
 
 struct ServiceSave {
     history: History,
-    lacks: LossSummary,
-    leave: ReplacementReasons,
-    inspection: Arc<EncodingMonitor>,
+    summary: LossSummary,
+    reasons: ReplacementReasons,
+    monitor: Arc<EncodingMonitor>,
 }
 
 pub(crate) enum SaveStep {
@@ -57,25 +54,25 @@ pub(crate) enum SaveStep {
 
 impl Saving {
     /// Prepares to write a copy of a state. For a service, `service` contains its history, and the values that the copy lacks. If the
-    /// history has to stay, the file becomes a provisional snapshot, which begins with a preface. `leave` contains the reasons for
+    /// history has to stay, the file becomes a provisional snapshot, which begins with a preface. `reasons` contains the reasons for
     /// which the history may be replaced early.
     pub(super) fn new(
         (snapshot, mut content): StateCopy,
         service: Option<(History, LossRecord)>,
-        leave: ReplacementReasons,
-        inspection: Arc<EncodingMonitor>,
+        reasons: ReplacementReasons,
+        monitor: Arc<EncodingMonitor>,
     ) -> Box<Self> {
         let mut of_service = None;
         if let Some((history, record)) = service {
-            let lacks = record.lacks;
-            if lacks.keeps_history(leave) {
+            let summary = record.summary;
+            if summary.keeps_history(reasons) {
                 content = Box::new(Cursor::new(History::preface(&snapshot, record)).chain(content));
             }
             of_service = Some(ServiceSave {
                 history,
-                lacks,
-                leave,
-                inspection: Arc::clone(&inspection),
+                summary,
+                reasons,
+                monitor: Arc::clone(&monitor),
             });
         }
         Box::new(Self {
@@ -83,7 +80,7 @@ impl Saving {
             content: WithChecksum::new(content),
             file: None,
             service: of_service,
-            inspection,
+            monitor,
         })
     }
 
@@ -98,31 +95,31 @@ impl Saving {
         check_running()?;
         let start = (pace.now)();
         let is_over = || check_running().is_err() || (pace.now)() - start >= pace.tick;
-        // Only the snapshot of the catalog may use the reserved disk space. `writing` counts this snapshot as in progress until it is
-        // dropped.
+        // Only the snapshot of the catalog may use the reserved disk space. The guard `writing` counts this snapshot as in progress.
         let (mut file, writing) = match self.file.take() {
             Some(file) => file,
             None => (snapshots.begin_with(group == CATALOG)?, snapshots.writing()),
         };
-        let (end, mut piece) = (file.size_bytes() + file.bytes_until_sync(), Vec::new());
+        let end = file.size_bytes() + file.bytes_until_sync();
+        let mut chunk = Vec::new();
         let mut has_ended = false;
         while !has_ended && file.size_bytes() < end {
             // Most snapshots are small.
             let size = (4 * file.size_bytes()).clamp(FIRST_CHUNK_BYTES, CHUNK_BYTES as u64);
-            piece.resize(size.min(file.bytes_until_sync()) as usize, 0);
+            chunk.resize(size.min(file.bytes_until_sync()) as usize, 0);
             let mut length = 0;
-            while !has_ended && length < piece.len() {
-                match self.content.read(&mut piece[length..]) {
+            while !has_ended && length < chunk.len() {
+                match self.content.read(&mut chunk[length..]) {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     Err(error) => {
                         // The reader of a large service fails on purpose, and leaves a stream that writes the rest. Without one, the
                         // error is real.
-                        let stream = self.inspection.take_stream().ok_or(error)?;
-                        file.append(&piece[..std::mem::take(&mut length)])?;
+                        let stream = self.monitor.take_stream().ok_or(error)?;
+                        file.append(&chunk[..std::mem::take(&mut length)])?;
                         let to_file = ToFile {
                             file: &mut file,
                             checksum: self.content.hasher(),
-                            inspection: &self.inspection,
+                            monitor: &self.monitor,
                             pace,
                             check_running,
                         };
@@ -132,9 +129,9 @@ impl Saving {
                 }
                 has_ended = self.content.is_finished() || is_over();
             }
-            file.append(&piece[..length])?;
+            file.append(&chunk[..length])?;
         }
-        self.inspection.set_written(file.size_bytes());
+        self.monitor.set_written(file.size_bytes());
         if !self.content.is_finished() {
             self.file = Some((file, writing));
             return Ok(SaveStep::Unfinished(self));
@@ -152,22 +149,25 @@ impl ServiceSave {
     /// Gives the complete snapshot file of a service its name. The snapshot is only provisional if the history has to stay. Otherwise
     /// it replaces the history, which is first set aside if the snapshot lacks some of its values.
     fn finish(self, file: Partial<AnyFiles>, snapshot: Snapshot) -> io::Result<Saved> {
-        let (history, last) = (&self.history, snapshot.last_included);
+        let history = &self.history;
+        let last = snapshot.last_included;
         let group = history.log.id();
-        if self.lacks.keeps_history(self.leave) {
+        if self.summary.keeps_history(self.reasons) {
             let id = history.provisional_id(last.index);
             file.finish(group, id)?;
-            // The next snapshot also removes these files.
+            // An error does no harm, because the next snapshot also removes these files.
             drop(history.snapshots.remove_provisional(group, Some(id)));
             return Ok(Saved::Provisional);
         }
-        // This comes first, because the new file can have the name of the earlier one.
-        if let Some(label) = self.label()?.filter(|_| !planted!(ServiceNotSetAside)) {
-            history.set_aside(&label, last.index, &self.inspection)?;
+        let label = self.label()?;
+        planted!(ServiceNotSetAside => let label = None::<String>);
+        // The history is copied first, because the new file can have the name of the earlier one.
+        if let Some(label) = label {
+            history.set_aside(&label, last.index, &self.monitor)?;
         }
         file.finish(group, last)?;
         // The stored data no longer has the lost fields, so their record is cleared.
-        history.losses.replaced(self.lacks);
+        history.losses.replaced(self.summary);
         Ok(Saved::File(snapshot))
     }
 
@@ -175,10 +175,10 @@ impl ServiceSave {
     /// if the program has lost values, and once for each field that changes in its encoding.
     fn label(&self) -> io::Result<Option<String>> {
         let group = self.history.log.id();
-        if self.lacks.needs_copy() {
+        if self.summary.needs_copy() {
             return Ok(Some(format!("before-upgrade-{group}")));
         }
-        let Some(EncodingFlaw::Changes(mismatch)) = self.inspection.flaw() else {
+        let Some(EncodingFlaw::Changes(mismatch)) = self.monitor.flaw() else {
             return Ok(None);
         };
         // A cache that is not encoded changes in each snapshot.
@@ -186,6 +186,9 @@ impl ServiceSave {
             "before-change-{group}-{:08x}",
             crc32fast::hash(mismatch.field.as_bytes())
         );
-        Ok((!self.history.snapshots.has_set_aside(&label)?).then_some(label))
+        if self.history.snapshots.has_set_aside(&label)? {
+            return Ok(None);
+        }
+        Ok(Some(label))
     }
 }

@@ -10,20 +10,20 @@ use parking_lot::Mutex;
 use super::losses::Losses;
 
 const TIMESTAMP_BYTES: usize = 8 + 4 + 8;
-/// Precedes the lineage. No first state begins so, because its version is at least 1.
+/// Precedes the lineage. No initial state begins so, because its version is at least 1.
 const LINEAGE: &[u8] = &[0; 4];
 
 /// The time and the version of a group. The leader puts them into the context of an entry, and they apply from this entry on.
 ///
-/// In the first such entry, the [first state](ServiceSchedule::first_state) follows the stamp. Earlier releases ignore it, and the lineage.
+/// In the first such entry, the [initial state](ServiceSchedule::first_state) follows the timestamp. Earlier releases ignore it, and the lineage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timestamp {
     /// The milliseconds since 1970.
     pub time: u64,
     /// The version that all members have.
     pub version: u32,
-    /// The milliseconds that the monotonic clock of the leader has counted since its last stamp, or since its election. The sum of all
-    /// stamps measures the age of keys, because a wall clock can stand still and then jump.
+    /// The milliseconds that the monotonic clock of the leader has counted since its last timestamp, or since its election. The sum of all
+    /// timestamps measures the age of idempotency keys, because a wall clock can stand still and then jump.
     pub passed: u64,
     /// A random number of the leader, for this group and this term. A recovery or a restore can repeat an index and a time, but not this.
     pub lineage: u64,
@@ -32,8 +32,10 @@ pub struct Timestamp {
 impl Timestamp {
     /// Encodes the context of an entry. `first_state` is the initial state of the service, or empty if the entry does not carry it.
     pub(crate) fn encode(self, first_state: &[u8]) -> Bytes {
-        let (time, passed) = (self.time.to_le_bytes(), self.passed.to_le_bytes());
-        let (version, lineage) = (self.version.to_le_bytes(), self.lineage.to_le_bytes());
+        let time = self.time.to_le_bytes();
+        let version = self.version.to_le_bytes();
+        let passed = self.passed.to_le_bytes();
+        let lineage = self.lineage.to_le_bytes();
         let parts = [&time, &version[..], &passed, LINEAGE, &lineage, first_state];
         parts.concat().into()
     }
@@ -44,18 +46,23 @@ impl Timestamp {
         let split = extras
             .strip_prefix(LINEAGE)
             .and_then(<[u8]>::split_first_chunk);
-        split.map_or((0, extras), |it| (u64::from_le_bytes(*it.0), it.1))
+        match split {
+            Some((lineage, rest)) => (u64::from_le_bytes(*lineage), rest),
+            None => (0, extras),
+        }
     }
 
-    /// Returns the initial state of the service, if it follows the stamp in the context of an entry.
+    /// Returns the initial state of the service, if it follows the timestamp in the context of an entry.
     pub(crate) fn first_state_in(context: &[u8]) -> Option<&[u8]> {
-        Some(Self::extras_in(context).1).filter(|it| !it.is_empty())
+        let (_, state) = Self::extras_in(context);
+        (!state.is_empty()).then_some(state)
     }
 
-    /// Decodes the stamp in the context of an entry, or returns `None` if there is none. A missing `passed` or `lineage` is 0.
+    /// Decodes the timestamp in the context of an entry, or returns `None` if there is none. A missing `passed` or `lineage` is 0.
     pub(crate) fn decode(mut context: &[u8]) -> Option<Self> {
+        let (lineage, _) = Self::extras_in(context);
         Some(Self {
-            lineage: Self::extras_in(context).0,
+            lineage,
             time: context.try_get_u64_le().ok()?,
             version: context.try_get_u32_le().ok()?,
             passed: context.try_get_u64_le().unwrap_or(0),
@@ -80,7 +87,7 @@ pub(crate) type NeedsVersion = Arc<dyn Fn(&[u8]) -> u32 + Send + Sync>;
 
 pub(crate) type HasKey = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
-/// The properties of a service that never change.
+/// The constants and the functions with which the host handles a service without knowing its type.
 #[derive(Clone)]
 pub struct ServiceHooks {
     /// The version of the program.
@@ -91,7 +98,7 @@ pub struct ServiceHooks {
     pub noop_command: Bytes,
     /// Returns the version that a command needs.
     pub needs: NeedsVersion,
-    /// Returns whether a command has a key.
+    /// Returns whether a command has an idempotency key.
     pub has_key: HasKey,
     /// Compares results and states whose bytes differ.
     pub is_same: IsSame,
@@ -173,7 +180,7 @@ pub struct EncodingMonitor {
 }
 
 impl EncodingMonitor {
-    /// Creates an inspection with which a state above `max_bytes` is streamed instead of being encoded in memory. The reader of such a
+    /// Creates a monitor with which a state above `max_bytes` is streamed instead of being encoded in memory. The reader of such a
     /// snapshot returns an error, and the caller then has to call `take_stream`.
     pub(crate) fn streaming(max_bytes: u64) -> Arc<Self> {
         Arc::new(Self {
@@ -224,11 +231,11 @@ impl EncodingMonitor {
 #[test]
 fn the_released_bytes_stay() {
     use crate::testing::samples;
-    let stamp = Timestamp {
+    let timestamp = Timestamp {
         time: 1,
         version: 2,
         passed: 3,
         lineage: 4,
     };
-    samples::pin_bytes("stamp", &[stamp.encode(b""), stamp.encode(b"state")]);
+    samples::pin_bytes("stamp", &[timestamp.encode(b""), timestamp.encode(b"state")]);
 }

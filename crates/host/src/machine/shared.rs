@@ -1,10 +1,6 @@
 //! The replica of a group, which the jobs of the engine change and the handles read.
 //!
 //! All calls of the user's state machine go through this file, which turns their panics into errors.
-//!
-//! The *history* of a service is its last snapshot and the entries after it. During an upgrade, the state can lack fields of another
-//! program version, which only the history has. A *position* is the log position with the data of the host, which a state machine on a
-//! disk stores with each transaction.
 
 use std::any::Any;
 use std::io::{self, Read};
@@ -52,7 +48,7 @@ pub(crate) struct StateSummary {
     pub(crate) large_origins: Vec<ReplicaId>,
     /// Only the first group has a list of groups.
     pub(crate) groups: Option<Box<GroupListChanges>>,
-    /// The rules of a service that was just opened.
+    /// The hooks of a service that was just opened.
     pub(crate) rules: Option<Box<ServiceHooks>>,
     /// `None` if the state machine is no service, its results are not compared, and it knows all commands.
     pub(crate) findings: Option<Box<TaskOutput>>,
@@ -103,7 +99,7 @@ pub(crate) trait AnyReplica: Send + Sync {
     /// Returns a copy of any state. A service also returns its history, and what the copy lacks.
     fn capture(
         &self,
-        inspection: Arc<EncodingMonitor>,
+        monitor: Arc<EncodingMonitor>,
     ) -> io::Result<(StateCopy, Option<(History, LossRecord)>)>;
     /// Returns the first voters of another group, if this state lists it and is not being changed.
     fn first_voters(&self, group: GroupId) -> Option<Bytes>;
@@ -146,13 +142,14 @@ struct ReplicaSlot<M> {
 impl<M: Machine> ReplicaSlot<M> {
     /// Returns the replica, unless it was dropped, or a failed change may have left it incomplete.
     fn get(&self) -> Option<&Replica<M>> {
-        self.replica.as_ref().filter(|_| self.is_intact)
+        if self.is_intact { self.replica.as_ref() } else { None }
     }
 
     /// Returns false while a service lacks values that another version of its program has stored.
     fn is_complete(&self) -> bool {
-        let lacks = self.history.as_ref().map(|it| it.losses.summary());
-        !lacks.is_some_and(LossSummary::is_incomplete) || planted!(ServiceIncompleteCopy)
+        planted!(ServiceIncompleteCopy => return true);
+        let losses = self.history.as_ref().map(|history| history.losses.summary());
+        !losses.is_some_and(LossSummary::is_incomplete)
     }
 
     /// Collects the data for the consistency checks after a task, and the next timer of a service. Returns `None` if nothing needs
@@ -177,17 +174,18 @@ impl<M: Machine> ReplicaSlot<M> {
         }
         let mut findings = Box::<TaskOutput>::default();
         self.change(|replica| {
-            let results = replica.results.as_mut().filter(|_| has_results);
-            findings.results = results.map(Items::take);
+            if has_results {
+                findings.results = replica.results.as_mut().map(Items::take);
+            }
             // The last entry has requested a comparison of the states. The state machine can choose other data than its snapshot for
             // it.
             if replica.verified.take() == Some(replica.last_applied().index) && is_compared {
-                let inspection = Arc::<EncodingMonitor>::default();
+                let monitor = Arc::<EncodingMonitor>::default();
                 let chosen = guarded(|| replica.machine().chosen_data()).transpose();
                 findings.is_chosen = chosen.is_some();
-                let snapshot = || replica.machine().save_inspected(Arc::clone(&inspection));
+                let snapshot = || replica.machine().save_inspected(Arc::clone(&monitor));
                 let copy = chosen.unwrap_or_else(|| guarded(snapshot));
-                findings.copy = Some((copy.map(|it| Box::new(Guarded(it)) as _), inspection));
+                findings.copy = Some((copy.map(|it| Box::new(Guarded(it)) as _), monitor));
             }
             findings.schedule = is_service.then(|| replica.machine().agenda().into());
             Ok(())
@@ -203,7 +201,7 @@ impl<M: Machine> ReplicaSlot<M> {
     ) -> Result<StateSummary, ReplicaError> {
         let findings = self.findings(has_results, unknown)?;
         let replica = self.replica.as_mut().ok_or_else(stopped)?;
-        let news = replica.take_group_changes(self.id);
+        let changes = replica.take_group_changes(self.id);
         Ok(StateSummary {
             last_applied: replica.last_applied(),
             members: Arc::clone(replica.members()),
@@ -212,7 +210,7 @@ impl<M: Machine> ReplicaSlot<M> {
             directed: replica.directed(),
             large_origins: replica.large_origins(),
             findings,
-            groups: (news != GroupListChanges::default()).then(|| Box::new(news)),
+            groups: (changes != GroupListChanges::default()).then(|| Box::new(changes)),
         })
     }
 
@@ -225,8 +223,10 @@ impl<M: Machine> ReplicaSlot<M> {
         if let Some((place, message)) = self.panic.as_deref().cloned() {
             return Err(ReplicaError::Panicked { place, message });
         }
-        let replica = self.replica.as_mut().filter(|_| self.is_intact);
-        let replica = replica.ok_or_else(stopped)?;
+        if !self.is_intact {
+            return Err(stopped().into());
+        }
+        let replica = self.replica.as_mut().ok_or_else(stopped)?;
         let changed = catch_unwind(AssertUnwindSafe(|| change(replica))).unwrap_or_else(|panic| {
             let mut message = panic_message(&*panic).to_owned();
             let place = match replica.pending_commands() {
@@ -332,8 +332,10 @@ impl<M: Machine> SharedReplica<M> {
 
     /// Returns the replica, unless it must not be read. That is the case if it was dropped, may be incomplete, or has diverged.
     fn readable<'a>(&self, slot: &'a ReplicaSlot<M>) -> Option<&'a Replica<M>> {
+        if self.is_sealed.load(Ordering::Relaxed) {
+            return None;
+        }
         slot.get()
-            .filter(|_| !self.is_sealed.load(Ordering::Relaxed))
     }
 
     /// Takes a snapshot with `save`. Fails while the program lacks values of another version, because the copy would lose them.
@@ -392,7 +394,8 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
             let rules = machine.rules();
             let history = rules.as_ref().map(|it| opening.history(it));
             let (replica, storage) = while_opening(|| opening.open(machine, history.as_ref()))?;
-            (slot.replica, slot.history) = (Some(replica), history.map(Box::new));
+            slot.replica = Some(replica);
+            slot.history = history.map(Box::new);
             let mut summary = slot.summary(false, None).map_err(OpenError::State)?;
             summary.rules = rules.map(Box::new);
             Ok((storage, summary))
@@ -408,7 +411,8 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     ) -> Result<StateSummary, ReplicaError> {
         let report = |write: Applied| {
             steps.add();
-            let is_own = write.id.origin == origin || planted!(OtherOrigin);
+            let is_own = write.id.origin == origin;
+            planted!(OtherOrigin => let is_own = true);
             // The writes that any host has routed to this placed group are collected too, because their hosts may need an answer from
             // this one.
             if is_own || write.id.origin.is_route() {
@@ -507,26 +511,27 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     fn backup(&self) -> io::Result<Box<dyn Read + Send>> {
         let slot = self.slot.read();
         let replica = self.readable(&slot);
-        match slot.history.as_ref().filter(|_| !slot.is_complete()) {
-            Some(history) => Ok(Box::new(
-                history.backup(replica.ok_or_else(stopped)?.last_applied().index)?,
-            )),
-            None => Ok(copy_of(replica, M::save)?.1),
+        match &slot.history {
+            Some(history) if !slot.is_complete() => {
+                let last = replica.ok_or_else(stopped)?.last_applied().index;
+                Ok(Box::new(history.backup(last)?))
+            }
+            Some(_) | None => copy_of(replica, M::save).map(|(_, content)| content),
         }
     }
 
     fn capture(
         &self,
-        inspection: Arc<EncodingMonitor>,
+        monitor: Arc<EncodingMonitor>,
     ) -> io::Result<(StateCopy, Option<(History, LossRecord)>)> {
         let slot = self.slot.read();
-        let copy = copy_of(self.readable(&slot), |it| it.save_inspected(inspection))?;
+        let copy = copy_of(self.readable(&slot), |it| it.save_inspected(monitor))?;
         let history = slot.history.as_deref();
         Ok((copy, history.map(|it| (it.clone(), it.losses.record()))))
     }
 
     fn first_voters(&self, group: GroupId) -> Option<Bytes> {
-        // This does not wait for a change in progress, but returns `None`.
+        // A change in progress can take long, and the caller must not block.
         self.slot.try_read()?.get()?.first_voters_of(group)
     }
 

@@ -4,11 +4,7 @@
 //! last applied entry, and the sizes of the two parts that follow. The first part contains the results of writes. The second part
 //! contains up to three JSON values in a row: the members, the groups, and [`Extras`]. Older releases ignore the third value.
 //!
-//! Only a position can have version 2. It lists no groups, and refers to [their file](super::group_file) instead.
-//!
-//! A *position* is this data as a state machine on a disk stores it with each transaction. A *placed* group is a shard, and the
-//! *catalog* is the group that manages them. It can *adopt* a group that ran on all hosts. A *census* lists the hosts and the groups
-//! that a recovery has found.
+//! Only the position, which a state machine on a disk stores with each transaction, can have version 2. It lists no groups, and refers to [their file](super::group_file) instead.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -58,7 +54,7 @@ pub(crate) struct ReplicatedState {
     pub(crate) owner: Option<Owner>,
     pub(crate) roles: Option<Arc<Roles>>,
     pub(crate) directed: Option<Arc<Directed>>,
-    /// Only a backup has this [mark](super::inert).
+    /// Only a backup has this [flag](super::inert).
     pub(super) is_inert: bool,
 }
 
@@ -113,26 +109,28 @@ impl ReplicatedState {
                 let (roles, members) = self.roles_mut();
                 roles.change_role(members, change)
             }
-            // This completes the removal of a member that has no placed replicas left.
+            // A removed member leaves only when it has no placed replicas left.
             ClusterChange::Release(name, index) => {
                 let (roles, members) = self.roles_mut();
                 roles.release(members, &name, index)
             }
             ClusterChange::KeepVoters(count) => {
-                self.roles_mut().0.voters = count;
+                let (roles, _) = self.roles_mut();
+                roles.voters = count;
                 true
             }
             ClusterChange::EnableFencedWrites => {
-                self.roles_mut().0.has_fenced_writes = true;
+                let (roles, _) = self.roles_mut();
+                roles.has_fenced_writes = true;
                 true
             }
-            // This ends an upgrade: hosts may store these formats from now on.
+            // The upgrade is over: hosts may store these formats from now on.
             ClusterChange::BeginFormats(formats) => {
                 let (roles, _) = self.roles_mut();
                 roles.formats = roles.formats.with(formats);
                 true
             }
-            // This promotes a learner, demotes a voter, or does both at once.
+            // A learner is promoted, a voter is demoted, or both.
             ClusterChange::Exchange(exchange) => {
                 let (roles, members) = self.roles_mut();
                 roles.exchange(members, exchange)
@@ -143,7 +141,8 @@ impl ReplicatedState {
                     && ids.deleted.range(RESERVED).next().is_none();
                 if are_free && self.members.known.keys().all(|&it| it.masked() == it) {
                     self.create_group(CATALOG);
-                    self.roles_mut().0.has_placement = true;
+                    let (roles, _) = self.roles_mut();
+                    roles.has_placement = true;
                 }
                 self.belongs_to_catalog(CATALOG)
             }
@@ -210,11 +209,8 @@ impl ReplicatedState {
             let is_member =
                 |id: ReplicaId| id.is_route() || id.node().is_some_and(|id| new.contains(id));
             self.requests.forget_former(|id| is_member(ReplicaId(id)));
-            if !planted!(SnapshotReplicas) {
-                self.replicas = new.to_conf_state();
-            }
+            planted!(SnapshotReplicas => (), else self.replicas = new.to_conf_state());
         }
-        // This records the names and the addresses of the added replicas.
         Arc::make_mut(&mut self.members).changed(change);
     }
 
@@ -226,17 +222,17 @@ impl ReplicatedState {
         if let Some(target) = reset.target {
             self.directed_mut().target = Some((target, index));
         }
-        if let Some(census) = reset.cluster {
-            self.continue_on(reset.voter.member_host(), &census);
-            self.keep_groups(&census);
+        if let Some(inventory) = reset.cluster {
+            self.continue_on(reset.voter.member_host(), &inventory);
+            self.keep_groups(&inventory);
         }
     }
 
     /// Adds the hosts that have survived a recovery to the known members. Makes `voter` a wanted member that is neither a learner nor
     /// draining, so that the only voter keeps its vote.
-    fn continue_on(&mut self, voter: HostId, census: &ClusterInventory) {
+    fn continue_on(&mut self, voter: HostId, inventory: &ClusterInventory) {
         let members = Arc::make_mut(&mut self.members);
-        for (&id, member) in &census.hosts {
+        for (&id, member) in &inventory.hosts {
             members.known.entry(id).or_insert_with(|| member.clone());
         }
         if let Some(Member { name, .. }) = members.known.get(&voter) {
@@ -249,21 +245,21 @@ impl ReplicatedState {
     }
 
     /// Makes the list of groups match those that the remaining hosts have. A group without any data gets new first voters when it is opened.
-    fn keep_groups(&mut self, census: &ClusterInventory) {
+    fn keep_groups(&mut self, inventory: &ClusterInventory) {
         let mut others = BTreeSet::from_iter(self.groups.ids().created.keys().copied());
-        for (voters, id) in census
+        for (voters, id) in inventory
             .groups
             .iter()
             .flat_map(|(voters, ids)| ids.iter().map(move |id| (voters, id)))
         {
-            // This adds a group that a host has but the list lacks. `forget` first removes a record that it was adopted.
+            // A host can have a group that the list lacks, or lists as adopted. `forget` removes the latter record.
             if !others.remove(id) && !voters.is_empty() && !self.groups.ids().deleted.contains(id) {
                 self.groups.forget(*id);
                 self.groups.set(*id, ListedState::Created(voters.clone()));
             }
         }
         // No remaining host has these groups. A lost catalog is created again at once.
-        for id in others.into_iter().filter(|it| !census.adopted.contains(it)) {
+        for id in others.into_iter().filter(|it| !inventory.adopted.contains(it)) {
             self.groups.forget(id);
             if id == CATALOG && self.belongs_to_catalog(CATALOG) {
                 self.create_group(CATALOG);
@@ -295,10 +291,10 @@ impl ReplicatedState {
             None => (VERSION, self.groups.ids()),
         };
         let mut requests = Vec::new();
-        match planted!(SnapshotResults) {
-            true => Requests::default().encode(&mut requests),
-            false => self.requests.encode(&mut requests),
-        }
+        planted!(
+            SnapshotResults => Requests::default().encode(&mut requests),
+            else self.requests.encode(&mut requests)
+        );
         let mut members = serde_json::to_vec(&*self.members).expect("all keys are text");
         let numbers = |voters: &[NodeId]| Vec::from_iter(voters.iter().map(|it| it.get()));
         let groups = SortedMap::from_iter(ids.created.iter().map(|(id, it)| (id, numbers(it))));
@@ -324,11 +320,14 @@ impl ReplicatedState {
     /// Reads the data that [`to_bytes`](Self::to_bytes) has written. Refuses data that refers to the file `groups`, because a snapshot
     /// must contain the whole list.
     pub(crate) fn read(&mut self, from: &mut dyn Read) -> Result<(), ReplicaError> {
-        let mark = self.read_position(from)?;
-        mark.map_or(Ok(()), |_| Err(ReplicaError::UnknownSnapshot))
+        let prefix = self.read_position(from)?;
+        if prefix.is_some() {
+            return Err(ReplicaError::UnknownSnapshot);
+        }
+        Ok(())
     }
 
-    /// Reads the data of a position. Returns a mark if the list of groups still has to be read from its file.
+    /// Reads the data of a position. Returns a prefix of the file `groups` if the list of groups still has to be read from there.
     pub(super) fn read_position(
         &mut self,
         from: &mut dyn Read,
@@ -350,10 +349,10 @@ impl ReplicatedState {
             // The memory grows with the data that exist, not with the claimed length.
             let mut part = Vec::new();
             let mut read = (&mut *from).take(length.min(MAX_PART_BYTES));
-            match read.read_to_end(&mut part)? as u64 == length {
-                true => Ok(part),
-                false => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
+            if read.read_to_end(&mut part)? as u64 != length {
+                return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
             }
+            Ok(part)
         };
         let requests = Requests::decode(part(lengths[0])?.into());
         self.requests = requests.ok_or(ReplicaError::UnknownSnapshot)?;
@@ -362,8 +361,11 @@ impl ReplicatedState {
         if extras.file.is_some() != (version == VERSION_WITH_FILE) {
             return Err(ReplicaError::UnknownSnapshot);
         }
-        (self.members, self.is_inert) = (Arc::new(members), extras.is_inert);
-        (self.owner, self.roles, self.directed) = (extras.owner, extras.roles, extras.directed);
+        self.members = Arc::new(members);
+        self.is_inert = extras.is_inert;
+        self.owner = extras.owner;
+        self.roles = extras.roles;
+        self.directed = extras.directed;
         self.groups = GroupList::default();
         groups
             .into_iter()
@@ -380,7 +382,7 @@ impl ReplicatedState {
                     .into_iter()
                     .map(|id| (id, ListedState::Adopted)),
             )
-            .for_each(|(id, fate)| self.groups.set(id, fate));
+            .for_each(|(id, listed)| self.groups.set(id, listed));
         self.last_applied = last_applied;
         Ok(extras.file)
     }

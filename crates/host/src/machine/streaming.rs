@@ -29,7 +29,7 @@ pub(crate) fn pause_after(work: Duration, tick: Duration) -> Duration {
 pub(super) struct ToFile<'a> {
     pub(super) file: &'a mut Partial<AnyFiles>,
     pub(super) checksum: &'a mut crc32fast::Hasher,
-    pub(super) inspection: &'a EncodingMonitor,
+    pub(super) monitor: &'a EncodingMonitor,
     pub(super) pace: &'a SnapshotPacer<'a>,
     pub(super) check_running: &'a dyn Fn() -> io::Result<()>,
 }
@@ -48,7 +48,8 @@ impl ToFile<'_> {
     /// Lets `stream` write the rest of the snapshot into the file. An error of the disk takes precedence, and does not count as a flaw
     /// of the state.
     pub(super) fn run(self, stream: SnapshotRest) -> io::Result<()> {
-        let (start, paused_at) = (self.file.size_bytes(), (self.pace.now)());
+        let start = self.file.size_bytes();
+        let paused_at = (self.pace.now)();
         let mut spool = FileSpool {
             to: self,
             start,
@@ -56,12 +57,13 @@ impl ToFile<'_> {
             paused_at,
             error: None,
         };
-        let inspection = spool.to.inspection;
-        let result = stream(&mut spool, inspection);
-        spool.error.map_or(result, |error| {
-            spool.to.inspection.set_flaw(None);
-            Err(error)
-        })
+        let monitor = spool.to.monitor;
+        let result = stream(&mut spool, monitor);
+        let Some(error) = spool.error else {
+            return result;
+        };
+        monitor.set_flaw(None);
+        Err(error)
     }
 }
 
@@ -84,17 +86,17 @@ impl Write for FileSpool<'_> {
         self.attempt(|Self { to, paused_at, .. }| {
             // `append` calls fsync after each fixed number of bytes. A write ends there, so that it can then pause for the log.
             let until_sync = to.file.bytes_until_sync();
-            let piece = &bytes[..bytes.len().min(until_sync as usize)];
-            to.file.append(piece)?;
-            to.checksum.update(piece);
-            to.inspection.set_written(to.file.size_bytes());
-            if piece.len() as u64 == until_sync {
-                if to.inspection.yields.load(Ordering::Relaxed) {
+            let chunk = &bytes[..bytes.len().min(until_sync as usize)];
+            to.file.append(chunk)?;
+            to.checksum.update(chunk);
+            to.monitor.set_written(to.file.size_bytes());
+            if chunk.len() as u64 == until_sync {
+                if to.monitor.yields.load(Ordering::Relaxed) {
                     (to.pace.pause)(pause_after((to.pace.now)() - *paused_at, to.pace.tick));
                 }
                 *paused_at = (to.pace.now)();
             }
-            Ok(piece.len())
+            Ok(chunk.len())
         })
     }
 
@@ -109,7 +111,7 @@ impl Read for FileSpool<'_> {
             let length = (to.file.size_bytes() - *offset).min(buffer.len() as u64) as usize;
             to.file.read_at(&mut buffer[..length], *offset)?;
             // The encoder reads its bytes back to check them. This shows that the job does not hang.
-            to.inspection.steps.add();
+            to.monitor.steps.add();
             *offset += length as u64;
             Ok(length)
         })

@@ -1,17 +1,13 @@
 //! What the replicas of one group tell each other outside of the log, and what follows from it.
 //!
 //! A replica sends its [`DigestReport`] to the others: the version of its program, and how far it has compared. It falls silent when it has
-//! compared everything, and has no questions.
+//! compared everything, and needs no reports of others.
 //!
 //! * `timestamps` gives the commands of a leader their time, from the `clocks` of the hosts. `versions` decides when the version of the group
 //!   rises.
 //! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees. `settling` is a
 //!   shorter way for equal results.
 //! * `checksums` takes the place of the states if a state machine chooses the data to compare.
-//!
-//! A *service* is a typed state machine, and its *program* is the user's code on one host, which has a version. An *item* is the result
-//! of a command, or a state, at a log index. Arrays of two elements have one for each of the `KINDS`. A *second hash* complements the
-//! CRC-32 of an item, and earlier releases do not send it. A *placed* group is a shard, with replicas on only some hosts.
 
 mod checksums;
 mod clocks;
@@ -30,11 +26,11 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::checksums::Checksum;
-use self::checksums::ChecksumRuns;
+use self::checksums::{ChecksumRuns, DataHashes};
 pub(crate) use self::clocks::{ClockSample, Clocks};
 use self::settling::Settling;
 use self::stream::{
-    ComparisonState, DifferingItems, ItemRequest, ItemResponse, ItemStream, Span, SpanDigest,
+    ComparisonState, DifferingItems, ItemPair, ItemRequest, ItemResponse, ItemStream, Span, SpanDigest,
 };
 pub(crate) use self::timestamps::InternalCommand;
 pub(crate) use self::versions::{KindVersion, LeaderProgress};
@@ -53,6 +49,7 @@ use crate::tuning::{
 };
 
 const MAX_UNANSWERED: u8 = UNANSWERED_TICKS.len() as u8 - 1;
+/// Arrays of two digests, comparisons or streams have one element for each of these, in this order.
 const KINDS: [CheckKind; 2] = [CheckKind::Results, CheckKind::States];
 
 /// The content of a [`Frame::Note`](crate::transport::wire::Frame::Note), as MessagePack. A host ignores a note that it does not know.
@@ -85,15 +82,16 @@ struct DigestReport {
     asks: bool,
     offers: [SpanDigest; 2],
     /// The comparisons of the sender with each other replica. A placed sender also lists itself, unless it runs an earlier release.
-    verdicts: LiteMap<ReplicaId, [ComparisonState; 2]>,
+    #[serde(rename = "verdicts")]
+    comparisons: LiteMap<ReplicaId, [ComparisonState; 2]>,
 }
 
 impl DigestReport {
-    /// Returns whether this report names another replica on the host of `replica`, but not `replica` itself. Such a report must be
-    /// ignored. A frame names only hosts, and a replica that a recovery has replaced can still run there, with another history.
+    /// Returns whether this report names another replica on the host of `replica`, but not `replica` itself. Such a report must be ignored. A frame names only hosts, and a replica that a recovery has replaced can still run there, with another history.
     fn names_other_replica_than(&self, replica: NodeId) -> bool {
-        let is_beside = |&it: &ReplicaId| it.host() == ReplicaId::of(replica).host();
-        !self.verdicts.contains_key(&ReplicaId::of(replica)) && self.verdicts.keys().any(is_beside)
+        let replica = ReplicaId::of(replica);
+        let is_on_same_host = |other: &ReplicaId| other.host() == replica.host();
+        !self.comparisons.contains_key(&replica) && self.comparisons.keys().any(is_on_same_host)
     }
 }
 
@@ -108,16 +106,15 @@ struct UpgradeInfo {
     dropped_by: u32,
 }
 
-/// Returns the supplement and the second hashes that follow a note. Either one is empty if the sender has omitted it, or if it cannot be
+/// Returns the upgrade information and the second hashes that follow a note. Either one is empty if the sender has omitted it, or if it cannot be
 /// decoded.
 fn after_note(note: &[u8]) -> (Option<UpgradeInfo>, Vec<u64>) {
-    // `Value::split` returns the first MessagePack value and the remaining bytes. The first call skips the note itself.
-    let Some((more, seconds)) = Value::split(note).and_then(|it| Value::split(it.1)) else {
+    let Some((upgrade, second_hashes)) = Value::split(note).and_then(|(_, rest)| Value::split(rest)) else {
         return (None, Vec::new());
     };
     (
-        decode_own(more.0).unwrap_or_default(),
-        decode_own(seconds).unwrap_or_default(),
+        decode_own(upgrade.bytes).unwrap_or_default(),
+        decode_own(second_hashes).unwrap_or_default(),
     )
 }
 
@@ -131,7 +128,7 @@ struct PeerReport {
     is_incomplete: bool,
     dropped_by: u32,
     /// The comparisons of the peer with this replica.
-    verdicts: [ComparisonState; 2],
+    comparisons: [ComparisonState; 2],
     /// The index of the last state that the peer has offered.
     last_state: u64,
     /// The indexes up to which the peer agrees with each third replica. Zero after a difference.
@@ -140,23 +137,22 @@ struct PeerReport {
 }
 
 impl PeerReport {
-    /// Keeps the parts of a report that the replica `me` needs. `more` is `None` if the sender has sent no supplement.
-    fn new(report: &DigestReport, more: Option<UpgradeInfo>, me: NodeId, tick: Tick) -> Self {
+    /// Keeps the parts of a report that the replica `me` needs. `upgrade` is `None` if the sender runs no service, or an earlier release.
+    fn new(report: &DigestReport, upgrade: Option<UpgradeInfo>, me: NodeId, tick: Tick) -> Self {
         let thirds = report
-            .verdicts
-            .iter()
-            .filter(|it| *it.0 != ReplicaId::of(me));
+            .comparisons
+            .iter().filter(|&(&id, _)| id != ReplicaId::of(me));
         let agreed = |it: ComparisonState| if it.differs.is_none() { it.compared } else { 0 };
         Self {
             start: report.start,
             version: report.version,
             is_paused: report.is_paused,
             asks: report.asks,
-            allows: more.map_or(report.version, |it| it.allows),
-            is_incomplete: more.is_some_and(|it| it.is_incomplete),
-            dropped_by: more.map_or(0, |it| it.dropped_by),
-            verdicts: report
-                .verdicts
+            allows: upgrade.map_or(report.version, |it| it.allows),
+            is_incomplete: upgrade.is_some_and(|it| it.is_incomplete),
+            dropped_by: upgrade.map_or(0, |it| it.dropped_by),
+            comparisons: report
+                .comparisons
                 .get(&ReplicaId::of(me))
                 .copied()
                 .unwrap_or_default(),
@@ -169,7 +165,7 @@ impl PeerReport {
 
 /// Items whose bytes differ. A job decodes them, because this runs code of the user.
 pub(crate) struct DecodedCheck {
-    case: CheckSubject,
+    subject: CheckSubject,
     differing: DifferingItems,
     is_same: Option<IsSame>,
     is_other_version: bool,
@@ -184,7 +180,7 @@ struct CheckSubject {
 
 /// The result of a [`DecodedCheck`].
 pub(crate) struct CheckResult {
-    case: CheckSubject,
+    subject: CheckSubject,
     last: u64,
     difference: Option<u64>,
     is_compared: bool,
@@ -195,18 +191,18 @@ impl DecodedCheck {
     /// already a difference.
     pub(crate) fn run(self) -> CheckResult {
         let mut is_compared = true;
-        let differs = |(_, own, other): &&(u64, Bytes, Bytes)| {
+        let differs = |ItemPair { own, other, .. }: &&ItemPair| {
             self.is_same.as_ref().is_none_or(|is_same| {
-                let compare = || is_same(self.case.kind, own, other, self.is_other_version);
+                let compare = || is_same(self.subject.kind, own, other, self.is_other_version);
                 // A comparison that panics proves nothing.
                 let is_same = catch_unwind(AssertUnwindSafe(compare)).ok().flatten();
                 is_compared &= is_same.is_some();
                 is_same == Some(false)
             })
         };
-        let difference = self.differing.pairs.iter().find(differs).map(|it| it.0);
+        let difference = self.differing.pairs.iter().find(differs).map(|pair| pair.index);
         CheckResult {
-            case: self.case,
+            subject: self.subject,
             last: self.differing.last,
             difference,
             is_compared,
@@ -214,7 +210,7 @@ impl DecodedCheck {
     }
 }
 
-/// The condition of the own replica.
+/// What the checks have to know about the own replica.
 #[derive(Clone, Copy)]
 pub(crate) struct LocalStatus {
     pub(crate) is_idle: bool,
@@ -237,7 +233,7 @@ pub(crate) enum StateComparison {
     Unknown,
 }
 
-/// The last agenda of a service. Other state machines need no memory for it.
+/// The time, the timer and the progress of an upgrade of a service. Other state machines need no memory for it.
 #[derive(Default)]
 struct ServiceTracker {
     schedule: ServiceSchedule,
@@ -253,11 +249,12 @@ struct ServiceTracker {
     are_timers_suspended: bool,
 }
 
+/// The consistency checks of one replica. For a service, also its timestamps and its version.
 pub(crate) struct Checks {
     me: NodeId,
     start: u32,
     /// `None` for a state machine that is not a service.
-    rules: Option<Box<ServiceHooks>>,
+    hooks: Option<Box<ServiceHooks>>,
     service: Option<Box<ServiceTracker>>,
     pub(crate) divergence: Divergence,
     /// Only a host in the simulator that stands for an earlier release lacks some.
@@ -285,18 +282,18 @@ pub(crate) struct Checks {
 
 impl Checks {
     /// Returns `None` if the replicas of this group have nothing to tell each other. `start` distinguishes this run of the replica from
-    /// earlier ones. `rules` is `None` unless the state machine is a service. The comparison begins after the index `applied`.
+    /// earlier ones. `hooks` is `None` unless the state machine is a service. The comparison begins after the index `applied`.
     pub(crate) fn new(
         (me, start): (NodeId, u32),
-        rules: Option<ServiceHooks>,
+        hooks: Option<ServiceHooks>,
         (settings, divergence): (&Settings, Option<Divergence>),
         applied: u64,
     ) -> Option<Self> {
-        let divergence = Divergence::chosen(divergence, rules.is_some());
-        (rules.is_some() || divergence != Divergence::Ignore).then(|| Self {
+        let divergence = Divergence::chosen(divergence, hooks.is_some());
+        (hooks.is_some() || divergence != Divergence::Ignore).then(|| Self {
             me,
             start,
-            rules: rules.map(Box::new),
+            hooks: hooks.map(Box::new),
             service: None,
             divergence,
             features: settings.features,
@@ -321,17 +318,17 @@ impl Checks {
     }
 
     pub(crate) const fn is_service(&self) -> bool {
-        self.rules.is_some()
+        self.hooks.is_some()
     }
 
     /// Returns whether a command of a service has an idempotency key.
     pub(crate) fn has_key(&self, command: &[u8]) -> bool {
-        self.rules.as_ref().is_some_and(|it| (it.has_key)(command))
+        self.hooks.as_ref().is_some_and(|it| (it.has_key)(command))
     }
 
     /// Returns the record of the fields that this program has ignored or dropped in the data of other versions. Only a service has one.
     pub(crate) fn losses(&self) -> Option<&Losses> {
-        Some(&self.rules.as_ref()?.losses)
+        Some(&self.hooks.as_ref()?.losses)
     }
 
     /// Returns whether neither this replica nor a peer with a recent report lacks fields of another version that the group may still
@@ -345,11 +342,14 @@ impl Checks {
     /// Returns the data about upgrades that follows each report of a service, or `None` for another state machine. It contains the
     /// highest version that this replica allows, and which losses of fields its state has had.
     fn upgrade_info(&self, own: LocalStatus) -> Option<UpgradeInfo> {
-        let lacks = self.losses().filter(|_| self.knows_versions())?.summary();
+        if !self.knows_versions() {
+            return None;
+        }
+        let summary = self.losses()?.summary();
         Some(UpgradeInfo {
             allows: self.allows(own.has_read),
-            is_incomplete: lacks.is_incomplete(),
-            dropped_by: lacks.dropped_by_snapshot(),
+            is_incomplete: summary.is_incomplete(),
+            dropped_by: summary.dropped_by_snapshot(),
         })
     }
 
@@ -360,7 +360,7 @@ impl Checks {
 
     /// Returns the version of this host's program, or 0 unless the state machine is a service.
     fn version(&self) -> u32 {
-        self.rules.as_ref().map_or(0, |it| it.version)
+        self.hooks.as_ref().map_or(0, |it| it.version)
     }
 
     /// Returns the last report of a peer, unless it is older than `FRESH_REPORT_TICKS`.
@@ -373,16 +373,16 @@ impl Checks {
         self.send_with(to, note, None, &[]);
     }
 
-    /// Queues a note for a peer. `more` and the second hashes in `seconds` come after the note, where earlier releases ignore them.
-    fn send_with(&mut self, to: NodeId, note: &Note, more: Option<UpgradeInfo>, seconds: &[u64]) {
+    /// Queues a note for a peer. `upgrade` and the second hashes in `second_hashes` come after the note, where earlier releases ignore them.
+    fn send_with(&mut self, to: NodeId, note: &Note, upgrade: Option<UpgradeInfo>, second_hashes: &[u64]) {
         let mut bytes = Vec::with_capacity(SMALL_BYTES);
         rmp_serde::encode::write(&mut bytes, note).expect("it contains only numbers and bytes");
-        let has_seconds = self.features.has(Features::BOUNDS) && !seconds.is_empty();
-        if more.is_some() || has_seconds {
-            rmp_serde::encode::write(&mut bytes, &more).expect("it contains only numbers");
+        let has_second_hashes = self.features.has(Features::BOUNDS) && !second_hashes.is_empty();
+        if upgrade.is_some() || has_second_hashes {
+            rmp_serde::encode::write(&mut bytes, &upgrade).expect("it contains only numbers");
         }
-        if has_seconds {
-            rmp_serde::encode::write(&mut bytes, seconds).expect("it contains only numbers");
+        if has_second_hashes {
+            rmp_serde::encode::write(&mut bytes, second_hashes).expect("it contains only numbers");
         }
         self.outbox.push((to, bytes.into()));
     }
@@ -401,7 +401,8 @@ impl Checks {
 
     /// Resets the backoff of the reports, which grows while other replicas do not answer.
     pub(crate) fn reset_backoff(&mut self) {
-        (self.unanswered, self.period) = (0, self.period.min(IDLE_REPORT_TICKS));
+        self.unanswered = 0;
+        self.period = self.period.min(IDLE_REPORT_TICKS);
     }
 
     /// Plans one report for a host that has come back, and that probably still opens its groups. Returns false if one is planned
@@ -445,18 +446,20 @@ impl Checks {
     ) -> bool {
         // A waiting `verify` does not wait for the checksums of absent hosts.
         self.note_lost(members, is_lost);
-        // An inquiry asks each peer for a new report, to learn the version of its program. The value is its first tick.
-        let (asks_all, version_request) = (self.asks_all(own), self.running_version_request(tick));
+        let asks_all = self.asks_all(own);
+        let version_request = self.running_version_request(tick);
         self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(tick));
         if asks_all || version_request.is_some() {
             // Neither the backoff nor the short comparison of `settling` may delay these reports.
-            (self.unanswered, self.settling.until) = (0, Tick::START);
+            self.unanswered = 0;
+            self.settling.until = Tick::START;
         } else if self.has_nothing_to_report() {
             return false;
         }
-        let usual = match own.is_idle {
-            true => IDLE_REPORT_TICKS,
-            false => BUSY_REPORT_TICKS,
+        let usual = if own.is_idle {
+            IDLE_REPORT_TICKS
+        } else {
+            BUSY_REPORT_TICKS
         };
         let period = |unanswered| usual.max(UNANSWERED_TICKS[usize::from(unanswered)]);
         self.period = period(self.unanswered);
@@ -472,28 +475,40 @@ impl Checks {
         others.retain(|&id| id != self.me);
         self.peers
             .retain(|id, it| others.contains(id) || tick - it.tick <= FRESH_REPORT_TICKS);
-        // Compares the waiting digests, and then drops the items that are too old or that no peer needs.
-        others.iter().for_each(|&id| self.advance(id, tick));
-        self.streams
-            .iter_mut()
-            .for_each(|it| it.trim(&others, tick));
-        let verdicts = |&id: &NodeId| {
+        // The waiting digests are compared first, because `trim` can drop their items.
+        for &id in &others {
+            self.advance(id, tick);
+        }
+        for stream in &mut self.streams {
+            stream.trim(&others, tick);
+        }
+        if self.is_service() {
+            self.note_newer_programs(&others, tick);
+        }
+        self.send_reports(&others, (clock, tick), own, is_lost)
+    }
+
+    /// Sends a report to each of the `others` that has asked for one, or whose report this replica needs. Returns whether this replica now waits for any report.
+    fn send_reports(
+        &mut self,
+        others: &[NodeId],
+        (clock, tick): (u64, Tick),
+        own: LocalStatus,
+        is_lost: &dyn Fn(NodeId) -> bool,
+    ) -> bool {
+        let asks_all = self.asks_since.is_some();
+        let version_request = self.running_version_request(tick);
+        let comparisons = |&id: &NodeId| {
             (
                 ReplicaId::of(id),
-                self.streams.each_ref().map(|it| it.verdict(id)),
+                self.streams.each_ref().map(|it| it.comparison(id)),
             )
         };
         let own_id = own.is_placed.then_some(&self.me);
-        let verdicts: LiteMap<_, _> = others.iter().chain(own_id).map(verdicts).collect();
-        if self.is_service() {
-            // Records whether a peer may run a newer program. A long time without one means that its upgrade was rolled back.
-            self.watch_programs(&others, tick);
-        }
-        let (mut has_asked, more) = (
-            asks_all || version_request.is_some(),
-            self.upgrade_info(own),
-        );
-        for to in others {
+        let comparisons: LiteMap<_, _> = others.iter().chain(own_id).map(comparisons).collect();
+        let upgrade = self.upgrade_info(own);
+        let mut has_asked = asks_all || version_request.is_some();
+        for &to in others {
             let is_awaited = version_request.is_some_and(|since| !self.has_heard(to, since));
             let asks = asks_all || is_awaited || self.is_open(to) && !is_lost(to);
             let peer = self.peers.get_mut(&to);
@@ -509,10 +524,10 @@ impl Checks {
                 is_paused: own.is_paused,
                 asks,
                 offers: self.streams.each_ref().map(|it| it.offer(to)),
-                verdicts: verdicts.clone(),
+                comparisons: comparisons.clone(),
             };
-            let seconds = report.offers.map(|it| it.second.unwrap_or(0));
-            self.send_with(to, &Note::Report(Box::new(report)), more, &seconds);
+            let second_hashes = report.offers.map(|it| it.second.unwrap_or(0));
+            self.send_with(to, &Note::Report(Box::new(report)), upgrade, &second_hashes);
         }
         has_asked
     }
@@ -538,7 +553,7 @@ impl Checks {
         if self.is_done() {
             self.peers = LiteMap::new();
             self.streams.iter_mut().for_each(ItemStream::forget_all);
-            // An inquiry about the programs of the peers relies on the reports that were just dropped.
+            // A request for the versions of the peers relies on the reports that were just dropped.
             self.end_version_request();
         }
     }
@@ -565,7 +580,7 @@ impl Checks {
         let mut check = None;
         let decoded = decode_own(note)
             .inspect_err(|_| report_undecodable("note", Some(HostId::of_member(from))));
-        let (more, seconds) = after_note(note);
+        let (upgrade, second_hashes) = after_note(note);
         match decoded.ok()? {
             Note::Report(report) => {
                 note_clock(report.clock);
@@ -573,69 +588,77 @@ impl Checks {
                 let is_foreign = is_placed
                     && (report.names_other_replica_than(from)
                         || report.names_other_replica_than(self.me));
-                // `situation` returns its condition, and records the case for tests. `planted!` is false except in fault-injection
-                // builds.
-                if situation("a standing concerns another replica", is_foreign)
-                    && !planted!(ServiceOtherReplica)
-                {
+                let is_foreign = situation("a standing concerns another replica", is_foreign);
+                planted!(ServiceOtherReplica => let is_foreign = false);
+                if is_foreign {
                     return None;
                 }
-                // The peer has begun regular reports, so this replica stops waiting for the short comparison.
-                self.settling.until = Tick::START;
-                let is_new = self.start_of(from) != Some(report.start);
-
-                let peer = PeerReport::new(&report, more, self.me, tick);
-                for (at, stream) in self.streams.iter_mut().enumerate() {
-                    if is_new {
-                        stream.forget(from);
-                    }
-                    let mut offer = report.offers[at];
-                    offer.second = seconds.get(at).copied();
-                    stream.offered(from, offer, peer.verdicts[at].done);
-                }
-                grow_map(&mut self.peers, from).insert(from, peer);
+                self.receive_report(from, &report, upgrade, &second_hashes, tick);
             }
             Note::Digest(mut offer) => {
-                offer.second = seconds.first().copied();
+                offer.second = second_hashes.first().copied();
                 self.receive_digest(from, offer, members, (tick, is_busy));
             }
             Note::Settled(last, pauses) => self.settle(last, pauses, tick),
-            Note::Checksum(index, checksum) => self.add_checksum(
-                from,
-                index,
-                checksum.map(|it| (it, seconds.first().copied())),
-            ),
+            Note::Checksum(index, crc) => {
+                let second = second_hashes.first().copied();
+                self.add_checksum(from, index, crc.map(|crc| DataHashes { crc, second }));
+            }
             Note::Request(kind, request) => {
-                let answer = self.streams[kind as usize].answer(request, self.max_note_bytes);
-                let seconds = answer.seconds.clone();
+                let response = self.streams[kind as usize].respond(request, self.max_note_bytes);
+                let second_hashes = response.second_hashes.clone();
                 self.send_with(
                     from,
-                    &Note::Response(kind, self.start, answer),
+                    &Note::Response(kind, self.start, response),
                     None,
-                    &seconds,
+                    &second_hashes,
                 );
             }
-            Note::Response(kind, start, mut answer) => {
-                answer.seconds = seconds;
+            Note::Response(kind, start, mut response) => {
+                response.second_hashes = second_hashes;
 
                 // After another start, a replica can have another version, and other bytes for the same item.
                 let peer = self.peers.get(&from).filter(|it| it.start == start)?;
                 let version = peer.version;
-                let differing = self.streams[kind as usize].answered(from, answer, tick);
+                let differing = self.streams[kind as usize].receive_response(from, response, tick);
                 check = differing.map(|differing| DecodedCheck {
-                    case: CheckSubject {
+                    subject: CheckSubject {
                         peer: from,
                         start,
                         kind,
                     },
                     differing,
-                    is_same: self.rules.as_ref().map(|it| it.is_same.clone()),
+                    is_same: self.hooks.as_ref().map(|it| it.is_same.clone()),
                     is_other_version: version != self.version(),
                 });
             }
         }
         self.advance(from, tick);
         check
+    }
+
+    /// Stores the report of a peer, and passes its digests to the streams.
+    fn receive_report(
+        &mut self,
+        from: NodeId,
+        report: &DigestReport,
+        upgrade: Option<UpgradeInfo>,
+        second_hashes: &[u64],
+        tick: Tick,
+    ) {
+        // The peer has begun regular reports, so this replica stops waiting for the short comparison.
+        self.settling.until = Tick::START;
+        let has_restarted = self.start_of(from) != Some(report.start);
+        let peer = PeerReport::new(report, upgrade, self.me, tick);
+        for (at, stream) in self.streams.iter_mut().enumerate() {
+            if has_restarted {
+                stream.forget(from);
+            }
+            let mut offer = report.offers[at];
+            offer.second = second_hashes.get(at).copied();
+            stream.offered(from, offer, peer.comparisons[at].done);
+        }
+        grow_map(&mut self.peers, from).insert(from, peer);
     }
 
     /// Returns the number of the start of a peer, from its last report. A new number shows that it has restarted.
@@ -645,16 +668,16 @@ impl Checks {
 
     /// Records the result of a `DecodedCheck`, and continues the comparison. Ignores the result if the peer has restarted meanwhile.
     pub(crate) fn checked(&mut self, result: CheckResult, tick: Tick) {
-        let case = result.case;
-        if self.start_of(case.peer) == Some(case.start) {
-            let stream = &mut self.streams[case.kind as usize];
+        let subject = result.subject;
+        if self.start_of(subject.peer) == Some(subject.start) {
+            let stream = &mut self.streams[subject.kind as usize];
             stream.checked(
-                case.peer,
+                subject.peer,
                 result.last,
                 (result.difference, result.is_compared),
                 tick,
             );
-            self.advance(case.peer, tick);
+            self.advance(subject.peer, tick);
         }
     }
 
@@ -662,15 +685,15 @@ impl Checks {
     /// compared the same range and found none, because its program can see that two values are equal.
     pub(crate) fn differences(&self) -> impl Iterator<Item = (NodeId, Span)> {
         self.peers.iter().filter_map(|(&id, peer)| {
-            let mut verdicts = self
+            let mut comparisons = self
                 .streams
                 .iter()
-                .map(|it| it.verdict(id))
-                .zip(peer.verdicts);
+                .map(|it| it.comparison(id))
+                .zip(peer.comparisons);
             let is_denied = |other: ComparisonState, span: &Span| {
                 self.is_service() && other.differs.is_none() && other.compared >= span.last
             };
-            verdicts.find_map(|(own, other)| {
+            comparisons.find_map(|(own, other)| {
                 Some((id, own.differs.filter(|it| !is_denied(other, it))?))
             })
         })
@@ -685,10 +708,8 @@ impl Checks {
         kind: usize,
         needs_same_version: bool,
     ) -> Option<Span> {
-        let (span, peer) = (
-            self.streams[kind].verdict(id).differs?,
-            self.peers.get(&id)?,
-        );
+        let span = self.streams[kind].comparison(id).differs?;
+        let peer = self.peers.get(&id)?;
         let Some(own) = self.losses().map(Losses::summary) else {
             return Some(span);
         };
@@ -702,7 +723,7 @@ impl Checks {
             || peer.dropped_by == peer.version && !has_same_version;
         let is_same_program = has_same_version && (drops_alike || !own.needs_copy());
         let is_comparable = !needs_same_version || is_same_program;
-        (is_complete && is_comparable && peer.verdicts[kind].differs.is_some()).then_some(span)
+        (is_complete && is_comparable && peer.comparisons[kind].differs.is_some()).then_some(span)
     }
 
     /// Returns where this replica differs from a majority of the voters, if these agree with each other. With `needs_same_version`, only
@@ -710,16 +731,17 @@ impl Checks {
     pub(crate) fn diverged(&self, members: &Membership, needs_same_version: bool) -> Option<Span> {
         let peers = self.peers.iter();
         let mut cases = peers.flat_map(|peer| (0..KINDS.len()).map(move |at| (peer, at)));
-        cases.find_map(|((&witness, peer), at)| {
+        cases.find_map(|((&peer_id, peer), at)| {
             let differs = |id| self.divergence_evidence(id, at, needs_same_version);
-            let span = differs(witness)?;
+            let span = differs(peer_id)?;
             let agrees = |id: NodeId| {
                 let mut agreed = peer.agreed.iter();
-                agreed.any(|it| it.0 == ReplicaId::of(id) && it.1[at] >= span.last)
+                agreed.any(|(third, last)| *third == ReplicaId::of(id) && last[at] >= span.last)
             };
             planted!(ServiceOneWitness => return Some(span));
-            let is_witness = |id| id == witness || differs(id).is_some() && agrees(id);
-            members.has_quorum(is_witness).then_some(span)
+            // The majority must also agree with each other. Otherwise it is unknown which state is right.
+            let sides_with_peer = |id| id == peer_id || differs(id).is_some() && agrees(id);
+            members.has_quorum(sides_with_peer).then_some(span)
         })
     }
 
@@ -745,12 +767,12 @@ impl Checks {
         if let Some(own) = self.checksum(self.me, index) {
             return self.compare_checksum(own, id, index, tick);
         }
-        let verdict = self.streams[CheckKind::States as usize].verdict(id);
+        let comparison = self.streams[CheckKind::States as usize].comparison(id);
         let is_away = self.is_away(id, index, tick);
-        match verdict.differs {
+        match comparison.differs {
             Some(_) => Some(StateComparison::Different),
-            None if verdict.compared >= index => Some(StateComparison::Same),
-            None => (verdict.done >= index || is_away).then_some(StateComparison::Unknown),
+            None if comparison.compared >= index => Some(StateComparison::Same),
+            None => (comparison.done >= index || is_away).then_some(StateComparison::Unknown),
         }
     }
 }

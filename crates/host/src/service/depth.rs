@@ -34,8 +34,16 @@ impl ser::Error for ShapeError {
 
 /// Returns an error if a value is nested too deeply, or contains an option that would be decoded as `None`.
 pub(super) fn check(value: &impl Serialize, steps: &StepCounter) -> Result<(), String> {
-    let checked = value.serialize(Level(0, &(steps, None)));
-    checked.map(drop).map_err(|it| it.to_string())
+    walk(value, steps, None).map_err(|error| error.to_string())
+}
+
+fn walk(
+    value: &impl Serialize,
+    steps: &StepCounter,
+    notes: Option<&RefCell<ShapeNotes>>,
+) -> Result<(), ShapeError> {
+    let walk = &ShapeWalk { steps, notes };
+    value.serialize(Level { depth: 0, walk }).map(drop)
 }
 
 #[derive(Default)]
@@ -53,24 +61,30 @@ pub(super) struct ShapeNotes {
 /// Does the work of [`check`] and of [`shape`] in one pass.
 pub(super) fn checked_shape(value: &impl Serialize) -> Result<ShapeNotes, String> {
     let shape = RefCell::default();
-    let checked = value.serialize(Level(0, &(&StepCounter::default(), Some(&shape))));
-    checked.map_err(|it| it.to_string())?;
+    walk(value, &StepCounter::default(), Some(&shape)).map_err(|error| error.to_string())?;
     Ok(shape.into_inner())
 }
 
 /// Returns the facts about a value that its encoding does not show. After an error, they cover only the part before it.
 pub(super) fn shape(value: &impl Serialize, steps: &StepCounter) -> ShapeNotes {
     let shape = RefCell::default();
-    drop(value.serialize(Level(0, &(steps, Some(&shape)))));
+    drop(walk(value, steps, Some(&shape)));
     shape.into_inner()
 }
 
-/// The serializer: the current depth, the progress counter, and the notes if they are collected.
+/// The serializer for the values at one depth.
 #[derive(Clone, Copy)]
-struct Level<'a>(
-    usize,
-    &'a (&'a StepCounter, Option<&'a RefCell<ShapeNotes>>),
-);
+struct Level<'a> {
+    depth: usize,
+    walk: &'a ShapeWalk<'a>,
+}
+
+/// What all levels share.
+struct ShapeWalk<'a> {
+    steps: &'a StepCounter,
+    /// `None` if the value is only checked.
+    notes: Option<&'a RefCell<ShapeNotes>>,
+}
 
 /// Whether a value is encoded like `None`.
 type IsNil = Result<bool, ShapeError>;
@@ -78,19 +92,17 @@ type IsNil = Result<bool, ShapeError>;
 impl Level<'_> {
     /// Records the name of a field that `skip_serializing_if` has left out, if notes are collected.
     fn skip(self, name: &'static str) {
-        if let Some(mut shape) = self
-            .1
-            .1
-            .map(RefCell::borrow_mut)
-            .filter(|it| !it.skipped.contains(&name))
-        {
-            shape.skipped.push(name);
+        if let Some(shape) = self.walk.notes {
+            let skipped = &mut shape.borrow_mut().skipped;
+            if !skipped.contains(&name) {
+                skipped.push(name);
+            }
         }
     }
 
     /// Counts a value that is encoded as a list, if notes are collected.
     fn begin_list(self) -> Self {
-        if let Some(shape) = self.1.1 {
+        if let Some(shape) = self.walk.notes {
             shape.borrow_mut().lists += 1;
         }
         self
@@ -98,11 +110,12 @@ impl Level<'_> {
 
     /// Visits a nested value one level deeper, and fails beyond `MAX_DEPTH`. Returns whether the value is encoded like `None`.
     fn enter<T: Serialize + ?Sized>(self, value: &T) -> IsNil {
-        self.1.0.add();
-        match self.0 < MAX_DEPTH {
-            true => value.serialize(Self(self.0 + 1, self.1)),
-            false => Err(ShapeError::TooDeep),
+        self.walk.steps.add();
+        if self.depth >= MAX_DEPTH {
+            return Err(ShapeError::TooDeep);
         }
+        let depth = self.depth + 1;
+        value.serialize(Self { depth, ..self })
     }
 }
 
@@ -150,9 +163,11 @@ impl Serializer for Level<'_> {
     /// Serde has no call for sets. But each set passes itself to this method, so its type shows here.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> IsNil {
         let outer = || type_name::<I>().split('<').next().unwrap_or_default();
-        if let Some(shape) = self.1.1.filter(|_| outer().ends_with("HashSet")) {
+        if let Some(shape) = self.walk.notes {
             let shape = &mut *shape.borrow_mut();
-            shape.hash_sets.push(shape.lists);
+            if outer().ends_with("HashSet") {
+                shape.hash_sets.push(shape.lists);
+            }
         }
         self.begin_list();
         for element in elements {
@@ -163,22 +178,20 @@ impl Serializer for Level<'_> {
 
     /// Notes a number that has the same bits as a negative `i64`, because the encoding cannot distinguish the two.
     fn serialize_u128(self, number: u128) -> IsNil {
-        if let Some(shape) = self
-            .1
-            .1
-            .filter(|_| (i128::from(i64::MIN)..0).contains(&(number as i128)))
-        {
-            shape.borrow_mut().has_huge_number = true;
+        if let Some(shape) = self.walk.notes {
+            let looks_negative = (i128::from(i64::MIN)..0).contains(&(number as i128));
+            shape.borrow_mut().has_huge_number |= looks_negative;
         }
         Ok(false)
     }
 
     /// Refuses a content that is encoded like `None`, because it would be decoded as `None`.
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> IsNil {
-        match self.enter(value)? {
-            true => Err(ShapeError::Ambiguous),
-            false => Ok(false),
+        let is_nil = self.enter(value)?;
+        if is_nil {
+            return Err(ShapeError::Ambiguous);
         }
+        Ok(false)
     }
 
     /// A newtype is encoded as its content, so it looks like `None` if the content does.

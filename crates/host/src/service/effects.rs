@@ -69,6 +69,7 @@ use super::{Service, time_of};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// # }).unwrap();
 /// ```
+#[doc(alias = "outbox")]
 pub trait Effects: Service {
     /// The description of one piece of work.
     type Effect: Clone;
@@ -81,7 +82,7 @@ pub trait Effects: Service {
 
 /// The id of an effect. [`Context::effect_id`](super::Context::effect_id) creates it.
 ///
-/// No other effect has the same id: not in another group, and not after a recovery or a restore. So a receiver can recognize a repetition
+/// No other effect has the same id: not in another group, and not after a recovery or a restore. So a receiver can recognize a duplicate
 /// by it. Later ids of a group are greater. The text and the encoding have 56 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EffectId {
@@ -100,7 +101,9 @@ impl EffectId {
 
     /// Parses the 56 hexadecimal digits that `Display` writes.
     fn parse(text: &str) -> Option<Self> {
-        (text.len() == 56 && text.bytes().all(|it| it.is_ascii_hexdigit())).then_some(())?;
+        if text.len() != 56 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return None;
+        }
         let field = |range| u64::from_str_radix(&text[range], 16).ok();
         Some(Self {
             time: field(0..16)?,

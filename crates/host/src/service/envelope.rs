@@ -1,11 +1,9 @@
 //! The bytes around an encoded command and around an encoded reply. All integers are little-endian.
 //!
 //! A command begins with its kind (1 byte), the version of the program that has written it, and the version that it needs (4 bytes
-//! each). A call with a key continues with the two limits of the keys (8 bytes each), the size of the key (4 bytes), and the key.
+//! each). A call with an idempotency key continues with the two limits of the keys (8 bytes each), the size of the key (4 bytes), and the key.
 //! A result begins with its kind (1 byte). A reply that has changed in its encoding is followed by the reason and by [`CHANGED`], which
 //! earlier releases ignore.
-//!
-//! A *key* is an idempotency key. A *stamp* is the time and the version of the group, which the leader attaches to a log entry.
 
 use std::cell::Cell;
 
@@ -22,7 +20,7 @@ use crate::machine::StepCounter;
 const CALL: u8 = 1;
 const KEYED_CALL: u8 = 2;
 const TIMER: u8 = 3;
-/// The command that only carries a stamp. It has no further bytes.
+/// The command that only carries a timestamp. It has no further bytes.
 pub(super) const NOOP: &[u8] = &[4];
 /// Like [`KEYED_CALL`], but an earlier call with the key must have had the same command.
 const STRICT_CALL: u8 = 5;
@@ -37,7 +35,7 @@ const BAD_REPLY: u8 = 3;
 /// An earlier call had the same key. Its result follows, if that was kept. Replicas do not compare it again, because another version of
 /// the program may have encoded it.
 pub const REPEATED: u8 = 4;
-/// The result of a stamp, and of a timer that is no longer due.
+/// The result of a timestamp, and of a timer that is no longer due.
 pub const NOTHING: &[u8] = &[5];
 /// The result of a strict call whose key has belonged to another command.
 pub(super) const OTHER_COMMAND: &[u8] = &[REPEATED, 6];
@@ -66,7 +64,7 @@ static TINY_REPLIES: [[u8; 2]; 256] = {
     all
 };
 
-/// The key of a call, and the limits of its host. All replicas use these limits, so they keep the same keys.
+/// The idempotency key of a call, and the limits of its host. All replicas use these limits, so they keep the same keys.
 #[derive(Clone, Debug)]
 pub struct Key {
     /// The key itself.
@@ -102,7 +100,8 @@ impl KeyTime {
     /// Reverses `between`: returns the time and the remaining bytes. Returns `None` unless the bytes begin with `kind` and a time.
     fn after(kind: u8, bytes: &[u8]) -> Option<(Self, &[u8])> {
         let mut rest = bytes.strip_prefix(&[kind])?;
-        let (lineage, passed) = (rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?);
+        let lineage = rest.try_get_u64_le().ok()?;
+        let passed = rest.try_get_u64_le().ok()?;
         Some((Self { lineage, passed }, rest))
     }
 }
@@ -143,18 +142,22 @@ impl<'a> Envelope<'a> {
         matches!(&self.kind, CommandKind::Call(Some(key)) if key.is_strict)
     }
 
-    /// Decodes the header of a command. Returns `None` for an unknown kind, for a bare stamp, or if the bytes end too early.
+    /// Decodes the header of a command. Returns `None` for an unknown kind, for a bare timestamp, or if the bytes end too early.
     pub(super) fn open(bytes: &'a [u8]) -> Option<Self> {
         let (bound, mut bytes) =
-            KeyTime::after(BOUNDED, bytes).map_or((None, bytes), |it| (Some(it.0), it.1));
+            match KeyTime::after(BOUNDED, bytes) {
+            Some((bound, call)) => (Some(bound), call),
+            None => (None, bytes),
+        };
         let kind = bytes.try_get_u8().ok()?;
-        let (writer, needs) = (bytes.try_get_u32_le().ok()?, bytes.try_get_u32_le().ok()?);
+        let writer = bytes.try_get_u32_le().ok()?;
+        let needs = bytes.try_get_u32_le().ok()?;
         let kind = match kind {
             CALL => CommandKind::Call(None),
             TIMER => CommandKind::Timer,
             KEYED_CALL | STRICT_CALL => {
-                let (keep_milliseconds, max_bytes) =
-                    (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+                let keep_milliseconds = bytes.try_get_u64_le().ok()?;
+                let max_bytes = bytes.try_get_u64_le().ok()?;
                 let length = bytes.try_get_u32_le().ok()? as usize;
                 let name;
                 (name, bytes) = bytes.split_at_checked(length)?;
@@ -266,15 +269,16 @@ impl Encoder {
         self.block.split().freeze()
     }
 
-    /// Marks the encoded reply if the caller would get another one. A reply that cannot be decoded needs no mark. The mark is the reason,
-    /// followed by `CHANGED`. A reply that only differs from itself, as with a NaN, gets none.
+    /// Appends the reason and `CHANGED` to the encoded reply, if the caller would get another one. Appends nothing if the reply cannot be decoded, or only differs from itself, as with a NaN.
     fn check_reply<R: Serialize + DeserializeOwned + PartialEq>(&mut self, reply: &R) {
-        let (bytes, steps) = (&self.encoded[1..], StepCounter::default());
-        let has_changed = format::decode::<R>(bytes).is_ok_and(|it| it != *reply);
-        let back = has_changed
-            .then(|| DecodedValue::of(bytes, &steps).ok())
-            .flatten();
-        let mismatch = back.and_then(|it| equality::mismatch(reply, &it));
+        let bytes = &self.encoded[1..];
+        let has_changed = format::decode::<R>(bytes).is_ok_and(|decoded| decoded != *reply);
+        if !has_changed {
+            return;
+        }
+        let steps = StepCounter::default();
+        let decoded = DecodedValue::of(bytes, &steps).ok();
+        let mismatch = decoded.and_then(|decoded| equality::mismatch(reply, &decoded));
         if let Some(mismatch) = mismatch.filter(|it| !it.has_nan) {
             self.encoded.extend(mismatch.text.bytes().chain([CHANGED]));
         }
@@ -320,13 +324,20 @@ pub(super) fn are_same_kind(own: &[u8], other: &[u8], is_other_version: bool) ->
         (own, other),
         ([REPLY, ..], [BAD_REPLY, ..]) | ([BAD_REPLY, ..], [REPLY, ..])
     );
-    (!(is_of_encoding && is_other_version)).then(|| own.first() == other.first())
+    if is_of_encoding && is_other_version {
+        return None;
+    }
+    Some(own.first() == other.first())
 }
 
 /// Returns the reason that follows a reply that has changed in its encoding.
 fn change_reason_of(reply: &[u8]) -> Option<String> {
-    reply.strip_suffix(&[CHANGED])?;
-    let reason = Value::split(reply)?.1.strip_suffix(&[CHANGED])?;
+    // Most replies need no parsing. But the last byte alone proves nothing, because a value can end with it too.
+    if reply.last() != Some(&CHANGED) {
+        return None;
+    }
+    let (_, rest) = Value::split(reply)?;
+    let reason = rest.strip_suffix(&[CHANGED])?;
     Some(format!(
         "it has changed in its encoding: {}",
         String::from_utf8_lossy(reason)
@@ -345,7 +356,6 @@ pub fn decode_reply<S: Service>(mut result: &[u8]) -> Result<S::Reply, CallError
     }
     match *result {
         _ if result == OTHER_COMMAND => Err(CallError::OtherCommand),
-        // `reading::reply` ignores unknown fields, but refuses a changed number and a field that may have been renamed.
         [REPLY, ref reply @ ..] => change_reason_of(reply).map_or_else(|| reading::reply(reply), Err).map_err(CallError::Reply),
         [REFUSED, a, b, c, d] => Err(CallError::NeedsVersion(u32::from_le_bytes([a, b, c, d]))),
         [BAD_REPLY, ref reason @ ..] => Err(CallError::Reply(String::from_utf8_lossy(reason).into_owned())),

@@ -2,9 +2,6 @@
 //!
 //! Sets and vectors have the same encoding, so only `PartialEq` can decide. What would mislead it is first removed from the bytes: each
 //! NaN, and the fields that only one of the programs has.
-//!
-//! A `DecodedValue` has a value and its *differences*: what changes when this program decodes the bytes and encodes them again. A field
-//! is *gained* if only the second encoding has it, and *lost* if only the first one has it.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -29,9 +26,7 @@ fn are_equal_without<T: DeserializeOwned + PartialEq>(
 ) -> Option<bool> {
     let [own, other] = both.map(|bytes| {
         let mut out = Vec::with_capacity(bytes.len());
-        Value::split(bytes)?
-            .0
-            .rewrite(&|it| hidden.contains(&it), &mut out);
+        Value::first(bytes)?.rewrite(&|field| hidden.contains(&field), &mut out);
         decode::<T>(&out).ok().filter(is_comparable)
     });
     Some(own? == other?)

@@ -1,4 +1,4 @@
-//! A hash of an encoded value that arrives in pieces. The order of lists and maps does not change it, because that of a `HashMap` changes.
+//! A hash of an encoded value that arrives in chunks. The order of lists and maps does not change it, because that of a `HashMap` changes.
 //!
 //! Equal fingerprints mean that `structure` would find no difference. So a large state is checked without keeping its bytes.
 
@@ -34,7 +34,6 @@ impl Fingerprint {
     /// with elements opens a container.
     fn take(&mut self, bytes: &[u8]) -> usize {
         let mut rest = bytes;
-        // `head` returns the sizes of a MessagePack header and of its data, and in `parts` the number of values inside.
         while let Some(head) = head(rest) {
             let Some((own, next)) = rest.split_at_checked(head.header + head.data) else {
                 break;
@@ -66,9 +65,10 @@ impl Fingerprint {
         while let Some(container) = self.open.last_mut() {
             container.missing -= 1;
             // A key waits for its value, so that both are hashed as a pair. The sum makes the order of the elements irrelevant.
-            match container.is_map && container.missing % 2 == 1 {
-                true => container.key = mix(hash),
-                false => container.sum = container.sum.wrapping_add(mix(container.key ^ hash)),
+            if container.is_map && container.missing % 2 == 1 {
+                container.key = mix(hash);
+            } else {
+                container.sum = container.sum.wrapping_add(mix(container.key ^ hash));
             }
             if container.missing > 0 {
                 return;
@@ -93,28 +93,40 @@ impl Fingerprint {
 /// A reader or a writer, and the fingerprint of the bytes that have passed it. Put a buffer in front of it.
 ///
 /// The reader fails before it returns a part of a value that is too deep.
-pub(super) struct Fingerprinted<T>(pub(super) T, pub(super) Fingerprint);
+pub(super) struct Fingerprinted<T> {
+    inner: T,
+    pub(super) fingerprint: Fingerprint,
+}
+
+impl<T> Fingerprinted<T> {
+    pub(super) fn new(inner: T) -> Self {
+        Self {
+            inner,
+            fingerprint: Fingerprint::default(),
+        }
+    }
+}
 
 impl<W: Write> Write for Fingerprinted<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let length = self.0.write(bytes)?;
-        self.1.update(&bytes[..length]);
+        let length = self.inner.write(bytes)?;
+        self.fingerprint.update(&bytes[..length]);
         Ok(length)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        self.inner.flush()
     }
 }
 
 impl<R: Read> Read for Fingerprinted<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = self.0.read(buffer)?;
-        self.1.update(&buffer[..length]);
-        match self.1.is_too_deep {
-            true => Err(io::ErrorKind::InvalidData.into()),
-            false => Ok(length),
+        let length = self.inner.read(buffer)?;
+        self.fingerprint.update(&buffer[..length]);
+        if self.fingerprint.is_too_deep {
+            return Err(io::ErrorKind::InvalidData.into());
         }
+        Ok(length)
     }
 }
 
@@ -125,10 +137,10 @@ mod tests {
     use super::*;
     use crate::service::format::encoded;
 
-    fn of(value: &Value, piece: usize) -> Fingerprint {
+    fn of(value: &Value, chunk: usize) -> Fingerprint {
         let mut fingerprint = Fingerprint::default();
         encoded(value)
-            .chunks(piece)
+            .chunks(chunk)
             .for_each(|it| fingerprint.update(it));
         assert!(fingerprint.pending.is_empty() && fingerprint.open.is_empty());
         fingerprint
@@ -139,8 +151,8 @@ mod tests {
         let long = "x".repeat(70_000);
         let value = json!([{"a": [1, 300, -5], "b": {}}, long, 0.5, null, []]);
         let shuffled = json!([[], 0.5, long, null, {"a": [-5, 1, 300], "b": {}}]);
-        for piece in [1, 2, 7, 1 << 20] {
-            assert!(of(&value, piece) == of(&shuffled, 64), "{piece}");
+        for chunk in [1, 2, 7, 1 << 20] {
+            assert!(of(&value, chunk) == of(&shuffled, 64), "{chunk}");
         }
     }
 

@@ -1,7 +1,4 @@
 //! The encoding of commands, replies and states: MessagePack with the names of fields and variants.
-//!
-//! `depth::check` refuses a value that is nested too deeply, or has an option that would be decoded as `None`. Parameters named `steps`
-//! count the progress, by which another thread tells a slow encoding from one that hangs.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
@@ -16,36 +13,42 @@ use crate::machine::StepCounter;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Appends a value to `out`.
+/// Appends a value to `out`. Refuses one that is nested too deeply, or has an option that would be decoded as `None`.
 pub(crate) fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), String> {
     depth::check(value, &StepCounter::default())?;
     write(value, out)
 }
 
-/// Like [`encode`], and shows its progress. Returns false if the value has more than `max_bytes`, and leaves a part of it in `out`.
+/// Like [`encode`], and counts its progress in `steps`, so that a slow encoding does not seem to hang. Returns false if the value has more than `max_bytes`, and leaves a part of it in `out`.
 pub(super) fn encode_within(
     value: &impl Serialize,
-    (out, max_bytes): (&mut Vec<u8>, usize),
+    out: &mut Vec<u8>,
+    max_bytes: usize,
     steps: &StepCounter,
 ) -> Result<bool, String> {
     depth::check(value, steps)?;
-    let mut limited = Counted(Limited(out, Some(max_bytes)), steps);
-    let written = write(value, &mut limited);
-    limited.0.1.map_or(Ok(false), |_| written.map(|()| true))
+    let room = Some(max_bytes);
+    let mut counted = Counted::new(Limited { out, room }, steps);
+    let written = write(value, &mut counted);
+    // serde hides the cause of its error, so only the writer knows whether it was the limit.
+    if counted.writer.room.is_none() {
+        return Ok(false);
+    }
+    written.map(|()| true)
 }
 
-/// Writes a value whose shape was checked. Returns the fingerprint of its bytes. A fingerprint is a hash that does not depend on the
-/// order of lists and maps.
+/// Writes a value whose shape was checked. Returns the fingerprint of its bytes.
 pub(super) fn stream(
     value: &impl Serialize,
     out: &mut dyn Write,
     steps: &StepCounter,
 ) -> Result<Fingerprint, String> {
-    let traced = Fingerprinted(out, Fingerprint::default());
-    let mut out = Counted(BufWriter::with_capacity(BUFFER_BYTES, traced), steps);
-    write(value, &mut out)?;
-    let traced = out.0.into_inner().map_err(|it| it.error().to_string())?;
-    Ok(traced.1)
+    let buffered = BufWriter::with_capacity(BUFFER_BYTES, Fingerprinted::new(out));
+    let mut counted = Counted::new(buffered, steps);
+    write(value, &mut counted)?;
+    let flushed = counted.writer.into_inner();
+    let out = flushed.map_err(|failure| failure.error().to_string())?;
+    Ok(out.fingerprint)
 }
 
 /// Decodes all of `from`, without keeping its bytes. Returns `None` unless the value certainly has the same encoding. The reason can be
@@ -55,14 +58,15 @@ pub(super) fn decode_stream<T: Serialize + DeserializeOwned>(
     steps: &StepCounter,
 ) -> Option<T> {
     let mut from =
-        BufReader::with_capacity(BUFFER_BYTES, Fingerprinted(from, Fingerprint::default()));
+        BufReader::with_capacity(BUFFER_BYTES, Fingerprinted::new(from));
     let mut deserializer = rmp_serde::Deserializer::new(&mut from).with_human_readable();
     deserializer.set_max_depth(MAX_LEVELS);
     let value = T::deserialize(&mut deserializer).ok()?;
     // The checksum of a file is at its end.
     io::copy(&mut from, &mut io::sink()).ok()?;
-    // Encodes the value again, and compares the fingerprint with that of the bytes that were read.
-    (stream(&value, &mut io::sink(), steps).ok()? == from.get_ref().1).then_some(value)
+    // serde ignores unknown fields, so only a second encoding shows whether the value has all that was read.
+    let encoded_again = stream(&value, &mut io::sink(), steps).ok()?;
+    (encoded_again == from.get_ref().fingerprint).then_some(value)
 }
 
 /// Encodes a value without checking its depth first.
@@ -85,13 +89,22 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 }
 
 /// A writer that counts each write as a step of progress. It does not pass on `flush`.
-struct Counted<'a, W>(W, &'a StepCounter);
+struct Counted<'a, W> {
+    writer: W,
+    steps: &'a StepCounter,
+}
+
+impl<'a, W> Counted<'a, W> {
+    const fn new(writer: W, steps: &'a StepCounter) -> Self {
+        Self { writer, steps }
+    }
+}
 
 impl<W: Write> Write for Counted<'_, W> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.1.add();
-        self.0.write(bytes)
+        self.steps.add();
+        self.writer.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -99,15 +112,21 @@ impl<W: Write> Write for Counted<'_, W> {
     }
 }
 
-/// A writer with the number of bytes that it still accepts, or `None` after it has refused some.
-struct Limited<'a>(&'a mut Vec<u8>, Option<usize>);
+/// A writer that fails beyond a limit.
+struct Limited<'a> {
+    out: &'a mut Vec<u8>,
+    /// The number of bytes that it still accepts, or `None` after it has refused some.
+    room: Option<usize>,
+}
 
 impl Write for Limited<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.1 = self.1.and_then(|it| it.checked_sub(bytes.len()));
-        self.1.ok_or(io::ErrorKind::OutOfMemory)?;
-        self.0.write(bytes)
+        self.room = self.room.and_then(|room| room.checked_sub(bytes.len()));
+        if self.room.is_none() {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        self.out.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -115,13 +134,16 @@ impl Write for Limited<'_> {
     }
 }
 
-/// A writer that only compares, and so needs no memory. It contains the bytes that must follow, or `None` after a difference.
-struct Expected<'a>(Option<&'a [u8]>);
+/// A writer that only compares, and so needs no memory.
+struct Expected<'a> {
+    /// The bytes that must follow, or `None` after a difference.
+    rest: Option<&'a [u8]>,
+}
 
 impl Write for Expected<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 = self.0.and_then(|it| it.strip_prefix(bytes));
+        self.rest = self.rest.and_then(|rest| rest.strip_prefix(bytes));
         Ok(bytes.len())
     }
 
@@ -136,13 +158,14 @@ pub(super) fn decode_and_compare<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     steps: &StepCounter,
 ) -> Result<(T, Vec<Difference>), String> {
-    let (value, mut expected) = (decode(bytes)?, Counted(Expected(Some(bytes)), steps));
+    let value = decode(bytes)?;
+    let mut expected = Counted::new(Expected { rest: Some(bytes) }, steps);
     write(&value, &mut expected)?;
-    if expected.0.0.is_some_and(<[u8]>::is_empty) {
+    if expected.writer.rest.is_some_and(<[u8]>::is_empty) {
         return Ok((value, Vec::new()));
     }
     let mut again = Vec::with_capacity(bytes.len());
-    write(&value, &mut Counted(&mut again, steps))?;
+    write(&value, &mut Counted::new(&mut again, steps))?;
     Ok((value, differences(bytes, &again)))
 }
 

@@ -1,4 +1,4 @@
-//! The keys of the calls that were applied recently, and their replies.
+//! The idempotency keys of the calls that were applied recently, and their replies.
 //!
 //! All replicas must keep the same keys. But the size of a reply can differ between versions of a program. So keys and replies each
 //! have half of the memory, and a key stays when its reply has to go.
@@ -68,11 +68,13 @@ impl IdempotencyKeys {
     pub(super) fn result(&self, name: &[u8], digest: Option<Digest>) -> Option<Bytes> {
         let kept = &self.list[(self.numbers.get(name)? - self.first) as usize];
         // Another version can encode the same command in another way.
-        if kept
-            .digest
-            .zip(digest)
-            .is_some_and(|(old, new)| old.0 == new.0 && old.1 != new.1)
-        {
+        let is_other_command = match (kept.digest, digest) {
+            (Some((first_writer, first_hash)), Some((writer, hash))) => {
+                first_writer == writer && first_hash != hash
+            }
+            (None, _) | (_, None) => false,
+        };
+        if is_other_command {
             return Some(Bytes::from_static(OTHER_COMMAND));
         }
         // `REPEATED` marks the result of a duplicate. Nothing follows it if the first result was not kept.
@@ -85,7 +87,7 @@ impl IdempotencyKeys {
     pub(super) fn span(&self, (keep_milliseconds, max_bytes): (u64, u64), now: u64) -> u64 {
         // After an early drop, the memory stays full until keys expire.
         let is_full = self.key_bytes + KEY_BYTES + MAX_KEY_BYTES as u64 > max_bytes / 2;
-        let oldest = self.list.front().filter(|_| is_full);
+        let oldest = if is_full { self.list.front() } else { None };
         keep_milliseconds.saturating_sub(oldest.map_or(0, |it| it.until.saturating_sub(now)))
     }
 

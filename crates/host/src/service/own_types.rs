@@ -33,8 +33,11 @@ fn expected(what: &str) -> Error {
 impl<'a> Input<'a> {
     /// Consumes the next byte if it is this marker, and returns whether it was.
     fn takes(&mut self, marker: rmp::Marker) -> bool {
-        let rest = self.0.strip_prefix(&[marker.to_u8()]);
-        rest.map(|it| self.0 = it).is_some()
+        let Some(rest) = self.0.strip_prefix(&[marker.to_u8()]) else {
+            return false;
+        };
+        self.0 = rest;
+        true
     }
 
     fn flag(&mut self) -> Result<bool, Error> {
@@ -144,16 +147,18 @@ impl<'a, const NAMED: bool> Deserializer<'a> for &mut Decoder<'a, NAMED> {
     }
 
     fn deserialize_unit<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.0.takes(rmp::Marker::Null) {
-            true => visitor.visit_unit(),
-            false => Err(expected("no value")),
+        if self.0.takes(rmp::Marker::Null) {
+            visitor.visit_unit()
+        } else {
+            Err(expected("no value"))
         }
     }
 
     fn deserialize_option<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.0.takes(rmp::Marker::Null) {
-            true => visitor.visit_none(),
-            false => visitor.visit_some(self),
+        if self.0.takes(rmp::Marker::Null) {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
         }
     }
 
@@ -242,7 +247,8 @@ impl<'a, const NAMED: bool> SeqAccess<'a> for Elements<'_, 'a, NAMED> {
 
     /// Each element has at least one byte, so a wrong length cannot announce more elements than the input can hold.
     fn size_hint(&self) -> Option<usize> {
-        Some(self.decoder.0.0.len().min(self.left as usize))
+        let Decoder(Input(unread)) = &*self.decoder;
+        Some(unread.len().min(self.left as usize))
     }
 }
 

@@ -1,16 +1,13 @@
 //! The rules for data that another program may have written: which differences a program accepts, and which it refuses.
 //!
-//! | difference | from an older program | from the same version | from a newer program | in a reply | in a question |
+//! | difference | from an older program | from the same version | from a newer program | in a reply | in a query |
 //! |---|---|---|---|---|---|
 //! | an unknown field | dropped | refused | ignored | ignored | refused |
 //! | an unknown field that fits a missing one | dropped | refused | refused | refused | refused |
 //! | another text, variant or shape | dropped | refused | refused | accepted | refused |
 //! | another number | refused | refused | refused | refused | refused |
 //!
-//! A *difference* is what changes when this program decodes the bytes and encodes them again. A field is *lost* if the second encoding
-//! lacks it, and a value is *converted* if it becomes another text, variant or shape. The *rivals* of a lost field are the fields beside
-//! it that only the second encoding has. A value is *blank* if it is `None`, false, zero or empty. A *question* is a query that the
-//! leader answers.
+//! A program finds these differences by decoding the bytes and encoding them again: see [`DifferenceKind`].
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -35,9 +32,10 @@ const ODD_NAME: &[u8] = &[0xa1, 0];
 /// Returns the text for a difference in an error message.
 pub(super) fn describe(difference: &Difference) -> String {
     let Difference { field, path, .. } = difference;
-    let place = match path.is_empty() {
-        true => "the value".to_owned(),
-        false => format!("`{path}`"),
+    let place = if path.is_empty() {
+        "the value".to_owned()
+    } else {
+        format!("`{path}`")
     };
     match difference.change {
         DifferenceKind::Lost | DifferenceKind::Renamed => {
@@ -51,7 +49,7 @@ pub(super) fn describe(difference: &Difference) -> String {
     }
 }
 
-/// A decoded value, and how it differs from its bytes.
+/// A decoded value, and how its second encoding differs from the bytes that were decoded.
 pub(super) struct DecodedValue<'a, T> {
     bytes: &'a [u8],
     steps: &'a StepCounter,
@@ -71,15 +69,16 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
     /// The other is a negative integer that has only got a wider signed type.
     fn new(bytes: &'a [u8], steps: &'a StepCounter, decoded: (T, Vec<Difference>)) -> Self {
         let (value, mut differences) = decoded;
-        let needs_survey =
+        let needs_shape =
             |it: &Difference| matches!(it.change, DifferenceKind::Lost | DifferenceKind::Widened);
         let ShapeNotes {
             skipped,
             has_huge_number,
             ..
-        } = match differences.iter().any(needs_survey) {
-            true => shape(&value, steps),
-            false => ShapeNotes::default(),
+        } = if differences.iter().any(needs_shape) {
+            shape(&value, steps)
+        } else {
+            ShapeNotes::default()
         };
         differences.retain(|it| match it.change {
             DifferenceKind::Lost => !(it.is_blank && skipped.contains(&&*it.field)),
@@ -116,7 +115,9 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
     /// Returns whether the value of an unknown field would also fit a field that is missing in the data. It tests this by decoding the
     /// bytes again with each candidate name in place of the unknown one.
     fn may_be_renamed(&self, lost: &Difference) -> bool {
-        let skipped = self.skipped.iter().copied().filter(|_| !lost.is_nil);
+        // A skipped field under another name would have lost nothing if its value was `None`.
+        let skipped = if lost.is_nil { &[][..] } else { &self.skipped };
+        let skipped = skipped.iter().copied();
         let names = lost
             .rename_candidates
             .iter()
@@ -131,7 +132,7 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
                 it.change == DifferenceKind::Lost && it.key.start == lost.key.start
             };
             let read = decode_and_compare::<T>(&bytes, self.steps);
-            read.is_ok_and(|it| !it.1.iter().any(is_unknown))
+            read.is_ok_and(|(_, differences)| !differences.iter().any(is_unknown))
         };
         lost.change == DifferenceKind::Lost
             && (names.clone().count() > MAX_PROBES || names.clone().any(fits))
@@ -154,14 +155,15 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
             return error.is_some_and(|it| it.starts_with("unknown variant"));
         }
         // Replaces the value after the name. An unknown field is ignored with any value, so an error proves that the name is known.
-        let value = Value::split(&self.bytes[end..]).map_or(0, |it| it.0.0.len());
+        let value = Value::first(&self.bytes[end..]).map_or(0, |value| value.bytes.len());
         self.error_with(end..end + value, ODD_VALUE).is_some()
     }
 
     /// Decides which names have only changed. The bytes do not show this: a lost value can equal the default of a new field. A name that
     /// the program knows as an alias counts as renamed. Any other one counts as lost, or stays converted.
     fn examine_names(&mut self) {
-        let (mut differences, mut probes) = (std::mem::take(&mut self.differences), 0..MAX_PROBES);
+        let mut differences = std::mem::take(&mut self.differences);
+        let mut probes = 0..MAX_PROBES;
         for it in differences.iter_mut().filter(|it| !it.key.is_empty()) {
             let loss = match it.change {
                 DifferenceKind::Renamed => DifferenceKind::Lost,
@@ -219,11 +221,14 @@ fn accept<T: Serialize + DeserializeOwned>(
     }
     match writer {
         Ordering::Less => reading.refuse(|_| false),
-        Ordering::Equal if planted!(ServiceUnknownField) => Ok(()),
-        Ordering::Equal => reading.check_complete(),
-        Ordering::Greater => reading.refuse(|it| {
-            it.change == DifferenceKind::Converted
-                || reading.may_be_renamed(it) && !planted!(ServiceRenamedField)
+        Ordering::Equal => planted!(ServiceUnknownField => Ok(()), else reading.check_complete()),
+        Ordering::Greater => reading.refuse(|difference| {
+            if difference.change == DifferenceKind::Converted {
+                return true;
+            }
+            let may_be_renamed = reading.may_be_renamed(difference);
+            planted!(ServiceRenamedField => let may_be_renamed = false);
+            may_be_renamed
         }),
     }?;
     // To an older program, a new field can look like a renamed one by chance.
@@ -239,7 +244,7 @@ fn accept<T: Serialize + DeserializeOwned>(
     Ok((reading.value, lost.collect()))
 }
 
-/// Like [`stored`] for the first state of a group. Returns no state if the supplied one, whose encoding is `own`, has to take its place.
+/// Like [`stored`] for the initial state of a group. Returns no state if the supplied one, whose encoding is `own`, has to take its place.
 pub(super) fn first_state<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     own: &[u8],
@@ -287,7 +292,7 @@ pub(crate) fn reply<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, 
     Ok(reading.value)
 }
 
-/// Decodes a question. An unknown field would often make the answer wrong, unless it is `None`.
+/// Decodes a query. An unknown field would often make the answer wrong, unless it is `None`.
 pub(crate) fn query<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let steps = StepCounter::default();
     let checked = DecodedValue::<T>::of(bytes, &steps).and_then(|mut reading| {

@@ -1,9 +1,6 @@
 //! The state machine that runs a [`Service`].
 //!
-//! The host calls `prepare` and then `apply_now` for each command. A *stamp* is the time and the version of the group, which the leader
-//! attaches to an entry. Its *lineage* is a random number of that leader and term, which a recovery cannot repeat. The *supplied* state
-//! is the one that this host has passed to `new`, and the first leader's one replaces it. `losses` records the fields of other versions
-//! that this program has ignored or dropped.
+//! The host calls `prepare` and then `apply_now` for each command. Each host supplies an initial state to `new`. These can differ, so that of the first leader goes into the log, and replaces the others.
 
 use std::any::type_name;
 use std::cmp::Ordering;
@@ -37,18 +34,18 @@ use crate::status::notice::LostValue;
 /// [`restore`](crate::HostBuilder::restore). A closure that reads the state can use the wrapper like the service itself.
 pub struct Served<S: Service> {
     state: S,
-    /// The milliseconds since 1970, and the version of the group. The time is 0 before the first stamp.
+    /// The milliseconds since 1970, and the version of the group. The time is 0 before the first timestamp.
     time: u64,
     version: u32,
     /// The sum of [`Timestamp::passed`] in all entries.
     passed: u64,
-    /// That of the last [stamp](Timestamp::lineage).
+    /// That of the last [timestamp](Timestamp::lineage).
     lineage: u64,
-    /// `None` until the first key.
+    /// `None` until the first idempotency key.
     keys: Option<Box<IdempotencyKeys>>,
     /// The last decoded command. This is never locked: the type only makes the command `Sync`.
     prepared: Mutex<Option<PendingCall<S::Command>>>,
-    /// The encoding of the supplied state, until the first stamp.
+    /// The encoding of the supplied state, until the first timestamp.
     supplied: Option<Box<OnceLock<Option<Bytes>>>>,
     losses: Arc<Losses>,
 }
@@ -73,7 +70,7 @@ struct Keyed {
 }
 
 impl<S: Service> Served<S> {
-    /// Wraps the first state of a service. A new group stores the one of its first leader. An existing group ignores it.
+    /// Wraps the initial state of a service. A new group stores the one of its first leader. An existing group ignores it.
     pub fn new(state: S) -> Self {
         const { assert!(S::VERSION > 0, "the first version is 1") };
         Self {
@@ -92,18 +89,18 @@ impl<S: Service> Served<S> {
     /// Returns the values that this program has not understood, and one that it would change in its next snapshot. To find the latter, it
     /// encodes a whole snapshot and discards the bytes.
     pub(crate) fn lost_values(&self) -> io::Result<Vec<LostValue>> {
-        let inspection = Arc::<EncodingMonitor>::default();
+        let monitor = Arc::<EncodingMonitor>::default();
         io::copy(
-            &mut self.save_inspected(Arc::clone(&inspection))?,
+            &mut self.save_inspected(Arc::clone(&monitor))?,
             &mut io::sink(),
         )?;
-        let mut values = Vec::from_iter(self.losses.values().into_iter().map(|it| it.0));
+        let mut values = Vec::from_iter(self.losses.values().into_iter().map(|(value, _)| value));
         if let Some(EncodingFlaw::Changes(Mismatch {
             field,
             path,
             has_nan: false,
             ..
-        })) = inspection.flaw()
+        })) = monitor.flaw()
         {
             values.push(LostValue {
                 field,
@@ -117,13 +114,13 @@ impl<S: Service> Served<S> {
 
     /// Returns an error if this program is too old for a group with this version.
     fn check_version(version: u32) -> Result<(), String> {
-        match version <= S::VERSION {
-            true => Ok(()),
-            false => Err(format!(
-                "the group has version {version}, but this program has version {}",
-                S::VERSION
-            )),
+        if version <= S::VERSION {
+            return Ok(());
         }
+        Err(format!(
+            "the group has version {version}, but this program has version {}",
+            S::VERSION
+        ))
     }
 
     /// Decodes data of the program with the version `writer`, and records what this one ignores or drops.
@@ -140,7 +137,7 @@ impl<S: Service> Served<S> {
     }
 
     /// Returns the supplied state for the log: the version of this program (4 bytes, little-endian), and the encoding. Returns `None`
-    /// after the first stamp, or if the state is too large or does not come back from its encoding.
+    /// after the first timestamp, or if the state is too large or does not come back from its encoding.
     fn first_state(&self) -> Option<&Bytes> {
         let encode = || {
             let mut out = S::VERSION.to_le_bytes().to_vec();
@@ -167,6 +164,39 @@ impl<S: Service> Served<S> {
         Ok(())
     }
 
+    /// Decodes a call or a timer, for a group with the time `now` and this version. A command that needs a higher version is not decoded, because it will be refused.
+    fn decode_call(
+        &self,
+        envelope: Envelope<'_>,
+        now: u64,
+        version: u32,
+    ) -> Result<PendingCall<S::Command>, String> {
+        let Envelope { writer, needs, bound, .. } = envelope;
+        let is_too_new = needs > version;
+        planted!(ServiceEarlyCommand => let is_too_new = false);
+        let command = if is_too_new {
+            Err(needs)
+        } else {
+            Ok(self.decode(writer, envelope.command)?)
+        };
+        let digest = if envelope.is_strict() {
+            Value::first(envelope.command).map(|value| (writer, value.digest()))
+        } else {
+            None
+        };
+        Ok(match (envelope.kind, command) {
+            // Earlier releases refuse such a command before they look for its key.
+            (_, Err(needs)) if bound.is_none() => PendingCall::Call(None, Err(needs)),
+            (CommandKind::Call(key), command) => {
+                PendingCall::Call(key.map(|key| Keyed { key, digest, bound }), command)
+            }
+            (CommandKind::Timer, Err(needs)) => PendingCall::Call(None, Err(needs)),
+            (CommandKind::Timer, Ok(command)) => self
+                .due_timer((writer, &command), now, version)?
+                .map_or(PendingCall::Nothing, |due| PendingCall::Call(None, Ok(due))),
+        })
+    }
+
     /// Returns the command to apply for a timer entry, which the program version `writer` has written with the command `stored`. That
     /// command may be outdated, so this uses the current `next_timer`. Returns `None` if no timer is due, or if it has to wait for a
     /// higher version.
@@ -177,7 +207,7 @@ impl<S: Service> Served<S> {
         version: u32,
     ) -> Result<Option<S::Command>, String> {
         let timer = self.state.next_timer();
-        let Some((_, due)) = timer.filter(|it| milliseconds_of(it.0) <= now) else {
+        let Some((_, due)) = timer.filter(|&(time, _)| milliseconds_of(time) <= now) else {
             return Ok(None);
         };
         let encoded = |it: &S::Command| {
@@ -223,16 +253,16 @@ impl<S: Service> Served<S> {
                 lineage: self.lineage,
                 passed: self.passed,
             };
-            (earliest < horizon && !planted!(ServiceBoundIgnored))
-                .then(|| envelope::encode_forgotten(now, horizon))
+            planted!(ServiceBoundIgnored => return None);
+            (earliest < horizon).then(|| envelope::encode_forgotten(now, horizon))
         })
     }
 
     /// Applies the command that `prepare` has decoded, and returns its encoded result. Deduplicates calls by their idempotency keys.
     fn apply(&mut self, index: LogIndex) -> Bytes {
-        let action = self.prepared.get_mut().take();
-        let action = action.expect("each command is prepared before it is applied");
-        let PendingCall::Call(keyed, command) = action else {
+        let call = self.prepared.get_mut().take();
+        let call = call.expect("each command is prepared before it is applied");
+        let PendingCall::Call(keyed, command) = call else {
             self.expire_keys();
             return Bytes::from_static(NOTHING);
         };
@@ -258,7 +288,7 @@ impl<S: Service> Served<S> {
         result
     }
 
-    /// Replaces everything by a snapshot. `decode` gets the bytes after the header and its remarks, and how the version of the writer
+    /// Replaces everything by a snapshot. `decode` gets the bytes after the header and its extension, and how the version of the writer
     /// compares with this one. An error of the kind `Unsupported` means that this program cannot read the snapshot. The state is then
     /// unchanged.
     fn restore(
@@ -266,7 +296,7 @@ impl<S: Service> Served<S> {
         bytes: &[u8],
         decode: impl FnOnce(&[u8], Ordering) -> Result<(S, Vec<LostValue>), String>,
     ) -> io::Result<()> {
-        let Some((header, remarks, state)) = snapshot::split(bytes) else {
+        let Some((header, extension, state)) = snapshot::split(bytes) else {
             let reason = "it is not the snapshot of a `Service`";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         };
@@ -275,16 +305,16 @@ impl<S: Service> Served<S> {
         Self::check_version(header.version).map_err(unknown)?;
         let (state, lost) = decode(state, header.writer.cmp(&S::VERSION)).map_err(unknown)?;
         self.losses
-            .reset_for_snapshot(header.version, remarks.dropped_by);
+            .reset_for_snapshot(header.version, extension.dropped_by);
         self.losses.add(header.writer, lost);
         *self = Self {
             time: header.time,
             version: header.version,
             passed: header.passed,
-            lineage: remarks.lineage,
+            lineage: extension.lineage,
             keys: (!header.keys.is_empty() || header.horizon.is_some())
                 .then(|| Box::new(IdempotencyKeys::of(header.keys, header.horizon))),
-            // Other replicas may still have their own first states.
+            // Other replicas may still have their own initial states.
             supplied: (header.time == 0).then(Box::default),
             losses: Arc::clone(&self.losses),
             ..Self::new(state)
@@ -328,15 +358,19 @@ impl<S: Service> Machine for Served<S> {
         })
     }
 
-    /// Adopts the initial state that a leader has put into the log, in the format of `first_state`. Does nothing after the first stamp.
+    /// Adopts the initial state that a leader has put into the log, in the format of `first_state`. Does nothing after the first timestamp.
     /// Returns an error if this program cannot read that state.
     fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String> {
-        let Some((&writer, stored)) = first_state.split_first_chunk().filter(|_| self.time == 0)
-        else {
+        if self.time != 0 {
+            return Ok(());
+        }
+        let Some((&writer, stored)) = first_state.split_first_chunk() else {
             return Ok(());
         };
         let own = self.first_state().cloned().unwrap_or_default();
-        if own != first_state && !planted!(ServiceFirstState) {
+        let differs = own != first_state;
+        planted!(ServiceFirstState => let differs = false);
+        if differs {
             self.adopt(
                 u32::from_le_bytes(writer),
                 stored,
@@ -347,35 +381,17 @@ impl<S: Service> Machine for Served<S> {
         Ok(())
     }
 
-    /// Decodes a command for `apply`, and advances the time and the version of the group to its stamp. An error means that this program
+    /// Decodes a command for `apply`, and advances the time and the version of the group to its timestamp. An error means that this program
     /// is too old for the entry, so the replica pauses before it.
-    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Timestamp>) -> Result<(), String> {
-        let lineage = stamp.map_or(self.lineage, |it| it.lineage);
-        let stamp = stamp.unwrap_or_default();
-        let version = stamp.version.max(self.version);
+    fn prepare(&mut self, command: &Command<'_>, timestamp: Option<Timestamp>) -> Result<(), String> {
+        let lineage = timestamp.map_or(self.lineage, |it| it.lineage);
+        let timestamp = timestamp.unwrap_or_default();
+        let version = timestamp.version.max(self.version);
         Self::check_version(version)?;
-        let action = match Envelope::open(command.data) {
+        let call = match Envelope::open(command.data) {
             None if command.data == NOOP => PendingCall::Nothing,
             None => return Err("it is not a command of a `Service` in a known format".to_owned()),
-            Some(it) => {
-                let command = match it.needs > version && !planted!(ServiceEarlyCommand) {
-                    true => Err(it.needs),
-                    false => Ok(self.decode(it.writer, it.command)?),
-                };
-                let value = it.is_strict().then(|| Value::split(it.command)).flatten();
-                let (digest, bound) = (value.map(|value| (it.writer, value.0.digest())), it.bound);
-                match (it.kind, command) {
-                    // Earlier releases refuse such a command before they look for its key.
-                    (_, Err(needs)) if bound.is_none() => PendingCall::Call(None, Err(needs)),
-                    (CommandKind::Call(key), command) => {
-                        PendingCall::Call(key.map(|key| Keyed { key, digest, bound }), command)
-                    }
-                    (CommandKind::Timer, Err(needs)) => PendingCall::Call(None, Err(needs)),
-                    (CommandKind::Timer, Ok(command)) => self
-                        .due_timer((it.writer, &command), stamp.time.max(self.time), version)?
-                        .map_or(PendingCall::Nothing, |due| PendingCall::Call(None, Ok(due))),
-                }
-            }
+            Some(envelope) => self.decode_call(envelope, timestamp.time.max(self.time), version)?,
         };
         // The log has no initial state before this command, so only a snapshot can store it.
         if self.supplied.take().is_some() {
@@ -385,9 +401,11 @@ impl<S: Service> Machine for Served<S> {
         if version > self.version {
             self.losses.set_group_version(version);
         }
-        (self.time, self.version) = (stamp.time.max(self.time), version);
-        (self.passed, self.lineage) = (self.passed.saturating_add(stamp.passed), lineage);
-        *self.prepared.get_mut() = Some(action);
+        self.time = timestamp.time.max(self.time);
+        self.version = version;
+        self.passed = self.passed.saturating_add(timestamp.passed);
+        self.lineage = lineage;
+        *self.prepared.get_mut() = Some(call);
         Ok(())
     }
 
@@ -395,7 +413,7 @@ impl<S: Service> Machine for Served<S> {
     /// timer that needs a higher version than the group has.
     fn agenda(&self) -> ServiceSchedule {
         let timer = self.state.next_timer();
-        let timer = timer.filter(|it| S::needs_version(&it.1) <= self.version);
+        let timer = timer.filter(|(_, command)| S::needs_version(command) <= self.version);
         let encode = |it: &S::Command| envelope::encode_timer::<S>(it).map_err(|it| it.to_string());
         ServiceSchedule {
             time: self.time,
@@ -415,9 +433,9 @@ impl<S: Service> Machine for Served<S> {
     /// Returns for how many milliseconds into the past all idempotency keys are still known. `limits` contains the time for which keys
     /// are kept, in milliseconds, and their memory in bytes.
     fn key_span(&self, limits: (u64, u64)) -> u64 {
-        self.keys
-            .as_ref()
-            .map_or(limits.0, |it| it.span(limits, self.passed))
+        let (keep_milliseconds, _) = limits;
+        let keys = self.keys.as_ref();
+        keys.map_or(keep_milliseconds, |keys| keys.span(limits, self.passed))
     }
 
     fn apply_now(&mut self, command: &Command<'_>) -> Option<Bytes> {
@@ -438,8 +456,8 @@ impl<S: Service> Machine for Served<S> {
     }
 
     /// Clones the state and the keys, and returns a reader that encodes them at its first read. That reader reports its progress and the
-    /// flaws of the encoding through `inspection`.
-    fn save_inspected(&self, inspection: Arc<EncodingMonitor>) -> io::Result<Box<dyn Read + Send>> {
+    /// flaws of the encoding through `monitor`.
+    fn save_inspected(&self, monitor: Arc<EncodingMonitor>) -> io::Result<Box<dyn Read + Send>> {
         let header = SnapshotHeader {
             writer: S::VERSION,
             version: self.version,
@@ -452,7 +470,7 @@ impl<S: Service> Machine for Served<S> {
                 .unwrap_or_default(),
             horizon: self.keys.as_ref().and_then(|it| it.horizon),
         };
-        let remarks = HeaderExtension {
+        let extension = HeaderExtension {
             // The version of the last program that has dropped unknown fields from this state, or 0.
             dropped_by: self.losses.summary().dropped_by_snapshot(),
             // The encoding sets this if the state does not come back equal.
@@ -461,9 +479,9 @@ impl<S: Service> Machine for Served<S> {
         };
         Ok(Box::new(LazySnapshot::new(
             header,
-            remarks,
+            extension,
             self.state.clone(),
-            inspection,
+            monitor,
         )))
     }
 

@@ -12,14 +12,17 @@ use super::value::{Shape, Value, head};
 
 /// Encodes a value, so that equal hash sets have the same digest.
 pub(crate) fn encode_sorted(value: &impl Serialize) -> Result<Vec<u8>, String> {
-    // `checked_shape` refuses what cannot be encoded correctly, counts the lists, and notes which of them are hash sets.
-    let (shape, mut bytes) = (checked_shape(value)?, Vec::new());
+    let shape = checked_shape(value)?;
+    let mut bytes = Vec::new();
     write(value, &mut bytes)?;
-    let encoded = (!shape.hash_sets.is_empty()).then(|| Value::split(&bytes));
-    let Some((encoded, _)) = encoded.flatten() else {
+    if shape.hash_sets.is_empty() {
+        return Ok(bytes);
+    }
+    let Some(encoded) = Value::first(&bytes) else {
         return Ok(bytes);
     };
-    let (mut sorted, mut lists) = (Vec::with_capacity(bytes.len()), 0);
+    let mut sorted = Vec::with_capacity(bytes.len());
+    let mut lists = 0;
     copy(encoded, &shape.hash_sets, &mut lists, &mut sorted);
     // A type can have another shape each time. The numbers would then name the wrong lists.
     Ok(if lists == shape.lists { sorted } else { bytes })
@@ -30,9 +33,9 @@ pub(crate) fn encode_sorted(value: &impl Serialize) -> Result<Vec<u8>, String> {
 fn copy(value: Value<'_>, sets: &[usize], lists: &mut usize, out: &mut Vec<u8>) {
     let shape = value.shape();
     let (Shape::List(parts) | Shape::Map(parts)) = shape else {
-        return out.extend_from_slice(value.0);
+        return out.extend_from_slice(value.bytes);
     };
-    out.extend_from_slice(&value.0[..head(value.0).map_or(0, |it| it.header)]);
+    out.extend_from_slice(&value.bytes[..head(value.bytes).map_or(0, |sizes| sizes.header)]);
     let is_list = matches!(shape, Shape::List(_));
     let is_set = is_list && sets.binary_search(lists).is_ok();
     *lists += usize::from(is_list);
@@ -40,7 +43,7 @@ fn copy(value: Value<'_>, sets: &[usize], lists: &mut usize, out: &mut Vec<u8>) 
         return parts.for_each(|it| copy(it, sets, lists, out));
     }
     let mut elements = Vec::from_iter(parts.map(|it| {
-        let mut element = Vec::with_capacity(it.0.len());
+        let mut element = Vec::with_capacity(it.bytes.len());
         copy(it, sets, lists, &mut element);
         element
     }));

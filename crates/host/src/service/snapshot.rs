@@ -1,9 +1,6 @@
 //! The snapshot of a service.
 //!
-//! It contains the size of its first part (8 bytes, little-endian), that part, and the state. The first part is a [`SnapshotHeader`], which
-//! [`HeaderExtension`] can follow. Earlier releases ignore these. All three are encoded with `format`.
-//!
-//! An `EncodingMonitor` is shared with the host. It receives the progress of the encoding in `steps`, and its flaws through `set_flaw`.
+//! It contains the size of its first part (8 bytes, little-endian), that part, and the state. The first part is a [`SnapshotHeader`], which a [`HeaderExtension`] can follow. Earlier releases ignore the extension. All three are encoded with `format`.
 
 use std::fmt::Display;
 use std::io::{self, Chain, Cursor, Read};
@@ -56,17 +53,17 @@ pub(super) struct HeaderExtension {
     pub(super) dropped_by: u32,
     /// Whether the state of the writer differs from the decoded one.
     pub(super) has_changed: bool,
-    /// That of the last [stamp](crate::machine::Timestamp::lineage).
+    /// That of the last [timestamp](crate::machine::Timestamp::lineage).
     pub(super) lineage: u64,
 }
 
-/// Returns the header, the remarks and the state. Missing or unreadable remarks become the default. Returns `None` if the first part is
+/// Returns the header, its extension and the state. A missing or unreadable extension becomes the default. Returns `None` if the first part is
 /// incomplete.
 pub(super) fn split(mut snapshot: &[u8]) -> Option<(&[u8], HeaderExtension, &[u8])> {
     let length = snapshot.try_get_u64_le().ok()?;
     let (first, state) = snapshot.split_at_checked(length.try_into().ok()?)?;
-    let (header, remarks) = Value::split(first)?;
-    Some((header.0, format::decode(remarks).unwrap_or_default(), state))
+    let (header, extension) = Value::split(first)?;
+    Some((header.bytes, format::decode(extension).unwrap_or_default(), state))
 }
 
 /// Compares the states in two snapshots as decoded values. Returns `None` if they cannot be compared. `is_other_version` is true if
@@ -76,9 +73,9 @@ pub(super) fn is_same<S: Service>(
     other: &[u8],
     is_other_version: bool,
 ) -> Option<bool> {
-    let ((header, mine, own), (_, theirs, other)) = (split(own)?, split(other)?);
-    // The first state of the leader will replace the supplied ones.
-    // The time is 0 before the first command.
+    let (header, mine, own) = split(own)?;
+    let (_, theirs, other) = split(other)?;
+    // The time is 0 before the first command. The states may still differ then, because that of the leader will replace them.
     if format::decode(header).is_ok_and(|it: Time| it.time == 0) {
         return Some(true);
     }
@@ -87,16 +84,16 @@ pub(super) fn is_same<S: Service>(
     (!is_same || mine.has_changed == theirs.has_changed).then_some(is_same)
 }
 
-/// Encodes the size of the first part, and that part. Omits remarks that have the default values.
+/// Encodes the size of the first part, and that part. Omits an extension that has the default values.
 fn first_part(
     header: &SnapshotHeader,
-    remarks: HeaderExtension,
+    extension: HeaderExtension,
     steps: &StepCounter,
 ) -> Result<Vec<u8>, String> {
     let mut out = vec![0; 8];
-    format::encode_within(header, (&mut out, usize::MAX), steps)?;
-    if remarks != HeaderExtension::default() {
-        format::encode(&remarks, &mut out)?;
+    format::encode_within(header, &mut out, usize::MAX, steps)?;
+    if extension != HeaderExtension::default() {
+        format::encode(&extension, &mut out)?;
     }
     let length = out.len() as u64 - 8;
     out[..8].copy_from_slice(&length.to_le_bytes());
@@ -120,21 +117,22 @@ fn unsavable(why: impl Display) -> io::Error {
 }
 
 /// Encodes a snapshot, checks that its state can be decoded again, and returns its first part and its state. Returns `None` if the
-/// state is too large for the memory. The `inspection` then has a function that streams both.
+/// state is too large for the memory. The `monitor` then has a function that streams both.
 fn write<S: Service>(
     header: &SnapshotHeader,
-    mut remarks: HeaderExtension,
+    mut extension: HeaderExtension,
     state: S,
-    inspection: &EncodingMonitor,
+    monitor: &EncodingMonitor,
 ) -> Result<Option<[Vec<u8>; 2]>, String> {
-    let (mut out, steps) = (Vec::new(), &inspection.steps);
+    let mut out = Vec::new();
+    let steps = &monitor.steps;
     // This stays after an error or a panic.
-    inspection.set_flaw(Some(EncodingFlaw::Unsavable));
-    if !format::encode_within(&state, (&mut out, inspection.max_bytes()), steps)? {
-        let first = first_part(header, remarks, steps)?;
-        inspection.set_stream(Box::new(move |spool, inspection| {
-            stream(&first, state, spool, &inspection.steps).map_err(unsavable)?;
-            inspection.set_flaw(None);
+    monitor.set_flaw(Some(EncodingFlaw::Unsavable));
+    if !format::encode_within(&state, &mut out, monitor.max_bytes(), steps)? {
+        let first = first_part(header, extension, steps)?;
+        monitor.set_stream(Box::new(move |spool, monitor| {
+            stream(&first, state, spool, &monitor.steps).map_err(unsavable)?;
+            monitor.set_flaw(None);
             Ok(())
         }));
         return Ok(None);
@@ -145,9 +143,9 @@ fn write<S: Service>(
     back.check_complete()?;
     let mismatch = state.and_then(|it| equality::mismatch(&it, &back));
     drop(back);
-    remarks.has_changed = mismatch.as_ref().is_some_and(|it| !it.has_nan);
-    let first = first_part(header, remarks, steps)?;
-    inspection.set_flaw(mismatch.map(EncodingFlaw::Changes));
+    extension.has_changed = mismatch.as_ref().is_some_and(|it| !it.has_nan);
+    let first = first_part(header, extension, steps)?;
+    monitor.set_flaw(mismatch.map(EncodingFlaw::Changes));
     Ok(Some([first, out]))
 }
 
@@ -180,32 +178,36 @@ fn stream<S: Service>(
 type Encoded = Chain<Cursor<Vec<u8>>, Cursor<Vec<u8>>>;
 
 /// A snapshot that is encoded by the thread that reads it.
-pub(super) struct LazySnapshot<S>(
-    Option<(SnapshotHeader, HeaderExtension, S, Arc<EncodingMonitor>)>,
-    Option<Encoded>,
-);
+pub(super) struct LazySnapshot<S> {
+    /// `None` after the first read.
+    unencoded: Option<(SnapshotHeader, HeaderExtension, S, Arc<EncodingMonitor>)>,
+    encoded: Option<Encoded>,
+}
 
 impl<S> LazySnapshot<S> {
     pub(super) const fn new(
         header: SnapshotHeader,
-        remarks: HeaderExtension,
+        extension: HeaderExtension,
         state: S,
-        inspection: Arc<EncodingMonitor>,
+        monitor: Arc<EncodingMonitor>,
     ) -> Self {
-        Self(Some((header, remarks, state, inspection)), None)
+        Self {
+            unencoded: Some((header, extension, state, monitor)),
+            encoded: None,
+        }
     }
 }
 
 impl<S: Service> Read for LazySnapshot<S> {
     /// The first call encodes and checks the whole snapshot. If the state is too large, it fails, and the host has to take the stream
-    /// from the inspection.
+    /// from the monitor.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if let Some((header, remarks, state, inspection)) = self.0.take() {
-            let parts = write(&header, remarks, state, &inspection).map_err(unsavable)?;
+        if let Some((header, extension, state, monitor)) = self.unencoded.take() {
+            let parts = write(&header, extension, state, &monitor).map_err(unsavable)?;
             let [first, state] = parts.ok_or(io::ErrorKind::OutOfMemory)?.map(Cursor::new);
-            self.1 = Some(Read::chain(first, state));
+            self.encoded = Some(Read::chain(first, state));
         }
-        self.1.as_mut().map_or(Ok(0), |it| it.read(buffer))
+        self.encoded.as_mut().map_or(Ok(0), |it| it.read(buffer))
     }
 }
 
@@ -294,11 +296,11 @@ mod tests {
     }
 
     fn save(state: &Notes) -> io::Result<Memory> {
-        let (inspection, mut spool) = (EncodingMonitor::streaming(100), Memory::default());
-        let mut reader = Served::new(state.clone()).save_inspected(Arc::clone(&inspection))?;
+        let (monitor, mut spool) = (EncodingMonitor::streaming(100), Memory::default());
+        let mut reader = Served::new(state.clone()).save_inspected(Arc::clone(&monitor))?;
         assert!(reader.read(&mut [0]).is_err());
-        let result = inspection.take_stream().unwrap()(&mut spool, &inspection);
-        assert_eq!(inspection.flaw().is_some(), result.is_err());
+        let result = monitor.take_stream().unwrap()(&mut spool, &monitor);
+        assert_eq!(monitor.flaw().is_some(), result.is_err());
         assert_eq!(reader.read(&mut [0])?, 0);
         result.map(|()| spool)
     }

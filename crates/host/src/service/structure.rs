@@ -3,20 +3,21 @@
 //! serde ignores unknown fields, and attributes such as `flatten` and `other` hide them from any deserializer. So only the second
 //! encoding shows what the program has understood. The order of lists does not count here, because that of a `HashSet` changes.
 //!
-//! The *original* is the first encoding, and the *copy* is the second one. An `owner` is a hash that keeps the differences of equally
-//! named fields in different structs apart.
+//! In this file, `original` is the first encoding, and `copy` is the second one.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Write;
 use std::ops::Range;
 
-use super::value::{Shape, Value, Values, hash_of, whole};
+use super::value::{MapEntry, Shape, Value, Values, hash_of, whole};
 
 /// Further differences are left out. This many occur only if the keys of a map are data.
 const MAX_DIFFERENCES: usize = 256;
-/// This number of changed texts get a difference each, because they can be variants with different fates.
+/// This number of changed texts get a difference each, because they can be variants, of which a program knows only some.
 const MAX_TEXTS: usize = 16;
 const MAX_NAME_CHARS: usize = 60;
+/// The number of the keys of a map that identify a struct, or are candidates for a renamed field. A larger map is probably no struct.
+const MAX_FIELDS: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum DifferenceKind {
@@ -57,22 +58,35 @@ enum PathStep<'a> {
     Index(usize),
 }
 
-type Entry<'a> = (Value<'a>, Value<'a>);
+#[derive(Clone, Copy)]
+struct ListItem<'a> {
+    index: usize,
+    value: Value<'a>,
+}
+
+/// The items of the original and of the copy that belong together, and the remaining ones of each side.
+struct Pairing<T> {
+    pairs: Vec<(T, T)>,
+    only_old: Vec<T>,
+    only_new: Vec<T>,
+}
 
 struct DifferenceWalk<'a> {
     original: &'a [u8],
     path: Vec<PathStep<'a>>,
     found: Vec<Difference>,
+    /// The position in `found` of each change, by a hash of its field and its struct.
     positions: HashMap<(DifferenceKind, u64), usize>,
+    /// The changed texts that have a difference of their own.
     texts: Vec<Value<'a>>,
 }
 
 /// Returns how `copy` differs from the first value in `original`.
 pub(super) fn differences(original: &[u8], copy: &[u8]) -> Vec<Difference> {
     let mut walk = DifferenceWalk::new(original);
-    if let Some(((original, _), (copy, _))) = Value::split(original).zip(Value::split(copy)) {
-        // This is the usual case with a `HashMap`, and it needs no memory.
-        if original.0.len() != copy.0.len() || hash(original) != hash(copy) {
+    if let (Some(original), Some(copy)) = (Value::first(original), Value::first(copy)) {
+        // Usually only the order of a `HashMap` has changed. The hashes show this without any memory.
+        if original.bytes.len() != copy.bytes.len() || hash(original) != hash(copy) {
             walk.compare(original, copy);
         }
     }
@@ -96,12 +110,11 @@ fn label(key: Value<'_>) -> String {
 /// Returns how a value has changed, if the two are not both lists or both maps. A wider type is no change.
 fn change_of(original: Value<'_>, copy: Value<'_>) -> Option<DifferenceKind> {
     let are_same_bytes = |list: Values<'_>, bytes: &[u8]| {
-        let byte = |it: Value<'_>| {
-            if let Shape::Integer(it) = it.shape() {
-                u8::try_from(it).ok()
-            } else {
-                None
-            }
+        let byte = |value: Value<'_>| {
+            let Shape::Integer(number) = value.shape() else {
+                return None;
+            };
+            u8::try_from(number).ok()
         };
         list.map(byte).eq(bytes.iter().copied().map(Some))
     };
@@ -133,57 +146,61 @@ fn change_of(original: Value<'_>, copy: Value<'_>) -> Option<DifferenceKind> {
             true
         }
         // Another shape is no change if the copy still contains all names and simple values of the original.
-        _ => return (!contains_all(copy, original, true)).then_some(DifferenceKind::Converted),
+        _ if contains_all(copy, original, true) => return None,
+        _ => return Some(DifferenceKind::Converted),
     };
     (!is_same_number).then_some(DifferenceKind::Corrupted)
 }
 
 /// Returns whether a value has all simple values of another one, under any names.
 pub(super) fn has_all_values(outer: &[u8], inner: &[u8]) -> bool {
-    let both = Value::split(outer).zip(Value::split(inner));
-    both.is_some_and(|(outer, inner)| contains_all(outer.0, inner.0, false))
+    let both = Value::first(outer).zip(Value::first(inner));
+    both.is_some_and(|(outer, inner)| contains_all(outer, inner, false))
 }
 
 /// Returns whether a value has all simple values of another one in any place, and possibly all its names.
 fn contains_all(outer: Value<'_>, inner: Value<'_>, with_names: bool) -> bool {
+    // For each hash: how many more times it occurs in `inner` than in `outer`.
     let mut missing: HashMap<u64, i64> = HashMap::new();
     for (value, sign) in [(inner, 1), (outer, -1)] {
-        value.walk(&mut |it, is_key| {
-            let is_simple = !matches!(it.shape(), Shape::List(_) | Shape::Map(_));
-            if is_key && with_names || !is_key && is_simple {
-                *missing.entry(hash(it)).or_default() += sign;
+        value.walk(&mut |part, is_key| {
+            let is_simple = !matches!(part.shape(), Shape::List(_) | Shape::Map(_));
+            let counts = if is_key { with_names } else { is_simple };
+            if counts {
+                *missing.entry(hash(part)).or_default() += sign;
             }
         });
     }
-    missing.values().all(|&it| it <= 0)
+    missing.values().all(|&count| count <= 0)
 }
 
-/// Pairs the items with equal hashes, in their order. Returns the pairs, and the other items of each side.
-fn pair<T: Copy>(
-    old: Vec<T>,
-    new: Vec<T>,
-    hash: impl Fn(&T) -> u64,
-) -> (Vec<(T, T)>, Vec<T>, Vec<T>) {
-    let mut free: BTreeMap<(u64, usize), T> = new
+/// Pairs the items with equal hashes, in their order. The remaining items keep their order too.
+fn pair<T: Copy>(old: Vec<T>, new: Vec<T>, hash: impl Fn(&T) -> u64) -> Pairing<T> {
+    // The position in the key orders the items with equal hashes.
+    let mut unpaired: BTreeMap<(u64, usize), T> = new
         .into_iter()
         .enumerate()
-        .map(|(at, it)| ((hash(&it), at), it))
+        .map(|(position, item)| ((hash(&item), position), item))
         .collect();
-    let (mut pairs, mut single) = (Vec::new(), Vec::new());
+    let mut pairs = Vec::new();
+    let mut only_old = Vec::new();
     for item in old {
         let hash = hash(&item);
-        let first = free
-            .range((hash, 0)..=(hash, usize::MAX))
-            .next()
-            .map(|it| *it.0);
-        match first.and_then(|it| free.remove(&it)) {
-            Some(other) => pairs.push((item, other)),
-            None => single.push(item),
+        match unpaired.range((hash, 0)..=(hash, usize::MAX)).next() {
+            Some((&key, &other)) => {
+                unpaired.remove(&key);
+                pairs.push((item, other));
+            }
+            None => only_old.push(item),
         }
     }
-    let mut others = Vec::from_iter(free);
-    others.sort_unstable_by_key(|it| it.0.1);
-    (pairs, single, others.into_iter().map(|it| it.1).collect())
+    let mut only_new = Vec::from_iter(unpaired);
+    only_new.sort_unstable_by_key(|&((_, position), _)| position);
+    Pairing {
+        pairs,
+        only_old,
+        only_new: only_new.into_iter().map(|(_, item)| item).collect(),
+    }
 }
 
 impl<'a> DifferenceWalk<'a> {
@@ -198,16 +215,16 @@ impl<'a> DifferenceWalk<'a> {
     }
 
     /// Records a change of the value under a key, or of a text, together with the position of that name. Returns the difference if this
-    /// value is its best example until now. `name` must be a slice of the original.
+    /// value is its best example until now. The key must be a slice of the original.
     fn note_name(
         &mut self,
         change: DifferenceKind,
-        (name, value): Entry<'a>,
-        owner: u64,
+        MapEntry { key, value }: MapEntry<'a>,
+        struct_hash: u64,
     ) -> Option<&mut Difference> {
-        let at = self.note(change, value, owner)?;
-        let start = name.0.as_ptr().addr() - self.original.as_ptr().addr();
-        self.found[at].key = start..start + name.0.len();
+        let at = self.note(change, value, struct_hash)?;
+        let start = key.bytes.as_ptr().addr() - self.original.as_ptr().addr();
+        self.found[at].key = start..start + key.bytes.len();
         Some(&mut self.found[at])
     }
 
@@ -218,9 +235,11 @@ impl<'a> DifferenceWalk<'a> {
         if has_room && !self.texts.contains(&value) {
             self.texts.push(value);
         }
-        match self.texts.contains(&value) {
-            true => drop(self.note_name(change, (value, value), hash_of(value.0))),
-            false => drop(self.note(change, value, 0)),
+        if self.texts.contains(&value) {
+            // The text is its own name, and its hash keeps it apart from the other texts in the same field.
+            self.note_name(change, MapEntry { key: value, value }, hash_of(value.bytes));
+        } else {
+            self.note(change, value, 0);
         }
     }
 
@@ -246,22 +265,25 @@ impl<'a> DifferenceWalk<'a> {
         result
     }
 
+    /// Compares the values of two entries with equal keys.
+    fn compare_entries(&mut self, old: MapEntry<'a>, new: MapEntry<'a>) {
+        self.inside(PathStep::Key(old.key), |walk| walk.compare(old.value, new.value));
+    }
+
     /// Compares the values under equal keys, in any order. Records the remaining keys as lost, gained or renamed.
-    fn compare_maps(&mut self, mut original: Values<'a>, mut copy: Values<'a>) {
+    fn compare_maps(&mut self, original: Values<'a>, copy: Values<'a>) {
         // The names of its fields tell one struct from another.
-        let owner = copy
-            .entries()
-            .take(64)
-            .map(|it| hash_of(it.0.0))
-            .fold(0, u64::wrapping_add);
-        let (mut lost, mut gained) = (Vec::new(), Vec::new());
+        let names = copy.entries().take(MAX_FIELDS).map(|entry| hash_of(entry.key.bytes));
+        let struct_hash = names.fold(0, u64::wrapping_add);
+        let mut old_entries = original.entries();
+        let mut new_entries = copy.entries();
+        let mut lost = Vec::new();
+        let mut gained = Vec::new();
         loop {
-            match [&mut original, &mut copy].map(|it| it.next().zip(it.next())) {
-                [None, None] => break,
-                [Some(old), Some(new)] if old.0 == new.0 => {
-                    self.inside(PathStep::Key(old.0), |it| it.compare(old.1, new.1))
-                }
-                [old, new] => {
+            match (old_entries.next(), new_entries.next()) {
+                (None, None) => break,
+                (Some(old), Some(new)) if old.key == new.key => self.compare_entries(old, new),
+                (old, new) => {
                     lost.extend(old);
                     gained.extend(new);
                 }
@@ -271,90 +293,86 @@ impl<'a> DifferenceWalk<'a> {
             return;
         }
         // Equal keys can be at different positions, as in a `HashMap`.
-        let (pairs, lost, gained) = pair(lost, gained, |it| it.0.digest());
-        for (old, new) in pairs {
-            self.inside(PathStep::Key(old.0), |it| it.compare(old.1, new.1));
+        let by_key = pair(lost, gained, |entry| entry.key.digest());
+        for (old, new) in by_key.pairs {
+            self.compare_entries(old, new);
         }
-        let (lost, gained) = self.compare_complex_keys(lost, gained);
-        self.note_fields(lost, &gained, owner);
+        let is_field = |entry: &MapEntry<'a>| entry.key.name().is_some();
+        let (lost_fields, old_complex) = by_key.only_old.into_iter().partition(is_field);
+        let (gained_fields, new_complex) = by_key.only_new.into_iter().partition(is_field);
+        self.compare_complex_keys(old_complex, new_complex);
+        self.note_fields(lost_fields, gained_fields, struct_hash);
     }
 
-    /// Compares the entries whose keys are no texts, like the items of a list. Returns the others.
-    fn compare_complex_keys(
-        &mut self,
-        lost: Vec<Entry<'a>>,
-        gained: Vec<Entry<'a>>,
-    ) -> (Vec<Entry<'a>>, Vec<Entry<'a>>) {
-        let [(lost, old), (gained, new)] =
-            [lost, gained].map(|all| all.into_iter().partition(|it| it.0.name().is_some()));
-        self.compare_items(
-            old,
-            new,
-            |it: &Entry<'a>| it.0,
-            |walk, old, new| {
-                walk.inside(PathStep::Key(old.0), |it| match new {
-                    Some(new) => {
-                        it.compare(old.0, new.0);
-                        it.compare(old.1, new.1);
-                    }
-                    None => drop(it.note(DifferenceKind::Converted, old.1, 0)),
-                });
-            },
-        );
-        (lost, gained)
+    /// Compares entries whose keys are not texts. Such a key can lose fields itself, so the entries are paired like the items of a list.
+    fn compare_complex_keys(&mut self, old: Vec<MapEntry<'a>>, new: Vec<MapEntry<'a>>) {
+        let compare = |walk: &mut Self, old: MapEntry<'a>, new: Option<MapEntry<'a>>| {
+            walk.inside(PathStep::Key(old.key), |walk| match new {
+                Some(new) => {
+                    walk.compare(old.key, new.key);
+                    walk.compare(old.value, new.value);
+                }
+                None => drop(walk.note(DifferenceKind::Converted, old.value, 0)),
+            });
+        };
+        self.compare_items(old, new, |entry| entry.key, compare);
     }
 
     /// Records the fields that only one of two maps has. A lost and a gained field count as renamed if they have the same value.
-    /// `owner` is a hash that identifies the struct.
-    fn note_fields(&mut self, lost: Vec<Entry<'a>>, gained: &[Entry<'a>], owner: u64) {
-        let (mut renamed, mut lost, mut gained) = pair(lost, gained.to_vec(), |it| hash(it.1));
+    fn note_fields(&mut self, lost: Vec<MapEntry<'a>>, gained: Vec<MapEntry<'a>>, struct_hash: u64) {
+        let Pairing {
+            pairs: mut renamed,
+            only_old: mut lost,
+            only_new: mut gained,
+        } = pair(lost, gained, |entry| hash(entry.value));
         if let ([old], [new]) = (&lost[..], &gained[..]) {
             // A renamed field can also have got further fields.
-            let mut inner = Self::new(self.original);
-            inner.compare(old.1, new.1);
-            if inner
-                .found
-                .iter()
-                .all(|it| matches!(it.change, DifferenceKind::Gained | DifferenceKind::Renamed))
-            {
+            if self.keeps_all_values(old.value, new.value) {
                 renamed.extend(lost.pop().zip(gained.pop()));
             }
         }
         for (old, _) in renamed {
-            self.inside(PathStep::Key(old.0), |it| {
-                it.note_name(DifferenceKind::Renamed, old, owner);
+            self.inside(PathStep::Key(old.key), |walk| {
+                walk.note_name(DifferenceKind::Renamed, old, struct_hash);
             });
         }
         for old in lost {
-            self.inside(PathStep::Key(old.0), |it| {
-                if let Some(difference) = it.note_name(DifferenceKind::Lost, old, owner) {
-                    let names = gained.iter().take(64).filter_map(|it| it.0.name());
+            self.inside(PathStep::Key(old.key), |walk| {
+                if let Some(difference) = walk.note_name(DifferenceKind::Lost, old, struct_hash) {
+                    let names = gained.iter().take(MAX_FIELDS).filter_map(|new| new.key.name());
                     difference.rename_candidates = names.map(str::to_owned).collect();
                 }
             });
         }
-        for (key, value) in gained {
-            self.inside(PathStep::Key(key), |it| {
-                it.note(DifferenceKind::Gained, value, owner)
+        for new in gained {
+            self.inside(PathStep::Key(new.key), |walk| {
+                walk.note(DifferenceKind::Gained, new.value, struct_hash)
             });
         }
     }
 
+    /// Returns whether the copy differs only by further or renamed fields. Records nothing.
+    fn keeps_all_values(&self, original: Value<'a>, copy: Value<'a>) -> bool {
+        let mut walk = Self::new(self.original);
+        walk.compare(original, copy);
+        let mut changes = walk.found.iter().map(|difference| difference.change);
+        changes.all(|change| matches!(change, DifferenceKind::Gained | DifferenceKind::Renamed))
+    }
+
     /// Compares two lists in any order, after their common prefix. An item without a counterpart in the copy counts as converted.
     fn compare_lists(&mut self, original: Values<'a>, copy: Values<'a>) {
-        let same = original.zip(copy).take_while(|it| it.0 == it.1).count();
-        let [old, new] = [original, copy].map(|it| it.enumerate().skip(same).collect());
-        self.compare_items(
-            old,
-            new,
-            |it: &(usize, Value<'a>)| it.1,
-            |walk, old, new| {
-                walk.inside(PathStep::Index(old.0), |it| match new {
-                    Some(new) => it.compare(old.1, new.1),
-                    None => drop(it.note(DifferenceKind::Converted, old.1, 0)),
-                });
-            },
-        );
+        let common = original.zip(copy).take_while(|(old, new)| old == new).count();
+        let rest_of = |list: Values<'a>| {
+            let rest = list.enumerate().skip(common);
+            rest.map(|(index, value)| ListItem { index, value }).collect()
+        };
+        let compare = |walk: &mut Self, old: ListItem<'a>, new: Option<ListItem<'a>>| {
+            walk.inside(PathStep::Index(old.index), |walk| match new {
+                Some(new) => walk.compare(old.value, new.value),
+                None => drop(walk.note(DifferenceKind::Converted, old.value, 0)),
+            });
+        };
+        self.compare_items(rest_of(original), rest_of(copy), |item| item.value, compare);
     }
 
     /// Finds the copy of each item by the fields that both sides have, or else by its position among the rest. Calls `compare` for each
@@ -369,67 +387,70 @@ impl<'a> DifferenceWalk<'a> {
         let [old_keys, new_keys] = [&old, &new].map(|items| {
             let mut keys = HashSet::new();
             for item in items {
-                value(item).walk(&mut |it, is_key| keys.extend(is_key.then_some(it.0)));
+                value(item).walk(&mut |part, is_key| {
+                    if is_key {
+                        keys.insert(part.bytes);
+                    }
+                });
             }
             keys
         });
-        let is_common = |key: Value<'a>| old_keys.contains(key.0) && new_keys.contains(key.0);
-        let (pairs, old, new) = pair(old, new, |it| value(it).unordered_hash(&is_common));
-        pairs
-            .into_iter()
-            .for_each(|(old, new)| compare(self, old, Some(new)));
-        let mut new = new.into_iter();
-        old.into_iter()
-            .for_each(|old| compare(self, old, new.next()));
+        // A lost or a gained field would give an item another hash than its copy.
+        let is_common = |key: Value<'a>| old_keys.contains(key.bytes) && new_keys.contains(key.bytes);
+        let by_hash = pair(old, new, |item| value(item).unordered_hash(&is_common));
+        for (old, new) in by_hash.pairs {
+            compare(self, old, Some(new));
+        }
+        let mut only_new = by_hash.only_new.into_iter();
+        for old in by_hash.only_old {
+            compare(self, old, only_new.next());
+        }
     }
 
     /// Records a change at the current path. Returns the position of its difference if this value is the best example until now. The best
-    /// example is the first value, unless a later one is the first that is not `None`, or not blank (false, zero or empty).
-    fn note(&mut self, change: DifferenceKind, value: Value<'a>, owner: u64) -> Option<usize> {
-        let key = |it: &PathStep<'a>| {
-            if let PathStep::Key(key) = it {
-                key.name().map(|_| *key)
-            } else {
-                None
-            }
-        };
-        let field = self.path.iter().rev().find_map(key);
-        let id = (change, field.map_or(0, |it| hash_of(it.0)) ^ owner);
-        let (is_blank, is_nil) = (value.is_blank(), matches!(value.shape(), Shape::Nil));
-        let at = match self.positions.get(&id) {
-            Some(&at) => at,
-            None if self.found.iter().filter(|it| it.change == change).count()
-                >= MAX_DIFFERENCES =>
-            {
-                return None;
-            }
-            None => {
-                self.positions.insert(id, self.found.len());
-                let field = field.map(label).unwrap_or_default();
-                let (path, key, rename_candidates) = (String::new(), 0..0, Vec::new());
-                self.found.push(Difference {
-                    change,
-                    field,
-                    path,
-                    count: 0,
-                    is_blank,
-                    is_nil,
-                    key,
-                    rename_candidates,
-                });
-                self.found.len() - 1
-            }
-        };
-        let known = &self.found[at];
-        let is_better = known.count == 0 || known.is_blank && !is_blank || known.is_nil && !is_nil;
-        let path = is_better.then(|| self.describe_path());
+    /// example is the first value, unless a later one is the first that is not `None`, or not blank (false, zero or empty). `struct_hash` keeps the equally named fields of different structs apart.
+    fn note(&mut self, change: DifferenceKind, value: Value<'a>, struct_hash: u64) -> Option<usize> {
+        let at = self.find_or_add(change, struct_hash)?;
+        let is_blank = value.is_blank();
+        let is_nil = matches!(value.shape(), Shape::Nil);
         let known = &mut self.found[at];
-        (known.count, known.is_blank, known.is_nil) = (
-            known.count + 1,
-            known.is_blank && is_blank,
-            known.is_nil && is_nil,
-        );
-        known.path = path?;
+        let is_better = known.count == 0 || known.is_blank && !is_blank || known.is_nil && !is_nil;
+        known.count += 1;
+        known.is_blank &= is_blank;
+        known.is_nil &= is_nil;
+        if !is_better {
+            return None;
+        }
+        self.found[at].path = self.describe_path();
+        Some(at)
+    }
+
+    /// Returns the position in `found` for a change of the innermost field of the current path. Adds a difference without any place if it is new. Returns `None` beyond `MAX_DIFFERENCES`.
+    fn find_or_add(&mut self, change: DifferenceKind, struct_hash: u64) -> Option<usize> {
+        let field = self.path.iter().rev().find_map(|step| match *step {
+            PathStep::Key(key) if key.name().is_some() => Some(key),
+            PathStep::Key(_) | PathStep::Index(_) => None,
+        });
+        let id = (change, field.map_or(0, |key| hash_of(key.bytes)) ^ struct_hash);
+        if let Some(&at) = self.positions.get(&id) {
+            return Some(at);
+        }
+        let alike = self.found.iter().filter(|known| known.change == change);
+        if alike.count() >= MAX_DIFFERENCES {
+            return None;
+        }
+        let at = self.found.len();
+        self.positions.insert(id, at);
+        self.found.push(Difference {
+            change,
+            field: field.map(label).unwrap_or_default(),
+            path: String::new(),
+            count: 0,
+            is_blank: true,
+            is_nil: true,
+            key: 0..0,
+            rename_candidates: Vec::new(),
+        });
         Some(at)
     }
 

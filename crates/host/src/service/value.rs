@@ -12,7 +12,15 @@ const ANY_NUMBER: f32 = 1.234_567e-30;
 
 /// The bytes of exactly one value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Value<'a>(pub(super) &'a [u8]);
+pub(super) struct Value<'a> {
+    pub(super) bytes: &'a [u8],
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct MapEntry<'a> {
+    pub(super) key: Value<'a>,
+    pub(super) value: Value<'a>,
+}
 
 #[derive(Clone, Copy)]
 pub(super) enum Shape<'a> {
@@ -29,7 +37,9 @@ pub(super) enum Shape<'a> {
 
 /// Values that follow each other.
 #[derive(Clone, Copy)]
-pub(super) struct Values<'a>(&'a [u8]);
+pub(super) struct Values<'a> {
+    bytes: &'a [u8],
+}
 
 /// The sizes of the header of a value and of its own data, and the number of the values that it contains.
 pub(super) struct ValueSizes {
@@ -81,13 +91,14 @@ pub(super) fn head(bytes: &[u8]) -> Option<ValueSizes> {
     })
 }
 
-/// Returns whether the first value has more than [`MAX_LEVELS`]. Only the part before a cut or a wrong marker counts.
+/// Returns whether the first value has more than [`MAX_LEVELS`]. Only the part before a truncation or a wrong marker counts.
 pub(super) fn is_too_deep(mut bytes: &[u8]) -> bool {
     if bytes.len() <= MAX_LEVELS {
         return false;
     }
     // The number of the values that have not begun yet, for each open level.
-    let (mut missing, mut level) = ([1; MAX_LEVELS + 1], 0);
+    let mut missing = [1; MAX_LEVELS + 1];
+    let mut level = 0;
     while let Some(head) = head(bytes) {
         bytes = bytes[head.header..].get(head.data..).unwrap_or_default();
         missing[level] -= 1;
@@ -127,28 +138,35 @@ pub(super) fn whole(float: f64) -> Option<i128> {
 impl<'a> Value<'a> {
     /// Returns the first value, and the bytes after it. The other methods are recursive, so this one refuses a value that is too deep.
     pub(super) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        Self::split_any(bytes).filter(|it| !is_too_deep(it.0.0))
+        Self::split_any(bytes).filter(|(value, _)| !is_too_deep(value.bytes))
+    }
+
+    /// Like [`split`](Self::split), without the bytes after the value.
+    pub(super) fn first(bytes: &'a [u8]) -> Option<Self> {
+        Self::split(bytes).map(|(value, _)| value)
     }
 
     /// Like `split`, without the limit on the depth.
     fn split_any(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let (mut rest, mut missing) = (bytes, 1_usize);
+        let mut rest = bytes;
+        let mut missing = 1_usize;
         while missing > 0 {
             let head = head(rest)?;
             rest = rest.get(head.header..)?.get(head.data..)?;
             missing = (missing - 1).checked_add(head.parts)?;
         }
-        Some((Self(&bytes[..bytes.len() - rest.len()]), rest))
+        let bytes = &bytes[..bytes.len() - rest.len()];
+        Some((Self { bytes }, rest))
     }
 
     /// Returns the MessagePack type of this value, and its content. An extension counts as a blob.
     pub(super) fn shape(self) -> Shape<'a> {
-        let data = &self.0[head(self.0).expect("it was split off").header..];
+        let data = &self.bytes[head(self.bytes).expect("it was split off").header..];
         // Shifting left and then right by this number of bits extends the sign of a short integer.
         let unused = 64 - 8 * data.len().min(8) as u32;
-        match Marker::from_u8(self.0[0]) {
-            Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => Shape::List(Values(data)),
-            Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => Shape::Map(Values(data)),
+        match Marker::from_u8(self.bytes[0]) {
+            Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => Shape::List(Values { bytes: data }),
+            Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => Shape::Map(Values { bytes: data }),
             Marker::Null | Marker::Reserved => Shape::Nil,
             Marker::True => Shape::Bool(true),
             Marker::False => Shape::Bool(false),
@@ -201,8 +219,8 @@ impl<'a> Value<'a> {
             Shape::List(list) if is_ordered => (5, list.fold(0, |all, it| mix(all ^ of(it)))),
             Shape::List(list) => (5, list.map(of).fold(0, u64::wrapping_add)),
             Shape::Map(map) => {
-                let entries = map.entries().filter(|it| counts(it.0));
-                let hashes = entries.map(|(key, value)| mix(mix(of(key)) ^ of(value)));
+                let entries = map.entries().filter(|entry| counts(entry.key));
+                let hashes = entries.map(|MapEntry { key, value }| mix(mix(of(key)) ^ of(value)));
                 (6, hashes.fold(0, u64::wrapping_add))
             }
         };
@@ -216,7 +234,7 @@ impl<'a> Value<'a> {
             Shape::Bool(true) | Shape::Integer(_) => false,
             Shape::Float(it) => it == 0.0,
             Shape::Text(it) | Shape::Blob(it) => it.is_empty(),
-            Shape::List(it) | Shape::Map(it) => it.0.is_empty(),
+            Shape::List(it) | Shape::Map(it) => it.bytes.is_empty(),
         }
     }
 
@@ -234,7 +252,7 @@ impl<'a> Value<'a> {
         if let Shape::List(list) = self.shape() {
             list.for_each(|it| it.walk(visit));
         } else if let Shape::Map(map) = self.shape() {
-            for (key, value) in map.entries() {
+            for MapEntry { key, value } in map.entries() {
                 visit(key, true);
                 value.walk(visit);
             }
@@ -247,7 +265,7 @@ impl<'a> Value<'a> {
             out.push(marker.to_u8());
             out.extend(number.to_be_bytes());
         };
-        let is_shown = |it: &(Self, Self)| !it.0.name().is_some_and(is_hidden);
+        let is_shown = |entry: &MapEntry<'_>| !entry.key.name().is_some_and(is_hidden);
         match self.shape() {
             Shape::Float(it) if it.is_nan() => begin(Marker::F32, ANY_NUMBER.to_bits()),
             Shape::List(list) => {
@@ -256,23 +274,29 @@ impl<'a> Value<'a> {
             }
             Shape::Map(map) => {
                 begin(Marker::Map32, map.entries().filter(is_shown).count() as u32);
-                let shown = map.entries().filter(is_shown).flat_map(<[Self; 2]>::from);
-                shown.for_each(|it| it.rewrite(is_hidden, out));
+                for MapEntry { key, value } in map.entries().filter(is_shown) {
+                    key.rewrite(is_hidden, out);
+                    value.rewrite(is_hidden, out);
+                }
             }
             Shape::Nil
             | Shape::Bool(_)
             | Shape::Integer(_)
             | Shape::Float(_)
             | Shape::Text(_)
-            | Shape::Blob(_) => out.extend_from_slice(self.0),
+            | Shape::Blob(_) => out.extend_from_slice(self.bytes),
         }
     }
 }
 
 impl<'a> Values<'a> {
     /// Returns the keys and the values of a map as pairs.
-    pub(super) fn entries(mut self) -> impl Iterator<Item = (Value<'a>, Value<'a>)> + Clone {
-        std::iter::from_fn(move || Some((self.next()?, self.next()?)))
+    pub(super) fn entries(mut self) -> impl Iterator<Item = MapEntry<'a>> + Clone {
+        std::iter::from_fn(move || {
+            let key = self.next()?;
+            let value = self.next()?;
+            Some(MapEntry { key, value })
+        })
     }
 }
 
@@ -281,8 +305,8 @@ impl<'a> Iterator for Values<'a> {
     type Item = Value<'a>;
 
     fn next(&mut self) -> Option<Value<'a>> {
-        let value;
-        (value, self.0) = Value::split_any(self.0)?;
+        let (value, rest) = Value::split_any(self.bytes)?;
+        self.bytes = rest;
         Some(value)
     }
 }

@@ -76,12 +76,14 @@ impl<M: Machine> Replica<M> {
     pub fn restore_backup(&mut self, mut from: impl Read) -> Result<(), ReplicaError> {
         let replicas = self.state.replicas.clone();
         let (has_entries, mut from) = Self::detect_backup(&mut from)?;
-        match has_entries {
-            true => self.load_with_entries(&mut from)?,
-            false => self.load(&mut from, &replicas, None, M::load)?,
+        if has_entries {
+            self.load_with_entries(&mut from)?;
+        } else {
+            self.load(&mut from, &replicas, None, M::load)?;
         }
+        self.state.replicas = replicas;
         // The target voters and the split in `directed` belong to the old group.
-        (self.state.replicas, self.state.directed) = (replicas, None);
+        self.state.directed = None;
         Ok(())
     }
 
@@ -93,14 +95,14 @@ impl<M: Machine> Replica<M> {
 
     /// Restores a backup of the second format: installs its snapshot, if it has one, and applies the entries after it.
     pub(super) fn load_with_entries(&mut self, from: &mut dyn Read) -> Result<(), ReplicaError> {
-        // This skips `MAGIC`, which `detect_backup` has checked.
-        read_word(from)?;
+        let _magic = read_word(from)?;
         let size = read_word(from)?
             .map(u64::from_le_bytes)
             .ok_or(ReplicaError::UnknownSnapshot)?;
         if size > 0 {
             // The entries may continue a split, so this keeps the whole state.
-            let (mut state, mut snapshot) = (ReplicatedState::default(), (&mut *from).take(size));
+            let mut state = ReplicatedState::default();
+            let mut snapshot = (&mut *from).take(size);
             state.read(&mut snapshot)?;
             self.install(state, &mut snapshot, M::load)?;
         }

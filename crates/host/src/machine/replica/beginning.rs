@@ -1,7 +1,4 @@
-//! How an existing state becomes the first state of a new group, or of a new cluster.
-//!
-//! `leave_cluster` makes a service drop the fields that earlier releases do not know, because its new cluster may contain such
-//! releases.
+//! How an existing state becomes the initial state of a new group, or of a new cluster.
 
 use std::sync::Arc;
 
@@ -25,7 +22,7 @@ impl<M: Machine> Replica<M> {
         self.machine.leave_cluster();
     }
 
-    /// Prepares the data from a backup for another group. A host counts the writes of each group from 0, so they would look like repetitions.
+    /// Prepares the data from a backup for another group. A host counts the writes of each group from 0, so they would look like duplicates.
     pub(crate) fn forget_results(&mut self) {
         self.state.requests = Requests::default();
         self.machine.leave_cluster();
@@ -36,7 +33,7 @@ impl<M: Machine> Replica<M> {
         self.state.create_group(group);
     }
 
-    /// Makes this state the first state of a new cluster, whose first members are in `plan`.
+    /// Makes this state the initial state of a new cluster, whose first members are in `plan`.
     pub fn continue_in(&mut self, plan: &Plan) {
         let members = Arc::make_mut(&mut self.state.members);
         members.known.extend(plan.members.clone());
@@ -64,7 +61,7 @@ impl<M: Machine> Replica<M> {
     /// The result depends on the position that the state machine has stored on its own disk:
     ///
     /// * No position: the result is `has_state`. The caller sets `has_state` to true if the state machine already contains the
-    ///   first state of the group.
+    ///   initial state of the group.
     /// * The first position of the group: the result is true. The host crashed after it stored this position, but before it wrote
     ///   the log. So it has to repeat both steps.
     /// * Any other position: the result is false.

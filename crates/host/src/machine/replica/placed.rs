@@ -1,6 +1,4 @@
 //! The parts of a replicated state that concern placement.
-//!
-//! A *split* copies a group, the parent, into a new one, the child. The parent is *frozen* meanwhile, and applies no writes.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -30,8 +28,7 @@ impl<M: Machine> Replica<M> {
         self.state.split()
     }
 
-    /// Returns the period of the last applied entry. A period is a term together with the stage of the last split. A fenced write is
-    /// applied only in the period of its read.
+    /// Returns the period of the last applied entry, which is the fence for a read of this state.
     pub(crate) fn period(&self) -> Period {
         Period::new(self.state.last_applied.term, self.split())
     }
@@ -41,7 +38,7 @@ impl<M: Machine> Replica<M> {
         self.pending.is_empty()
     }
 
-    /// Makes a copy of another group the first state of this one, with `replicas` as its members. For a split, `child` is the id of
+    /// Makes a copy of another group the initial state of this one, with `replicas` as its members. For a split, `child` is the id of
     /// this group. The copy must then come from the time in which the parent was frozen for this split.
     pub(crate) fn begin_with_copy(
         &mut self,
@@ -76,7 +73,8 @@ impl<M: Machine> Replica<M> {
                 std::io::Error::other("the parent has continued before it was copied")
             })?;
             // Each replica of the child begins at the index of the freeze, even if it has copied the parent at a later entry.
-            (index, state.directed_mut().split) = (split.index, Some(split));
+            index = split.index;
+            state.directed_mut().split = Some(split);
         }
         state.last_applied = LogId::new(1, index);
         self.install(state, &mut from, M::load)?;

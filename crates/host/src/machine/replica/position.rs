@@ -1,7 +1,7 @@
 //! The position that a state machine on a disk stores with each transaction.
 //!
 //! It contains the last applied entry and all replicated data of the host, including the list of groups. A long list is in the file
-//! `groups` instead. The position then contains a *mark*: the length and the checksum of its part of that file.
+//! `groups` instead. The position then contains only the length and the checksum of a prefix of that file.
 
 use std::io;
 use std::sync::Arc;
@@ -35,8 +35,8 @@ impl<M: Machine> Replica<M> {
     /// Lets a replica that was just opened keep its list of groups in this file. If the stored position already refers to the file,
     /// loads that part of it.
     pub(crate) fn use_group_file(&mut self, file: Arc<GroupFile>) -> Result<(), ReplicaError> {
-        if let Some(mark) = self.state.groups.file_prefix() {
-            file.resume(mark).map_err(ReplicaError::GroupFile)?;
+        if let Some(prefix) = self.state.groups.file_prefix() {
+            file.resume(prefix).map_err(ReplicaError::GroupFile)?;
         }
         self.group_file = Some(file);
         Ok(())
@@ -62,8 +62,8 @@ impl<M: Machine> Replica<M> {
         let Some(position) = self.stored_position()? else {
             return Ok(false);
         };
-        let mark = ReplicatedState::default().read_position(&mut &*position.data)?;
-        Ok(mark.is_some())
+        let prefix = ReplicatedState::default().read_position(&mut &*position.data)?;
+        Ok(prefix.is_some())
     }
 
     /// Writes the changes in the list of groups to the file `groups`. Begins this file when the list has become too long for a

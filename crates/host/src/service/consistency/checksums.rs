@@ -16,13 +16,33 @@ use crate::tuning::MAX_FAILURE_CHARS;
 /// The CRC-32 and the second hash of a replica, or the reason why it cannot read its data.
 pub(crate) type Checksum = Result<(u32, Option<u64>), String>;
 
+/// The hashes of the data of one replica.
+#[derive(Clone, Copy)]
+pub(super) struct DataHashes {
+    pub(super) crc: u32,
+    /// Earlier releases do not send this [second hash](crate::machine::Hashes).
+    pub(super) second: Option<u64>,
+}
+
+impl DataHashes {
+    /// Compares the hashes that both replicas have.
+    fn agrees_with(self, other: Self) -> bool {
+        let second_hashes = self.second.zip(other.second);
+        self.crc == other.crc && second_hashes.is_none_or(|(own, other)| own == other)
+    }
+}
+
+/// The hashes of a replica, or the reason why it cannot read its data.
+type HashResult = Result<DataHashes, String>;
+
 #[derive(Default)]
 pub(super) struct ChecksumRuns {
     /// The jobs of this replica, by their indexes. They can end in any order.
     running: SortedMap<u64, Arc<EncodingMonitor>>,
     /// The highest index whose job has ended.
     ended: u64,
-    found: SortedMap<(u64, NodeId), Checksum>,
+    /// The results of all replicas, by the index of the `verify` and the replica.
+    found: SortedMap<(u64, NodeId), HashResult>,
     /// The replicas whose hosts were silent at the last tick.
     lost: Vec<NodeId>,
 }
@@ -31,23 +51,23 @@ impl Checks {
     /// Keeps the checksums from the index `first` on, also those that arrive later. `None` means that no call of `verify` waits, and
     /// drops all.
     pub(crate) fn keep_checksums(&mut self, first: Option<u64>) {
-        match first {
-            Some(first) => {
-                let all = self.checksums.get_or_insert_default();
-                all.found.retain(|it, _| it.0 >= first);
-            }
-            None => {
-                self.checksums.take_if(|it| it.running.is_empty());
-                self.checksums.iter_mut().for_each(|it| it.found.clear());
-            }
+        if let Some(first) = first {
+            let runs = self.checksums.get_or_insert_default();
+            runs.found.retain(|&(index, _), _| index >= first);
+            return;
+        }
+        // A running job still needs its record, because `end_checksum` advances the stream of states.
+        self.checksums.take_if(|runs| runs.running.is_empty());
+        if let Some(runs) = &mut self.checksums {
+            runs.found.clear();
         }
     }
 
-    /// Records that a job computes the checksum of this replica for the `verify` at this index. `inspection` shows the progress of that
+    /// Records that a job computes the checksum of this replica for the `verify` at this index. `monitor` shows the progress of that
     /// job.
-    pub(crate) fn begin_checksum(&mut self, index: u64, inspection: Arc<EncodingMonitor>) {
-        let all = self.checksums.get_or_insert_default();
-        all.running.insert(index, inspection);
+    pub(crate) fn begin_checksum(&mut self, index: u64, monitor: Arc<EncodingMonitor>) {
+        let runs = self.checksums.get_or_insert_default();
+        runs.running.insert(index, monitor);
     }
 
     /// Stores the result of the own job for `index`, and sends it to the other members. Returns the index and the progress of the latest
@@ -58,93 +78,91 @@ impl Checks {
         checksum: Checksum,
         members: &Membership,
     ) -> Option<(u64, Arc<EncodingMonitor>)> {
-        let checksum = checksum.map_err(|it| it.chars().take(MAX_FAILURE_CHARS).collect());
-        let (me, note) = (
-            self.me,
-            Note::Checksum(index, checksum.clone().map(|it| it.0)),
-        );
-        let second = checksum.as_ref().ok().and_then(|it| it.1);
-        for to in members.members().into_iter().filter(|&it| it != me) {
-            self.send_with(to, &note, None, second.as_slice());
+        let result: HashResult = match checksum {
+            Ok((crc, second)) => Ok(DataHashes { crc, second }),
+            Err(reason) => Err(reason.chars().take(MAX_FAILURE_CHARS).collect()),
+        };
+        // Earlier releases expect only the CRC-32 in the note, so the second hash follows it.
+        let note = Note::Checksum(index, result.clone().map(|hashes| hashes.crc));
+        let second = result.as_ref().ok().and_then(|hashes| hashes.second);
+        for to in members.members() {
+            if to != self.me {
+                self.send_with(to, &note, None, second.as_slice());
+            }
         }
-        self.add_checksum(me, index, checksum);
-        let all = self.checksums.as_mut()?;
-        all.running.remove(&index);
-        all.ended = all.ended.max(index);
+        self.add_checksum(self.me, index, result);
+        let runs = self.checksums.as_mut()?;
+        runs.running.remove(&index);
+        runs.ended = runs.ended.max(index);
         // Peers conclude from a skipped index that no checksum will follow. So the stream must stay before the first running job.
-        let first = all.running.keys().next();
-        let last = first.map_or(all.ended, |it| all.ended.min(it - 1));
+        let last = match runs.running.keys().next() {
+            Some(first_running) => runs.ended.min(first_running - 1),
+            None => runs.ended,
+        };
         self.streams[CheckKind::States as usize].skip(last);
-        let (&index, inspection) = all.running.last_key_value()?;
-        Some((index, Arc::clone(inspection)))
+        let (&index, monitor) = runs.running.last_key_value()?;
+        Some((index, Arc::clone(monitor)))
     }
 
     /// Stores the checksum of the replica `of`. Drops it if no call of `verify` waits and no job runs.
-    pub(super) fn add_checksum(&mut self, of: NodeId, index: u64, checksum: Checksum) {
-        if let Some(all) = &mut self.checksums {
-            all.found.insert((index, of), checksum);
+    pub(super) fn add_checksum(&mut self, of: NodeId, index: u64, checksum: HashResult) {
+        if let Some(runs) = &mut self.checksums {
+            runs.found.insert((index, of), checksum);
         }
     }
 
     /// Records the members whose hosts are absent, so that `verify` does not wait for their checksums.
     pub(super) fn note_lost(&mut self, members: &Membership, is_lost: &dyn Fn(NodeId) -> bool) {
-        if let Some(all) = &mut self.checksums {
-            all.lost = Vec::from_iter(members.members().into_iter().filter(|&it| is_lost(it)));
+        if let Some(runs) = &mut self.checksums {
+            runs.lost = Vec::from_iter(members.members().into_iter().filter(|&id| is_lost(id)));
         }
     }
 
     /// Returns the checksum of the replica `of` for the `verify` at this index, if it has arrived and is still kept.
-    pub(crate) fn checksum(&self, of: NodeId, index: u64) -> Option<&Checksum> {
+    pub(super) fn checksum(&self, of: NodeId, index: u64) -> Option<&HashResult> {
         self.checksums.as_ref()?.found.get(&(index, of))
     }
 
     /// Returns the number that callers see for a replica: its CRC-32, unless equal ones hide a difference at this index. Then all numbers
     /// come from the second hashes, and a replica of an earlier release has none.
     pub(crate) fn shown_checksum(&self, of: NodeId, index: u64) -> Option<Result<u32, String>> {
-        let found = self
-            .checksums
-            .as_ref()?
-            .found
-            .iter()
-            .filter(|it| it.0.0 == index);
-        let all = found
-            .filter_map(|it| it.1.as_ref().ok())
-            .filter(|it| it.1.is_some());
-        let is_hidden = all
-            .clone()
-            .any(|own| all.clone().any(|it| it.0 == own.0 && it.1 != own.1));
-        let show = |(first, second): (u32, Option<u64>)| {
-            if is_hidden {
-                second.map(|it| it as u32)
-            } else {
-                Some(first)
-            }
+        match self.checksum(of, index)? {
+            Ok(hashes) if self.has_crc_collision(index) => Some(Ok(hashes.second? as u32)),
+            Ok(hashes) => Some(Ok(hashes.crc)),
+            Err(reason) => Some(Err(reason.clone())),
+        }
+    }
+
+    /// Returns whether two replicas have the same CRC-32 at this index, although their second hashes differ.
+    fn has_crc_collision(&self, index: u64) -> bool {
+        let Some(runs) = &self.checksums else {
+            return false;
         };
-        self.checksum(of, index)?.clone().map(show).transpose()
+        let at_index = runs.found.iter().filter(|&(&(at, _), _)| at == index);
+        let hashes = Vec::from_iter(at_index.filter_map(|(_, result)| result.as_ref().ok()));
+        hashes.iter().any(|one| {
+            let collides = |other: &&DataHashes| one.crc == other.crc && !one.agrees_with(**other);
+            hashes.iter().any(collides)
+        })
     }
 
     /// Returns whether this replica still reads the data for its checksum.
     pub(crate) fn computes_checksum(&self, index: u64) -> bool {
-        self.checksums
-            .iter()
-            .any(|it| it.running.contains_key(&index))
+        let runs = self.checksums.as_ref();
+        runs.is_some_and(|runs| runs.running.contains_key(&index))
     }
 
     /// Compares the checksum `own` of this replica with that of the peer `id`. Returns `None` while the checksum of the peer can still
     /// arrive. The result is `Unknown` if either replica cannot read its data, or if the peer will send no checksum.
     pub(super) fn compare_checksum(
         &self,
-        own: &Checksum,
+        own: &HashResult,
         id: NodeId,
         index: u64,
         tick: Tick,
     ) -> Option<StateComparison> {
         match (own, self.checksum(id, index)) {
-            (Ok(own), Some(Ok(other)))
-                if own.0 == other.0 && own.1.zip(other.1).is_none_or(|it| it.0 == it.1) =>
-            {
-                Some(StateComparison::Same)
-            }
+            (Ok(own), Some(Ok(other))) if own.agrees_with(*other) => Some(StateComparison::Same),
             (Ok(_), Some(Ok(_))) => Some(StateComparison::Different),
             (_, Some(_)) => Some(StateComparison::Unknown),
             (_, None) => {
@@ -152,8 +170,8 @@ impl Checks {
                 // peer.
                 let has_passed = self
                     .fresh(id, tick)
-                    .is_some_and(|it| it.last_state >= index);
-                let is_lost = self.checksums.iter().any(|it| it.lost.contains(&id));
+                    .is_some_and(|report| report.last_state >= index);
+                let is_lost = self.checksums.iter().any(|runs| runs.lost.contains(&id));
                 (has_passed || is_lost || self.is_away(id, index, tick))
                     .then_some(StateComparison::Unknown)
             }

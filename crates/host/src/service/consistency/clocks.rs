@@ -106,9 +106,12 @@ impl Clocks {
 
     /// Returns the latest time that the clocks of a majority have reached.
     fn agreed_time(&self, members: &Membership, me: NodeId, now: ClockSample) -> Option<u64> {
-        let clock = |id: NodeId| match id == me {
-            true => Some(now.clock),
-            false => self.reading(id).map(|it| it.at(now.instant)),
+        let clock = |id: NodeId| {
+            if id == me {
+                Some(now.clock)
+            } else {
+                self.reading(id).map(|reading| reading.at(now.instant))
+            }
         };
         let voters = members.incoming().iter().chain(members.outgoing());
         let is_reached = |&time: &u64| members.has_quorum(|id| clock(id) >= Some(time));
@@ -120,10 +123,11 @@ impl Clocks {
     pub(super) fn time(&self, members: &Membership, me: NodeId, now: ClockSample) -> Option<u64> {
         let time = self.time_of_voters(members, me, now)?;
         planted!(ServiceGroupClocks => return Some(time));
-        let reached = match self.ticks < FIRST_CLOCKS_TICKS {
+        let reached = if self.ticks < FIRST_CLOCKS_TICKS {
             // The other members may run, although they were not heard yet.
-            true => self.reached_by(|_| self.members.len().div_ceil(2) + 1, now)?,
-            false => self.common.as_ref().map_or(time, |it| it.at(now.instant)),
+            self.reached_by(|_| self.members.len().div_ceil(2) + 1, now)?
+        } else {
+            self.common.as_ref().map_or(time, |common| common.at(now.instant))
         };
         Some(time.min(reached.saturating_add(self.max_offset)))
     }
@@ -169,25 +173,27 @@ impl Clocks {
     /// Drops old readings. Then computes the time that most members have reached, whether the own clock is wrong, and the horizon for
     /// timers. `cluster` is as in `set_members`.
     pub(crate) fn tick(&mut self, cluster: Option<(&Membership, NodeId)>, now: ClockSample) {
-        self.others.iter_mut().for_each(|it| it.1.age_ticks += 1);
+        for (_, reading) in self.others.iter_mut() {
+            reading.age_ticks += 1;
+        }
         self.others
             .retain(|_, it| it.age_ticks <= FRESH_REPORT_TICKS);
         self.ticks += 1;
         self.set_members(cluster);
         let hears_others = self.members.iter().any(|it| self.others.contains_key(it));
-        let common = self
-            .reached_by(|known| known / 2 + 1, now)
-            .filter(|_| hears_others);
+        let common = if hears_others {
+            self.reached_by(|known| known / 2 + 1, now)
+        } else {
+            None
+        };
         self.common = common.map(|clock| ClockReading {
             clock,
             received: now.instant,
             age_ticks: 0,
         });
         let time = cluster.and_then(|(members, me)| self.time(members, me, now));
-        self.wrong_ticks = match time.is_some_and(|it| it != now.clock) {
-            true => self.wrong_ticks + 1,
-            false => 0,
-        };
+        let is_own_corrected = time.is_some_and(|time| time != now.clock);
+        self.wrong_ticks = if is_own_corrected { self.wrong_ticks + 1 } else { 0 };
         // A majority that is ahead of this host has at least two other hosts.
         let mut others = Vec::from_iter(self.others.values().map(|it| it.at(now.instant)));
         others.sort_unstable();

@@ -1,12 +1,9 @@
 //! The short way to compare the results of a group that has fallen asleep again, usually after a single write.
 //!
 //! Each follower sends its leader a digest of all results that it keeps. If the leader has the same one from all of them, it tells them so,
-//! and all replicas drop these results. In any other case nothing happens, until the reports begin.
+//! and all replicas drop these results. In any other case nothing happens, until the regular reports begin, in which each replica exchanges digests with each other one.
 //!
 //! These notes cost as much as the messages of the write. So the leader on a busy host asks for a pause, in which a few results gather.
-//!
-//! The *reports* are the regular comparison, in which each replica exchanges digests with each other one. A *stream* keeps the results
-//! that are not compared yet.
 
 use almadia::{Membership, NodeId};
 
@@ -37,7 +34,6 @@ impl Checks {
     /// Delays the regular reports, so that a single digest per follower can do the comparison. Does nothing if reports have already
     /// begun. Call this before new results are added.
     pub(crate) fn begin_settling(&mut self, tick: Tick) {
-        // `peers` has the last report of each peer. `is_done` means that nothing waits for a comparison, and nothing differs.
         if self.peers.is_empty() && self.is_done() {
             self.settling.until = tick.max(self.settling.pause_end) + SETTLING_TICKS;
         }
@@ -59,7 +55,8 @@ impl Checks {
     /// Returns the tick at which the gathered results have to be offered. Returns `None` without a pause, or if the regular reports no
     /// longer wait.
     pub(crate) fn pause_end(&self, tick: Tick) -> Option<Tick> {
-        Some(self.settling.pause_end).filter(|&it| it > Tick::START && self.is_settling(tick))
+        let end = self.settling.pause_end;
+        (end > Tick::START && self.is_settling(tick)).then_some(end)
     }
 
     /// Returns whether several results have gathered in the current pause. Further ones are then likely.
@@ -74,8 +71,10 @@ impl Checks {
             return;
         }
         self.settling.pause_end = Tick::START;
-        let offer = self.streams[RESULTS].offer_of_all();
-        if let Some(offer) = offer.filter(|_| self.is_settling(tick)) {
+        if !self.is_settling(tick) {
+            return;
+        }
+        if let Some(offer) = self.streams[RESULTS].offer_of_all() {
             self.send_with(leader, &Note::Digest(offer), None, offer.second.as_slice());
         }
     }
@@ -90,16 +89,18 @@ impl Checks {
         members: &Membership,
         (tick, is_busy): (Tick, bool),
     ) {
-        let (stream, me) = (&mut self.streams[RESULTS], self.me);
+        let stream = &self.streams[RESULTS];
+        let me = self.me;
         let all = members.incoming().iter().chain(members.learners());
         let others = all.copied().filter(move |&it| it != me);
-        let position = others.clone().position(|it| it == from);
-        let bit = position.and_then(|at| 1_u64.checked_shl(at as u32));
-        let is_equal = stream
-            .offer_of_all()
-            .is_some_and(|it| it.agrees_with(offer))
-            || planted!(ServiceDigestIgnored);
-        let Some(bit) = bit.filter(|_| is_equal && !members.is_joint()) else {
+        let is_equal = stream.offer_of_all().is_some_and(|own| own.agrees_with(offer));
+        planted!(ServiceDigestIgnored => let is_equal = true);
+        // `others` lacks the outgoing voters of a joint membership.
+        if !is_equal || members.is_joint() {
+            return;
+        }
+        let position = others.clone().position(|id| id == from);
+        let Some(bit) = position.and_then(|at| 1_u64.checked_shl(at as u32)) else {
             return;
         };
         // Each change of the members has its own entry, so the bits keep their meaning.

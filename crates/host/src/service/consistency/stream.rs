@@ -1,10 +1,7 @@
 //! The comparison of one kind of [`CheckKind`](crate::machine::CheckKind) with each other replica.
 //!
-//! A replica keeps its recent items, and offers each peer the digest of those that the peer has not compared yet. If the peer has
+//! A replica keeps its recent results or states as [`Items`], and offers each peer the digest of those that the peer has not compared yet. If the peer has
 //! another digest for this range, it asks for the items themselves. Only items that also differ as decoded values count.
-//!
-//! An *item* is the result of a command, or a state, at a log index. It has two hashes, of which earlier releases know only the first. An
-//! *inquiry* fetches the items of a peer after two digests have differed.
 
 use std::collections::VecDeque;
 
@@ -65,7 +62,7 @@ impl SpanDigest {
     /// Compares the digests that both offers have.
     pub(super) fn agrees_with(self, other: Self) -> bool {
         (self.span, self.digest) == (other.span, other.digest)
-            && self.second.zip(other.second).is_none_or(|it| it.0 == it.1)
+            && self.second.zip(other.second).is_none_or(|(own, other)| own == other)
     }
 }
 
@@ -84,23 +81,30 @@ pub(super) struct ItemRequest {
 pub(super) struct ItemResponse {
     #[serde(rename = "question")]
     request: ItemRequest,
-    /// The part of the span that this answer covers. `None` if it only contains a piece of a large item.
+    /// The part of the span that this response covers. `None` if it only contains a chunk of a large item.
     last: Option<u64>,
     items: Vec<(u64, Bytes)>,
     /// The second hash of each item whose content is not kept. They travel after the note.
     #[serde(skip)]
-    pub(super) seconds: Vec<u64>,
+    pub(super) second_hashes: Vec<u64>,
 }
 
-/// The items whose bytes differ: their index, the own bytes, and those of the peer.
+/// The items up to the index `last` whose bytes differ.
 pub(super) struct DifferingItems {
     pub(super) last: u64,
-    pub(super) pairs: Vec<(u64, Bytes, Bytes)>,
+    pub(super) pairs: Vec<ItemPair>,
+}
+
+/// The bytes of this replica and those of a peer, for the same log index.
+pub(super) struct ItemPair {
+    pub(super) index: u64,
+    pub(super) own: Bytes,
+    pub(super) other: Bytes,
 }
 
 #[derive(Default)]
 struct PeerComparison {
-    verdict: ComparisonState,
+    comparison: ComparisonState,
     /// The peer is done with the items of this replica up to this index.
     acknowledged: u64,
     /// The offer that waits until this replica has reached its end.
@@ -108,11 +112,12 @@ struct PeerComparison {
     fetch: Option<Box<ItemFetch>>,
 }
 
+/// The transfer of the items of a peer up to the index `last`, after two digests have differed.
 struct ItemFetch {
     last: u64,
     /// The beginning of a large item.
     chunks: Vec<u8>,
-    /// The tick of the next question. `None` while a job checks the doubts.
+    /// The tick of the next request. `None` while a job decodes the items whose bytes differ.
     asks_at: Option<Tick>,
 }
 
@@ -122,7 +127,7 @@ impl PeerComparison {
     fn request(&self) -> Option<ItemRequest> {
         let fetch = self.fetch.as_ref().filter(|it| it.asks_at.is_some())?;
         let span = Span {
-            after: self.verdict.done,
+            after: self.comparison.done,
             last: fetch.last,
         };
         let offset = fetch.chunks.len() as u64;
@@ -183,11 +188,12 @@ impl ItemStream {
         if items.have_contents() {
             self.contents.get_or_insert_default().push(items);
         }
-        match self.arrivals.back_mut().filter(|it| it.0 == tick) {
-            Some(arrival) => arrival.1 = last,
-            None => self.arrivals.push_back((tick, last)),
+        match self.arrivals.back_mut() {
+            Some((arrived, last_at_tick)) if *arrived == tick => *last_at_tick = last,
+            Some(_) | None => self.arrivals.push_back((tick, last)),
         }
-        while self.size_bytes() > self.limits.0 && self.items.len() > 1 {
+        let &(max_bytes, _) = self.limits;
+        while self.size_bytes() > max_bytes && self.items.len() > 1 {
             self.drop_first(1);
         }
     }
@@ -222,7 +228,8 @@ impl ItemStream {
         let Some(last) = count.checked_sub(1).map(|at| &self.items[at]) else {
             return;
         };
-        (self.span.after, self.base) = (last.index, last.sum);
+        self.span.after = last.index;
+        self.base = last.sum;
         self.items.drain(..count);
         self.contents.iter_mut().for_each(|it| it.drop_first(count));
     }
@@ -230,13 +237,13 @@ impl ItemStream {
     /// Returns the index after which a peer still needs the items.
     fn needed_after(&self, by: NodeId) -> u64 {
         let peer = self.peers.get(&by);
-        peer.map_or(0, |it| it.acknowledged.min(it.verdict.done))
+        peer.map_or(0, |it| it.acknowledged.min(it.comparison.done))
     }
 
     /// Returns whether items wait for their comparison with a peer, or have shown a difference.
     pub(super) fn is_open(&self, with: NodeId) -> bool {
         let is_needed = |it: &HashedItem| it.index > self.needed_after(with);
-        self.items.back().is_some_and(is_needed) || self.verdict(with).differs.is_some()
+        self.items.back().is_some_and(is_needed) || self.comparison(with).differs.is_some()
     }
 
     /// Forgets former members, and the items that are old or that no member needs.
@@ -244,8 +251,9 @@ impl ItemStream {
         self.peers.retain(|id, _| others.contains(id));
         let needed = others.iter().map(|&id| self.needed_after(id));
         let mut after = needed.min().unwrap_or(u64::MAX);
+        let &(_, max_age_ticks) = self.limits;
         while let Some(&(arrived, last)) = self.arrivals.front() {
-            if last > after && tick - arrived <= self.limits.1 {
+            if last > after && tick - arrived <= max_age_ticks {
                 break;
             }
             after = after.max(last);
@@ -296,8 +304,8 @@ impl ItemStream {
     }
 
     /// Returns how far this replica has compared its items with those of a peer, and the first difference.
-    pub(super) fn verdict(&self, of: NodeId) -> ComparisonState {
-        self.peers.get(&of).map(|it| it.verdict).unwrap_or_default()
+    pub(super) fn comparison(&self, of: NodeId) -> ComparisonState {
+        self.peers.get(&of).map(|it| it.comparison).unwrap_or_default()
     }
 
     /// Returns the digests of the kept items that a peer has not compared yet.
@@ -337,13 +345,13 @@ impl ItemStream {
 
     /// Returns whether this replica keeps no items, and knows no difference.
     pub(super) fn is_done(&self) -> bool {
-        let is_done = |it: &PeerComparison| it.verdict.differs.is_none() && it.fetch.is_none();
+        let is_done = |it: &PeerComparison| it.comparison.differs.is_none() && it.fetch.is_none();
         self.items.is_empty() && self.peers.values().all(is_done)
     }
 
     /// Drops the comparisons with all peers. Keeps only the index up to which all of them were compared.
     pub(super) fn forget_all(&mut self) {
-        let compared = self.peers.values().map(|it| it.verdict.compared).min();
+        let compared = self.peers.values().map(|it| it.comparison.compared).min();
         self.agreed = self.agreed.max(compared.unwrap_or(0));
         self.peers = LiteMap::new();
     }
@@ -353,9 +361,11 @@ impl ItemStream {
     pub(super) fn offered(&mut self, from: NodeId, offer: SpanDigest, acknowledged: u64) {
         let peer = grow_map(&mut self.peers, from).entry(from).or_default();
         peer.acknowledged = acknowledged;
-        if offer.span.after == offer.span.last && offer.span.last > peer.verdict.done {
+        if offer.span.after == offer.span.last && offer.span.last > peer.comparison.done {
             // The peer lacks these items, and this replica may never have one with this index.
-            (peer.verdict.done, peer.offer, peer.fetch) = (offer.span.last, None, None);
+            peer.comparison.done = offer.span.last;
+            peer.offer = None;
+            peer.fetch = None;
         } else if peer.fetch.is_none() {
             // A replica that is behind would never reach the end of the latest offer.
             peer.offer.get_or_insert(offer);
@@ -372,17 +382,19 @@ impl ItemStream {
         let peer = self.peers.get_mut(&with)?;
         let offer = peer.offer.take_if(|it| it.span.last <= end);
         let agrees = offer.is_some_and(|it| it.agrees_with(self.offer_of(it.span)));
+        planted!(ServiceDigestIgnored => let agrees = true);
         // `offer_of` has borrowed all of `self`, so the peer is looked up again.
         let peer = self.peers.get_mut(&with)?;
         if let Some(Span { after, last }) = offer.map(|it| it.span) {
-            let verdict = &mut peer.verdict;
-            verdict.done = verdict.done.max(after).max(start);
-            if verdict.differs.is_some() {
-                verdict.done = verdict.done.max(last);
-            } else if last <= verdict.done || after < start {
+            let comparison = &mut peer.comparison;
+            comparison.done = comparison.done.max(after).max(start);
+            if comparison.differs.is_some() {
+                comparison.done = comparison.done.max(last);
+            } else if last <= comparison.done || after < start {
                 // The next offer begins later.
-            } else if agrees || planted!(ServiceDigestIgnored) {
-                (verdict.done, verdict.compared) = (last, last);
+            } else if agrees {
+                comparison.done = last;
+                comparison.compared = last;
             } else {
                 peer.fetch = Some(Box::new(ItemFetch {
                     last,
@@ -397,81 +409,87 @@ impl ItemStream {
         peer.request()
     }
 
-    /// Returns the first items that a question asks for, with about `max_bytes` bytes. A first item that is too large is sent in chunks.
+    /// Returns the first items that a request asks for, with about `max_bytes` bytes. A first item that is too large is sent in chunks.
     /// The response has no items if this replica lacks a part of the span.
-    pub(super) fn answer(&self, request: ItemRequest, max_bytes: usize) -> ItemResponse {
+    pub(super) fn respond(&self, request: ItemRequest, max_bytes: usize) -> ItemResponse {
         let Span { after, last } = request.span;
-        let mut answer = ItemResponse {
+        let mut response = ItemResponse {
             request,
             last: Some(last),
             items: Vec::new(),
-            seconds: Vec::new(),
+            second_hashes: Vec::new(),
         };
         if after < self.span.after || last > self.span.last || last < after {
             // The items are gone.
             if after < self.span.after {
-                answer.last = Some(last.min(self.span.after));
+                response.last = Some(last.min(self.span.after));
             }
-            return answer;
+            return response;
         }
-        let (mut room, mut skipped) = (max_bytes, request.offset as usize);
+        let mut room = max_bytes;
+        // Only the first item can have arrived in part.
+        let mut skipped = request.offset as usize;
         for at in self.position(after)..self.position(last) {
-            let (item, content) = (&self.items[at], self.content(at));
+            let item = &self.items[at];
+            let content = self.content(at);
             let bytes = content.slice(std::mem::take(&mut skipped).min(content.len())..);
             if bytes.len() > room || room == 0 {
-                answer.last = answer.items.last().map(|it| it.0);
-                if answer.last.is_none() {
-                    answer.items.push((item.index, bytes.slice(..room)));
+                response.last = response.items.last().map(|&(index, _)| index);
+                if response.last.is_none() {
+                    response.items.push((item.index, bytes.slice(..room)));
                 }
                 break;
             }
             // Each item counts 16 further bytes for its index and its framing.
             room = room.saturating_sub(bytes.len() + 16);
-            answer.items.push((item.index, bytes));
-            answer
-                .seconds
-                .extend(self.contents.is_none().then(|| self.hashes(at)[1]));
+            response.items.push((item.index, bytes));
+            if self.contents.is_none() {
+                response.second_hashes.push(self.hashes(at)[1]);
+            }
         }
-        answer
+        response
     }
 
     /// Compares the items in the response of a peer with the own ones. Collects the chunks of a large item, and ignores an outdated
     /// response. Returns the items whose bytes differ. The caller has to decode them, and then call `checked`.
-    pub(super) fn answered(
+    pub(super) fn receive_response(
         &mut self,
         from: NodeId,
-        mut answer: ItemResponse,
+        mut response: ItemResponse,
         tick: Tick,
     ) -> Option<DifferingItems> {
         let peer = self.peers.get_mut(&from);
-        let peer = peer.filter(|it| it.request() == Some(answer.request))?;
+        let peer = peer.filter(|it| it.request() == Some(response.request))?;
         let fetch = peer.fetch.as_mut()?;
         let mut chunks = std::mem::take(&mut fetch.chunks);
-        let is_piece = answer.last.is_none() || !chunks.is_empty();
-        if let Some((_, first)) = answer.items.first_mut().filter(|_| is_piece) {
+        let is_chunked = response.last.is_none() || !chunks.is_empty();
+        if is_chunked && !response.items.is_empty() {
+            let (_, first) = &mut response.items[0];
             chunks.extend_from_slice(first);
-            if answer.last.is_none() {
-                (fetch.chunks, fetch.asks_at) = (chunks, Some(tick));
+            if response.last.is_none() {
+                fetch.chunks = chunks;
+                fetch.asks_at = Some(tick);
                 return None;
             }
             *first = chunks.into();
         }
         fetch.asks_at = None;
-        let last = answer.last.unwrap_or(fetch.last);
-        let mut seconds = answer.seconds.into_iter();
+        let last = response.last.unwrap_or(fetch.last);
+        let mut second_hashes = response.second_hashes.into_iter();
         let with_own = |(index, other)| {
-            let (second, at) = (seconds.next(), self.position(index).checked_sub(1)?);
+            let second = second_hashes.next();
+            let at = self.position(index).checked_sub(1)?;
             let [own, other] = match second {
                 Some(second) => {
                     [self.hashes(at)[1], second].map(|it| Bytes::copy_from_slice(&it.to_le_bytes()))
                 }
                 None => [self.content(at), other],
             };
-            (self.items[at].index == index).then_some((index, own, other))
+            (self.items[at].index == index).then_some(ItemPair { index, own, other })
         };
-        let mut pairs = Vec::from_iter(answer.items.into_iter().filter_map(with_own));
+        let mut pairs = Vec::from_iter(response.items.into_iter().filter_map(with_own));
         let is_compared = !pairs.is_empty();
-        pairs.retain(|(_, own, other)| own != other);
+        pairs.retain(|pair| pair.own != pair.other);
         if pairs.is_empty() {
             self.conclude(from, last, is_compared, tick);
             return None;
@@ -490,11 +508,11 @@ impl ItemStream {
     ) {
         let is_checked =
             |it: &&mut PeerComparison| it.fetch.as_ref().is_some_and(|it| it.asks_at.is_none());
-        if let Some(PeerComparison { verdict, .. }) = self.peers.get_mut(&with).filter(is_checked) {
+        if let Some(PeerComparison { comparison, .. }) = self.peers.get_mut(&with).filter(is_checked) {
             // A peer that was started again repeats earlier items.
             let agreed = Some(self.agreed).filter(|&it| Some(it) < difference);
-            let after = verdict.compared.max(agreed.unwrap_or(0));
-            verdict.differs = difference.map(|last| Span { after, last });
+            let after = comparison.compared.max(agreed.unwrap_or(0));
+            comparison.differs = difference.map(|last| Span { after, last });
             self.conclude(with, last, is_compared, tick);
         }
     }
@@ -503,13 +521,15 @@ impl ItemStream {
     /// at the end of the span. Otherwise the next request is due at once.
     fn conclude(&mut self, with: NodeId, last: u64, is_compared: bool, tick: Tick) {
         if let Some(peer) = self.peers.get_mut(&with) {
-            let (verdict, fetch) = (&mut peer.verdict, &mut peer.fetch);
-            verdict.done = verdict.done.max(last);
+            let PeerComparison { comparison, fetch, .. } = peer;
+            comparison.done = comparison.done.max(last);
             if is_compared {
-                verdict.compared = last;
+                comparison.compared = last;
             }
-            fetch.take_if(|it| it.last <= last || verdict.differs.is_some());
-            fetch.iter_mut().for_each(|it| it.asks_at = Some(tick));
+            fetch.take_if(|it| it.last <= last || comparison.differs.is_some());
+            if let Some(fetch) = fetch {
+                fetch.asks_at = Some(tick);
+            }
         }
     }
 }

@@ -10,7 +10,7 @@ const NODES: [NodeId; 2] = [NodeId::new(1).unwrap(), NodeId::new(2).unwrap()];
 
 /// Returns the checks of a replica whose state needs two answers.
 fn with_state(at: usize, start: u32, byte: u8) -> Checks {
-    let rules = ServiceHooks {
+    let hooks = ServiceHooks {
         version: 1,
         noop_command: Bytes::new(),
         needs: Arc::new(|_| 0),
@@ -21,7 +21,7 @@ fn with_state(at: usize, start: u32, byte: u8) -> Checks {
     };
     let mut checks = Checks::new(
         (NODES[at], start),
-        Some(rules),
+        Some(hooks),
         (&Settings::new("".into()), None),
         0,
     )
@@ -86,7 +86,7 @@ fn pieces_from_two_starts_of_a_replica_are_not_joined() {
 fn only_a_service_needs_memory_for_its_agenda() {
     for is_service in [false, true] {
         let mut checks = with_state(0, 1, 7);
-        checks.rules.take_if(|_| !is_service);
+        checks.hooks.take_if(|_| !is_service);
         checks.set_schedule(crate::machine::ServiceSchedule::default(), Tick::START);
         assert_eq!(checks.service.is_some(), is_service);
     }
@@ -95,7 +95,7 @@ fn only_a_service_needs_memory_for_its_agenda() {
 #[test]
 fn a_returning_host_is_asked_once_and_then_rarely() {
     let mut checks = with_state(0, 1, 7);
-    checks.rules = None;
+    checks.hooks = None;
     let members = members();
     let own = LocalStatus {
         is_placed: true,
@@ -109,14 +109,14 @@ fn a_returning_host_is_asked_once_and_then_rarely() {
     assert!(!checks.tick(&members, at(0), own, &|_| true));
     assert!(checks.ask_once(false));
     let mut tick = IDLE_REPORT_TICKS;
-    for (wait, can_be_cut) in [(8, false), (24, true)] {
+    for (wait, can_be_shortened) in [(8, false), (24, true)] {
         assert!(checks.tick(&members, at(tick), own, &|_| false));
         assert_eq!(checks.outbox.drain(..).count(), 1);
         assert_eq!(
             checks.until_due(Tick::after_start(tick)),
             wait * IDLE_REPORT_TICKS
         );
-        assert_eq!(checks.ask_once(true), can_be_cut);
+        assert_eq!(checks.ask_once(true), can_be_shortened);
         tick += wait * IDLE_REPORT_TICKS;
     }
 }

@@ -1,7 +1,6 @@
 //! The time that the leader of a service gives to its commands, and the timers that become due.
 //!
-//! A *stamp* is the time and the version of the group, which the leader attaches to a log entry. The *agenda* is what the applied state
-//! shows: its time, its version and its next timer. All times are milliseconds since 1970.
+//! All times are milliseconds since 1970.
 
 use almadia::Membership;
 use bytes::Bytes;
@@ -47,29 +46,27 @@ impl Checks {
         if !self.is_service() {
             return;
         }
-        let time = schedule.timer.as_ref().map(|it| it.0);
-        let due = time.filter(|&it| it <= schedule.time);
+        let time = schedule.timer.as_ref().map(|&(time, _)| time);
+        let due = time.filter(|&time| time <= schedule.time);
         let service = self.service.get_or_insert_default();
-        let same = service.overdue.as_ref().filter(|it| Some(it.time) == due);
-        let first = same.map_or(tick, |it| it.first);
-        (service.overdue, service.schedule) = (
-            due.map(|time| {
-                Box::new(Overdue {
-                    time,
-                    first,
-                    last: tick,
-                })
-            }),
-            schedule,
-        );
+        let same_timer = service.overdue.as_ref().filter(|overdue| Some(overdue.time) == due);
+        let first = same_timer.map_or(tick, |overdue| overdue.first);
+        service.overdue = due.map(|time| {
+            Box::new(Overdue {
+                time,
+                first,
+                last: tick,
+            })
+        });
+        service.schedule = schedule;
     }
 
-    /// Suspends or resumes the timers of a service. They are suspended while the group is inert: a restored copy that must run no timers
-    /// and no effects.
-    pub(crate) fn suspend_timers(&mut self, holds: bool) {
-        if self.is_service() && holds != self.are_timers_suspended() {
+    /// Suspends or resumes the timers of a service. They are suspended while the group is inert.
+    pub(crate) fn suspend_timers(&mut self, suspends: bool) {
+        if self.is_service() && suspends != self.are_timers_suspended() {
             let service = self.service.get_or_insert_default();
-            (service.are_timers_suspended, service.overdue) = (holds, None);
+            service.are_timers_suspended = suspends;
+            service.overdue = None;
         }
     }
 
@@ -77,6 +74,14 @@ impl Checks {
         self.service
             .as_ref()
             .is_some_and(|it| it.are_timers_suspended)
+    }
+
+    /// Returns the time and the command of the next timer, unless timers are suspended.
+    fn active_timer(&self) -> Option<&(u64, Result<Bytes, String>)> {
+        if self.are_timers_suspended() {
+            return None;
+        }
+        self.schedule().timer.as_ref()
     }
 
     /// Returns what is wrong with the next timer: its command cannot be encoded, or it has stayed due for more than `OVERDUE_TICKS`
@@ -98,19 +103,12 @@ impl Checks {
     /// Returns the time of the next timer in milliseconds since 1970, or `None` if there is none or timers are suspended. Returns 0 if
     /// the timer is already due or its command cannot be encoded, so that the host handles it at once.
     pub(crate) fn timer_time(&self) -> Option<u64> {
-        let schedule = self.schedule();
-        let (time, command) = schedule
-            .timer
-            .as_ref()
-            .filter(|_| !self.are_timers_suspended())?;
-        Some(if command.is_err() || *time <= schedule.time {
-            0
-        } else {
-            *time
-        })
+        let (time, command) = self.active_timer()?;
+        let needs_attention = command.is_err() || *time <= self.schedule().time;
+        Some(if needs_attention { 0 } else { *time })
     }
 
-    /// Returns whether the last attempt to stamp has failed, because keepalives have not brought the clocks of a majority.
+    /// Returns whether the last call of `next_timestamp` has failed, because keepalives have not brought the clocks of a majority.
     pub(super) fn lacks_clocks(&self) -> bool {
         self.service.as_ref().is_some_and(|it| it.lacks_clocks)
     }
@@ -123,12 +121,12 @@ impl Checks {
 
     /// Stops waiting for the clocks of the other hosts, because this replica no longer leads.
     pub(crate) fn stop_timestamping(&mut self) {
-        self.service
-            .iter_mut()
-            .for_each(|it| it.lacks_clocks = false);
+        if let Some(service) = &mut self.service {
+            service.lacks_clocks = false;
+        }
     }
 
-    /// Returns the stamp for the next entries of this leader, or `None` if they have to wait for the clocks or the reports of others.
+    /// Returns the timestamp for the next entries of this leader, or `None` if they have to wait for the clocks or the reports of others.
     /// Records whether clocks are missing, so that the reports ask for them. Pass `own` only while the program has a higher version than
     /// the group, which may then rise.
     pub(crate) fn next_timestamp(
@@ -154,26 +152,22 @@ impl Checks {
     /// Returns the encoded initial state of the service, until the log contains it. It has to precede any command. A simulated host of an
     /// earlier release stores none.
     pub(crate) fn first_state(&self) -> Option<&Bytes> {
-        self.schedule()
-            .first_state
-            .as_ref()
-            .filter(|_| self.knows_versions())
+        if !self.knows_versions() {
+            return None;
+        }
+        self.schedule().first_state.as_ref()
     }
 
-    /// Returns the command that a leader with this stamp has to append: a timer that is due, or one that only carries the stamp. The
+    /// Returns the command that a leader with this timestamp has to append: a timer that is due, or one that only carries the timestamp. The
     /// latter has no effect of its own, and is needed to raise the version or to store the initial state.
-    pub(crate) fn due_command(&self, stamp: Timestamp) -> Option<InternalCommand> {
+    pub(crate) fn due_command(&self, timestamp: Timestamp) -> Option<InternalCommand> {
         let schedule = self.schedule();
-        let (command, overdue) = match schedule
-            .timer
-            .as_ref()
-            .filter(|_| !self.are_timers_suspended())
-        {
-            Some((time, Ok(command))) if *time <= stamp.time.max(schedule.time) => {
-                (command, Some(*time).filter(|&it| it < schedule.time))
+        let (command, overdue) = match self.active_timer() {
+            Some((time, Ok(command))) if *time <= timestamp.time.max(schedule.time) => {
+                (command, (*time < schedule.time).then_some(*time))
             }
-            _ if stamp.version > schedule.version || self.first_state().is_some() => {
-                (&self.rules.as_ref()?.noop_command, None)
+            _ if timestamp.version > schedule.version || self.first_state().is_some() => {
+                (&self.hooks.as_ref()?.noop_command, None)
             }
             Some(_) | None => return None,
         };

@@ -2,9 +2,7 @@
 //!
 //! A group on all hosts asks all its members. A placed group follows its kind, about which the catalog asks all hosts.
 //!
-//! A *program* is the user's service on one host, and has a version. The version of the group decides which commands are allowed. A
-//! *placed* group is a shard, and its *kind* is the type of service that it shares with other shards. The *agenda* has the applied
-//! version and time of the group. Its time is 0 before the first command.
+//! The version of the group decides which commands are allowed. Until it rises, the program on each host can be rolled back.
 
 use almadia::{Membership, NodeId};
 
@@ -59,8 +57,9 @@ impl Checks {
     /// Returns whether the program with this version can still be rolled back, because neither the group nor its kind has reached that
     /// version. The older program may be unable to read its snapshots.
     fn can_roll_back(&self, program: u32) -> bool {
-        let allowed = self.kind().map_or(0, |it| it.allowed);
-        program > allowed.max(self.schedule().version) && !planted!(ServiceSplitOnTrial)
+        planted!(ServiceSplitOnTrial => return false);
+        let allowed = self.kind().map_or(0, |kind| kind.allowed);
+        program > allowed.max(self.schedule().version)
     }
 
     /// Returns whether the program of this host can still be rolled back.
@@ -78,16 +77,19 @@ impl Checks {
 
     /// Returns whether the group has the version that a command needs.
     pub(crate) fn accepts(&self, command: &[u8]) -> bool {
-        let needs = self.rules.as_ref().map_or(0, |it| (it.needs)(command));
-        needs <= self.schedule().version || planted!(ServiceSplitRefused)
+        let needs = self.hooks.as_ref().map_or(0, |it| (it.needs)(command));
+        planted!(ServiceSplitRefused => return true);
+        needs <= self.schedule().version
     }
 
     /// Returns the highest version to which this replica lets the group rise. This is 0 until the program has read all stored data of
     /// the replica, which `has_read` reports.
     pub(super) fn allows(&self, has_read: bool) -> u32 {
-        match has_read || planted!(ServiceUnreadLog) {
-            true => self.version().min(self.held_version),
-            false => 0,
+        planted!(ServiceUnreadLog => let has_read = true);
+        if has_read {
+            self.version().min(self.held_version)
+        } else {
+            0
         }
     }
 
@@ -98,7 +100,8 @@ impl Checks {
         if !self.is_service() || !self.knows_versions() {
             return false;
         }
-        let (own, service) = (self.version(), self.service.get_or_insert_default());
+        let own = self.version();
+        let service = self.service.get_or_insert_default();
         let earlier = service.kind.replace(kind);
         // A host has run a newer program until now. `is_upgrade_undone` counts from this tick.
         if earlier.is_some_and(|it| it.newest > own) {
@@ -123,7 +126,7 @@ impl Checks {
     }
 
     /// Asks the other replicas for their reports. Returns whether those on running hosts have answered, or have had time to do so. This
-    /// only starts an inquiry, unless a recent one exists: `tick` sends the requests. A host counts as running if it has recently sent
+    /// only records the request, unless a recent one exists: `tick` sends it. A host counts as running if it has recently sent
     /// its clock.
     pub(crate) fn request_versions(
         &mut self,
@@ -138,16 +141,16 @@ impl Checks {
         tick - since >= ELECTION_TICKS || !members.members().into_iter().any(is_awaited)
     }
 
-    /// Returns the tick at which an inquiry has begun, while answers can still count.
+    /// Returns the tick at which `request_versions` has begun to ask, while responses can still count.
     pub(super) fn running_version_request(&self, tick: Tick) -> Option<Tick> {
         let since = self.service.as_ref()?.version_request;
         since.filter(|it| tick - it < ELECTION_TICKS)
     }
 
     pub(super) fn end_version_request(&mut self) {
-        self.service
-            .iter_mut()
-            .for_each(|it| it.version_request = None);
+        if let Some(service) = &mut self.service {
+            service.version_request = None;
+        }
     }
 
     /// Returns whether a report of the peer has arrived at the tick `since` or later.
@@ -157,10 +160,8 @@ impl Checks {
 
     /// Returns the versions of the kind of a placed group, or `None` for a group on all hosts.
     fn kind(&self) -> Option<KindVersion> {
-        self.service
-            .as_ref()?
-            .kind
-            .filter(|_| !planted!(ServiceKindIgnored))
+        planted!(ServiceKindIgnored => return None);
+        self.service.as_ref()?.kind
     }
 
     /// Returns the highest version to which the group may rise now, and whether that may be higher in a moment. A placed group is limited
@@ -174,22 +175,21 @@ impl Checks {
             let programs = known
                 .map(|it| it.version)
                 .chain([self.version(), kind.allowed]);
-            return (
-                programs.min().filter(|_| own.has_read).unwrap_or(0),
-                kind.may_rise_soon,
-            );
+            let lowest = if own.has_read { programs.min() } else { None };
+            return (lowest.unwrap_or(0), kind.may_rise_soon);
         }
         let lowest = known
             .map(|it| it.allows)
             .fold(self.allows(own.has_read), u32::min);
-        match (own.is_complete || !self.knows_versions()) && peers.iter().all(Option::is_some) {
-            true if planted!(ServiceEarlyVersion) => (self.version(), false),
-            true => (lowest, false),
-            false => (0, lowest > self.schedule().version),
+        let has_all_members = own.is_complete || !self.knows_versions();
+        if !has_all_members || peers.iter().any(Option::is_none) {
+            return (0, lowest > self.schedule().version);
         }
+        planted!(ServiceEarlyVersion => return (self.version(), false));
+        (lowest, false)
     }
 
-    /// Returns the version for the next stamp. `None` if the first commands of a group should wait for the version of its programs.
+    /// Returns the version for the next timestamp. `None` if the first commands of a group should wait for the version of its programs.
     /// A higher version is used only after the other replicas have confirmed it again, and the leader has applied all entries from
     /// before.
     pub(super) fn next_version(
@@ -199,13 +199,15 @@ impl Checks {
         clocks: &Clocks,
         tick: Tick,
     ) -> Option<u32> {
-        let (current, is_new) = (self.schedule().version, self.schedule().time == 0);
+        let current = self.schedule().version;
+        // The time of a group is 0 before its first command.
+        let is_new = self.schedule().time == 0;
         let (version, may_rise_soon) = self.allowed(members, own, tick);
         let service = self.service.get_or_insert_default();
         service.upgrade.take_if(|it| it.version != version);
         if version <= current {
-            return (!(is_new && may_rise_soon && tick.since_start() < ELECTION_TICKS))
-                .then_some(current);
+            let waits = is_new && may_rise_soon && tick.since_start() < ELECTION_TICKS;
+            return if waits { None } else { Some(current) };
         }
         let last_entry = own.last_entry;
         let upgrade = **service.upgrade.get_or_insert_with(|| {
@@ -215,7 +217,7 @@ impl Checks {
                 last_entry,
             })
         });
-        // A host can have gone back after its last report. And the last entries can be from an old program.
+        // A host can have rolled back after its last report. And the last entries can be from an old program.
         let has_confirmed = |id: NodeId| {
             id == self.me || self.peers.get(&id).is_some_and(|it| it.tick > upgrade.tick)
         };
@@ -230,9 +232,12 @@ impl Checks {
     /// Returns the members for which the version of a group on all hosts waits. These allow no higher version, or have sent no recent
     /// report. The list is empty for a placed group.
     pub(crate) fn awaited(&self, members: &Membership, has_read: bool, tick: Tick) -> Vec<NodeId> {
-        let allows = |id| match id == self.me {
-            true => self.allows(has_read),
-            false => self.fresh(id, tick).map_or(0, |it| it.allows),
+        let allows = |id| {
+            if id == self.me {
+                self.allows(has_read)
+            } else {
+                self.fresh(id, tick).map_or(0, |report| report.allows)
+            }
         };
         let mut awaited = members.members();
         awaited.retain(|&it| self.kind().is_none() && allows(it) <= self.schedule().version);
@@ -241,7 +246,7 @@ impl Checks {
 
     /// Notes whether any member of a group on all hosts may run a newer program than this one. A member without a recent report counts as
     /// newer. `is_upgrade_undone` uses the recorded tick.
-    pub(super) fn watch_programs(&mut self, others: &[NodeId], tick: Tick) {
+    pub(super) fn note_newer_programs(&mut self, others: &[NodeId], tick: Tick) {
         let of = |&id: &NodeId| self.fresh(id, tick).map_or(u32::MAX, |it| it.version);
         if self.kind().is_none() && others.iter().map(of).max() > Some(self.version()) {
             self.service.get_or_insert_default().newer_seen = tick;

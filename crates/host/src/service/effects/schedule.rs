@@ -1,7 +1,7 @@
 //! When each pending effect gets its next attempt.
 //!
 //! The groups take turns, and each can use only a part of the room. So one group whose receiver hangs does not stop the others. An effect
-//! that is still pending after an attempt waits for a pause, which doubles each time. Then it goes to the end of the line of its group.
+//! that is still pending after an attempt waits for a backoff, which doubles each time. Then it goes to the end of the queue of its group.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ pub(crate) struct EffectLimits {
 
 #[derive(Clone, Copy, PartialEq)]
 enum EffectStage {
-    /// With its place in the line.
+    /// With its place in the queue.
     Due(u64),
     Running,
     /// The attempt still runs, but the state no longer has the effect.
@@ -32,16 +32,21 @@ enum EffectStage {
     BackingOff(Instant),
 }
 
+struct EffectProgress {
+    stage: EffectStage,
+    attempts: u32,
+}
+
 struct GroupEffects<T> {
     source: T,
-    /// The stage of each effect, and the number of its attempts.
-    effects: BTreeMap<EffectId, (EffectStage, u32)>,
+    effects: BTreeMap<EffectId, EffectProgress>,
     due: EffectQueue,
     running: usize,
     /// The number of the effects that have needed a second attempt.
     retried: usize,
     /// The window of the last list, if that was full.
     filled: Option<usize>,
+    /// Whether the group is in `EffectSchedule::turns`.
     has_turn: bool,
 }
 
@@ -60,11 +65,11 @@ impl EffectQueue {
     }
 }
 
-/// Keeps a `T` for each group with effects. This is its *source*, from which the caller lists the effects of the group.
+/// Keeps a `T` for each group with effects. This is the source from which the caller lists the effects of the group.
 pub(crate) struct EffectSchedule<T> {
     limits: EffectLimits,
     groups: BTreeMap<GroupId, GroupEffects<T>>,
-    /// The groups that wait to start an attempt, in round-robin order. A group *has a turn* while it is in this queue.
+    /// The groups that wait to start an attempt, in round-robin order.
     turns: VecDeque<GroupId>,
     backoffs: BTreeSet<(Instant, GroupId, EffectId)>,
     running: usize,
@@ -108,7 +113,9 @@ impl<T> EffectSchedule<T> {
             }
             Some(group) if !group.has_turn && group.running < self.limits.per_group => {
                 group.has_turn = !group.due.waiting.is_empty();
-                self.turns.extend(group.has_turn.then_some(id));
+                if group.has_turn {
+                    self.turns.push_back(id);
+                }
             }
             Some(_) | None => {}
         }
@@ -135,7 +142,7 @@ impl<T> EffectSchedule<T> {
             has_turn: false,
         });
         group.source = source;
-        group.effects.retain(|effect, (stage, _)| {
+        group.effects.retain(|effect, EffectProgress { stage, .. }| {
             let is_pending = pending.contains(effect);
             match *stage {
                 EffectStage::Running | EffectStage::Obsolete if is_pending => {
@@ -143,17 +150,25 @@ impl<T> EffectSchedule<T> {
                 }
                 EffectStage::Running | EffectStage::Obsolete => *stage = EffectStage::Obsolete,
                 EffectStage::Due(_) | EffectStage::BackingOff(_) if is_pending => {}
-                // These two arms remove the effect from its queue, and return false, so that `retain` drops it too.
-                EffectStage::Due(place) => return group.due.waiting.remove(&place).is_none(),
-                EffectStage::BackingOff(end) => return !self.backoffs.remove(&(end, id, *effect)),
+                EffectStage::Due(place) => {
+                    let was_queued = group.due.waiting.remove(&place).is_some();
+                    return !was_queued;
+                }
+                EffectStage::BackingOff(end) => {
+                    let was_queued = self.backoffs.remove(&(end, id, *effect));
+                    return !was_queued;
+                }
             }
             true
         });
         for &effect in pending {
             let entry = group.effects.entry(effect);
-            entry.or_insert_with(|| (group.due.push(effect), 0));
+            entry.or_insert_with(|| EffectProgress {
+                stage: group.due.push(effect),
+                attempts: 0,
+            });
         }
-        group.retried = group.effects.values().filter(|it| it.1 > 1).count();
+        group.retried = group.effects.values().filter(|effect| effect.attempts > 1).count();
         group.filled = (pending.len() >= window).then_some(window);
         self.review(id);
     }
@@ -161,10 +176,10 @@ impl<T> EffectSchedule<T> {
     /// Starts the next attempt, and returns the source of its group, the effect and the number of the attempt. First queues the effects
     /// whose backoff has ended. Returns `None` if no effect is due, or the concurrency limits allow none.
     pub(crate) fn begin(&mut self, now: Instant) -> Option<(&T, EffectId, u32)> {
-        while self.backoffs.first().is_some_and(|it| it.0 <= now) {
+        while self.backoffs.first().is_some_and(|&(end, ..)| end <= now) {
             let (_, id, effect) = self.backoffs.pop_first()?;
             let group = self.groups.get_mut(&id)?;
-            group.effects.get_mut(&effect)?.0 = group.due.push(effect);
+            group.effects.get_mut(&effect)?.stage = group.due.push(effect);
             self.review(id);
         }
         while self.running < self.limits.total {
@@ -175,11 +190,13 @@ impl<T> EffectSchedule<T> {
                 self.review(id);
                 continue;
             };
-            let (stage, attempts) = group.effects.get_mut(&effect)?;
-            (*stage, *attempts) = (EffectStage::Running, attempts.saturating_add(1));
-            let number = *attempts;
+            let progress = group.effects.get_mut(&effect)?;
+            progress.stage = EffectStage::Running;
+            progress.attempts = progress.attempts.saturating_add(1);
+            let number = progress.attempts;
             group.retried += usize::from(number == 2);
-            (group.running, self.running) = (group.running + 1, self.running + 1);
+            group.running += 1;
+            self.running += 1;
             self.review(id);
             return Some((&self.groups.get(&id)?.source, effect, number));
         }
@@ -190,14 +207,14 @@ impl<T> EffectSchedule<T> {
     /// It then waits for an exponential backoff. Returns `None` if the effect is unknown.
     pub(crate) fn end(&mut self, id: GroupId, effect: EffectId, now: Instant) -> Option<()> {
         let group = self.groups.get_mut(&id)?;
-        let (stage, attempts) = group.effects.remove(&effect)?;
-        (group.running, self.running) = (group.running - 1, self.running - 1);
+        let EffectProgress { stage, attempts } = group.effects.remove(&effect)?;
+        group.running -= 1;
+        self.running -= 1;
         if stage == EffectStage::Running {
-            let pause = FIRST_BACKOFF * (1 << (attempts - 1).min(20));
-            let end = now + pause.min(self.limits.max_pause);
-            group
-                .effects
-                .insert(effect, (EffectStage::BackingOff(end), attempts));
+            let backoff = FIRST_BACKOFF * (1 << (attempts - 1).min(20));
+            let end = now + backoff.min(self.limits.max_pause);
+            let stage = EffectStage::BackingOff(end);
+            group.effects.insert(effect, EffectProgress { stage, attempts });
             self.backoffs.insert((end, id, effect));
         }
         self.review(id);
