@@ -1,12 +1,13 @@
 //! This host in its cluster.
 //!
-//! * `start` prepares the directory before the engine runs, also from a backup. It talks to other hosts through `discovery`.
-//! * `bootstrap` forms a new cluster, or finds the existing one.
-//! * `members` serves the calls that change the members, and sends the other commands of the engine to the first group.
-//! * `admission` passes the request of a new replica to the leaders of all groups.
-//! * `neighbors` keeps track of the other hosts, and `hand_over` passes the leadership to them before this host stops.
-//! * `scatter_gather` asks several hosts at once, for the higher parts.
-//! * `report` publishes and logs the problems of the host.
+//! The first group records the wanted members by their names. Calls change only this list, and the leader of each group follows it by itself. So a change survives the loss of its caller, and of any leader.
+//!
+//! The life of a host:
+//!
+//! 1. `start` prepares the directory, also from a backup. Where it has to, it asks the listed hosts through `discovery`.
+//! 2. `bootstrap` forms a new cluster, or finds the existing one. After a restart, `inherited_lease` protects the leases that rely on the last process.
+//! 3. While the host runs, `neighbors` exchanges keepalives, `report` publishes the problems, and `upgrade` decides when newer formats may begin. Other parts ask several hosts at once through `scatter_gather`.
+//! 4. `hand_over` passes the leadership to other hosts before this one stops.
 //!
 //! The way of a new member: a call of `members` adds its name to the wanted members in the first group. The new host greets the
 //! listed hosts, and so asks for its `admission`. The leader of each group then adds the replica by itself, and the call ends when all

@@ -1,12 +1,13 @@
-//! Judgements about whole hosts that need more than keepalives, and the answers for operators. They work with and without placement.
+//! The health checks of whole hosts that need more than keepalives. They work with and without placement.
 //!
-//! * `partitions` finds the pairs of running hosts that cannot reach each other. Leaders and the planner avoid them.
-//! * `voters` keeps the wanted number of voters, or reports that a learner should vote.
-//! * `stopping` asks all hosts for their working replicas, and tells whether some hosts can be stopped.
-//! * `local` looks at each group that this host should run, for its readiness and its verification.
-//! * `checksums` decides whether the replicas of all groups of a database are equal.
-//! * `serving` decides whether calls through this host succeed, and `lag` whether its catalog is outdated.
-//! * `joining` tells a new host which member it may have to replace.
+//! Some run in the background, every `PROBE_TICKS`. They find the running hosts that cannot reach each other, which leaders and the planner then avoid (`partitions`). They also notice an outdated catalog (`lag`), and keep the wanted number of voters (`voters`). A new host learns which member it may have to replace (`joining`).
+//!
+//! The others answer a [`HealthRequest`] of an operator, which `Engine::serve_health_request` passes to them:
+//!
+//! * Do calls through this host succeed? One group that answers is enough (`serving`).
+//! * Is this host completely ready? Each group that it should run has to work (`local`).
+//! * Can some hosts be stopped? Each group has to keep a working majority (`stopping`).
+//! * Are the replicas of all groups equal (`checksums`)?
 //!
 //! The hosts exchange [`Message`]s in `Frame::HealthCheck`. None of them wakes a group, and safety depends on none of them.
 
@@ -65,7 +66,7 @@ pub(crate) type HealthOutbox = Vec<(HostId, Message)>;
 pub(crate) enum HealthRequest {
     CollectReplicas(Sender<Result<ClusterReplicas, WriteError>>),
     Inspect(InspectionScope, Sender<Vec<Inspected>>),
-    /// One look of a probe, and the group that has answered this probe.
+    /// One step of a readiness probe, and the group that has answered this probe.
     ProbeStep(
         ProbedGroups,
         Option<GroupId>,
@@ -93,7 +94,7 @@ pub(crate) fn announce_blocked(peer: HostId, members: Vec<HostId>, transport: &m
     }
 }
 
-/// Encodes each message, and sends it to its host in a `HealthChecks` frame.
+/// Encodes each message, and sends it to its host in a `Frame::HealthCheck`.
 pub(crate) fn send(messages: HealthOutbox, transport: &mut Transport) {
     for (to, message) in messages {
         transport.send(to, Frame::HealthCheck(encode(&message).into()));

@@ -1,4 +1,4 @@
-//! The runtime: threads, sockets, TLS, DNS and the clock. It carries out the effects of the engine, and decides nothing.
+//! The runtime: threads, sockets, TLS, DNS and the clock. It carries out the actions of the engine, and decides nothing.
 //!
 //! One thread at a time runs the engine and all connections, so a message does not pass through another thread. `workers` runs the jobs,
 //! `network` serves the connections, and `tls` encrypts them.

@@ -1,25 +1,22 @@
-//! The conversations with other hosts: bytes in, bytes out.
+//! The connections to other hosts, as a sans-I/O state machine: frames and network events go in, and network actions and jobs come out.
 //!
-//! A link is a connection with one [`Purpose`]. This file knows the addresses of the peers, and
-//! passes each link to the part that serves its purpose:
+//! All groups share the connections. A [`Link`] is one connection with one [`Purpose`], and keeps its id while it tries several addresses. A host sends frames only on links that it has dialed. It has two of them for each peer, the control channel and the data channel, so that heartbeats and votes never wait behind entries. Each snapshot and each request with a reply gets a link of its own.
 //!
-//! * `connections` opens links, and `names` keeps the results of DNS.
-//! * `dialing` begins handshakes, and `channel` sends frames. `admission` answers handshakes, and receives frames.
-//! * `receipts` connects the lanes to the budgets of flow control.
-//! * `paths` finds the peers that only small packets reach, and `one_way` those that accept no connection.
-//! * `traffic` measures the connections. `peer_settings` compares the settings of the hosts.
-//! * `sending` and `receiving` transfer snapshots. `streams` reads those that have no file.
-//! * `asking` carries the requests of a recovery, and `fencing` refuses the hosts that it has excluded. `comparing` serves the recovery
-//!   of an earlier release.
-//! * `discovery` asks other hosts for their greetings before this host runs.
+//! The transport may drop frames, because Raft and the callers' hosts retry. But a loss changes the [epoch](Transport::epoch), so that even sleeping groups notice it.
 //!
-//! The engine passes frames to [`Transport::send`] and events of the network to [`Transport::handle`]. It then collects [`TransportEvent`]s, and
-//! finally the effects and jobs.
+//! **Invariant:** the engine gets frames only from a host that has passed the handshake. That host belongs to this cluster, no known recovery has fenced it, and its directory is not known to be an old copy.
 //!
-//! A *lane* carries frames to one peer. Each peer has a data lane for entries and commands, and a control lane for small frames. A *mark*
-//! is a frame that asks the peer for a *receipt*. The `Budget` of a peer limits the bytes without a receipt. `Features` are the additions
-//! to the protocol that the release of a host knows. The id of a replica consists of the id of its host and an incarnation number, which
-//! `known` removes.
+//! The way of a frame:
+//!
+//! 1. [`Transport::send`] omits what the release of the peer does not know, and encodes the frame into a `Channel` (`channel`, `wire`).
+//! 2. [`Transport::actions`] passes the bytes to the link. Without one, it first dials the peer and sends a `Hello` (`dialing`, `connections`, `names`).
+//! 3. On the peer, [`Transport::handle`] buffers the bytes. `Transport::answer` admits the link or refuses it (`admission`, `fencing`, `peer_settings`).
+//! 4. `Transport::receive_frames` decodes the frame, and [`Transport::next_event`] returns it to the engine.
+//! 5. The peer acknowledges bytes periodically, and the sender replaces a link on which this stops. The peer also answers each ack request with a receipt, which frees a part of the sender's `Budget` (`receipts`).
+//!
+//! A half-working peer does more harm than a dead one, because its keepalives prevent elections and repairs. So the transport makes it look silent if only small packets reach it (`paths`), or if it accepts no connections (`one_way`).
+//!
+//! The other links carry snapshots (`sending`, `streams`, `receiving`), the requests of recoveries and backups (`asking`, and `comparing` for earlier releases), and greetings before the start (`discovery`). `traffic` records the metrics.
 
 mod admission;
 mod asking;
@@ -138,7 +135,7 @@ fn job(work: impl FnOnce() -> Option<TransferJobResult> + Send + 'static) -> Tra
     TypedJob::background(|| work().map(TransportResult))
 }
 
-/// The part that serves a link.
+/// The use of a link, which decides where its events go.
 enum Role {
     Greeting(String),
     Channel(HostId, ChannelKind),
@@ -193,9 +190,9 @@ pub(crate) struct Transport {
     connections: Connections,
     roles: BTreeMap<Link, Role>,
     peers: BTreeMap<HostId, Peer>,
-    /// The peers whose lanes have new frames.
-    written: Vec<HostId>,
-    /// The links on which marks wait for their receipts.
+    /// The peers whose channels have new frames.
+    unflushed_peers: Vec<HostId>,
+    /// The links on which ack requests wait for their receipts.
     unanswered_links: Vec<Link>,
     /// The exact time, unless this transport runs without an engine.
     pub(crate) instant: Option<Instant>,
@@ -241,7 +238,7 @@ impl Transport {
             connections: Connections::new(settings),
             roles: BTreeMap::new(),
             peers: BTreeMap::new(),
-            written: Vec::new(),
+            unflushed_peers: Vec::new(),
             unanswered_links: Vec::new(),
             instant: None,
             sending: Sending::new(
@@ -279,10 +276,10 @@ impl Transport {
 
     /// Returns the address at which a host was reached last, if that is known.
     pub(crate) fn address(&self, of: HostId) -> Option<&String> {
-        match of == self.identity().replica {
-            true => self.address.as_ref(),
-            false => self.peers.get(&of)?.address.as_ref(),
+        if of == self.identity().replica {
+            return self.address.as_ref();
         }
+        self.peers.get(&of)?.address.as_ref()
     }
 
     /// Returns the known addresses of the other hosts.
@@ -308,12 +305,12 @@ impl Transport {
 
     /// Returns the host on which a replica runs.
     pub(crate) fn host_of(&self, replica: NodeId) -> HostId {
-        self.known(ReplicaId::of(replica))
+        self.resolve_host(ReplicaId::of(replica))
     }
 
     /// Returns the host of a replica. An id that names a known peer as a whole stays unchanged, because older clusters can have larger
     /// host ids.
-    fn known(&self, replica: ReplicaId) -> HostId {
+    fn resolve_host(&self, replica: ReplicaId) -> HostId {
         known_host(replica, |it| self.peers.contains_key(it))
     }
 
@@ -325,7 +322,7 @@ impl Transport {
     /// Queues a frame for a host. Omits frames and flags that its release does not understand. Drops the frame if the path is blocked or
     /// the queue is full.
     pub(crate) fn send(&mut self, to: HostId, mut frame: Frame) {
-        let to = self.known(to.member());
+        let to = self.resolve_host(to.member());
         if to == self.identity().replica {
             // A new replica can still know an earlier incarnation on its own host as a member.
             return;
@@ -338,15 +335,17 @@ impl Transport {
             return;
         }
         let kind = ChannelKind::of(&frame);
-        // While the path is tested for the loss of large packets, this adds padding to the data lane.
-        self.continue_test(to);
+        self.pad_if_testing_path(to);
         if self.is_blocked(to) {
-            return self.lose(to, kind);
+            return self.note_loss(to, kind);
         }
         let peer = self.peers.entry(to).or_default();
-        let instant = self.instant.filter(|_| kind == ChannelKind::Data);
-        // From time to time, a mark before the frame measures the round trip of an empty data lane.
-        peer.request_ack(instant, Budget::takes_probe);
+        let ack_time = match kind {
+            ChannelKind::Data => self.instant,
+            ChannelKind::Control => None,
+        };
+        // An ack request before the frame can measure the round trip of an empty channel.
+        peer.request_ack(ack_time, Budget::takes_probe);
         let channel = &mut peer.channels[kind as usize];
         // The next link can lead to an earlier release, which would close it.
         if matches!(frame, Frame::Clock(_) | Frame::Saving(..)) && !channel.has(Features::QUIET)
@@ -355,28 +354,27 @@ impl Transport {
         {
             return;
         }
-        if let Frame::Alive(life) = &mut frame {
-            life.is_ineligible &= channel.has(Features::SUPERVISION);
-            life.is_behind &= channel.has(Features::QUIET);
+        if let Frame::Alive(keepalive) = &mut frame {
+            keepalive.is_ineligible &= channel.has(Features::SUPERVISION);
+            keepalive.is_behind &= channel.has(Features::QUIET);
         } else if matches!(frame, Frame::Ineligible(_) | Frame::Needed(..))
             && !channel.has(Features::SUPERVISION)
         {
             return;
         }
-        // A full lane drops the frame.
         if !channel.push(&frame, &self.connections) {
-            return self.lose(to, kind);
+            return self.note_loss(to, kind);
         }
-        peer.request_ack(instant, Budget::takes_ack_request);
-        if !self.written.contains(&to) {
-            self.written.push(to);
+        peer.request_ack(ack_time, Budget::takes_ack_request);
+        if !self.unflushed_peers.contains(&to) {
+            self.unflushed_peers.push(to);
         }
     }
 
     /// Returns how many bytes of commands fit into the send queue for a host now. If one command were dropped, this host would have to
     /// retry all.
     pub(crate) fn room(&mut self, to: HostId) -> u64 {
-        let peer = self.peers.entry(self.known(to.member())).or_default();
+        let peer = self.peers.entry(self.resolve_host(to.member())).or_default();
         // The other half is for their encoding.
         peer.channels[ChannelKind::Data as usize].room(&self.connections) / 2
     }
@@ -390,28 +388,29 @@ impl Transport {
     pub(crate) fn epoch(&self, to: HostId) -> u64 {
         let losses = self
             .peers
-            .get(&self.known(to.member()))
+            .get(&self.resolve_host(to.member()))
             .map_or(0, |it| it.losses);
         u64::from(self.start.count) << 32 | u64::from(losses)
     }
 
     /// Records that frames for a peer were dropped, which changes its epoch at the next tick. Reports the peer as unreachable at the
-    /// first loss on the data lane.
-    fn lose(&mut self, to: HostId, kind: ChannelKind) {
+    /// first loss on the data channel.
+    fn note_loss(&mut self, to: HostId, kind: ChannelKind) {
         self.peers.entry(to).or_default().has_lost = true;
-        if !std::mem::replace(&mut self.channel(to, kind).is_lost, true)
-            && kind == ChannelKind::Data
+        let was_lost = std::mem::replace(&mut self.channel(to, kind).is_lost, true);
+        if !was_lost && kind == ChannelKind::Data
         {
             self.events.push_back(TransportEvent::Unreachable(to));
         }
     }
 
-    /// Records that a lane works again after a loss, unless the path is blocked. For the data lane, reports the peer as reachable.
-    fn regain(&mut self, to: HostId, kind: ChannelKind) {
-        if !self.is_blocked(to)
-            && std::mem::take(&mut self.channel(to, kind).is_lost)
-            && kind == ChannelKind::Data
-        {
+    /// Records that a channel works again after a loss, unless the path is blocked. For the data channel, reports the peer as reachable.
+    fn note_working(&mut self, to: HostId, kind: ChannelKind) {
+        if self.is_blocked(to) {
+            return;
+        }
+        let was_lost = std::mem::take(&mut self.channel(to, kind).is_lost);
+        if was_lost && kind == ChannelKind::Data {
             self.events.push_back(TransportEvent::Reachable(to));
         }
     }
@@ -456,8 +455,7 @@ impl Transport {
     }
 
     /// Ends the streams of a group whose replica has another role or term. Its state could soon contain entries that a later leader has
-    /// committed, and these must not travel with the old term. A stream is a snapshot that is sent directly from the state machine,
-    /// without a file.
+    /// committed, and these must not travel with the old term.
     pub(crate) fn cancel_streams(&mut self, group: GroupId) {
         let is_stream = |it: &OutgoingSnapshot| it.key.group == group && it.stream.is_some();
         if self.sending.streams.close_group(group) {
@@ -513,21 +511,18 @@ impl Transport {
                 channel.tick(&mut self.connections, peer.heard);
             }
         }
-        // These find or release the peers that only small packets reach, and those that accept no connection.
-        self.end_old_tests();
+        self.expire_path_tests();
         self.review_one_way_peers();
-        // Also gives the snapshot transfers their share of each link.
         self.tick_budgets();
         self.foreign_hosts
-            .retain(|_, it| now - it.1 < FOREIGN_HOST_TIME);
-        // Makes `actions` look at all lanes, which may have new pings or be due to connect again.
-        self.written.clear();
-        self.written.extend(self.peers.keys());
-        // After the limit of connections was hit, silent incoming links are closed sooner.
-        let is_crowded = std::mem::take(&mut self.connections.has_refused);
+            .retain(|_, (_, called)| now - *called < FOREIGN_HOST_TIME);
+        // Makes `actions` look at all channels, which may have new pings or be due to connect again.
+        self.unflushed_peers.clear();
+        self.unflushed_peers.extend(self.peers.keys());
+        let is_at_limit = std::mem::take(&mut self.connections.has_refused);
         for (&link, role) in &mut self.roles {
             if let Role::Inbound(inbound) = role {
-                inbound.tick(link, is_crowded, &mut self.connections);
+                inbound.tick(link, is_at_limit, &mut self.connections);
             } else if let Role::Asking(_, exchange) | Role::Asked(exchange) = role {
                 exchange.tick(link, &mut self.connections);
             }
@@ -535,12 +530,10 @@ impl Transport {
         self.sending.tick(elapsed, &mut self.connections);
         self.receiving.tick(is_open, &mut self.connections);
         self.comparing.tick(&mut self.connections);
-        while self.failed.front().is_some_and(|it| it.0 <= now) {
-            self.events.extend(
-                self.failed
-                    .pop_front()
-                    .map(|it| TransportEvent::SnapshotSent(it.1)),
-            );
+        while self.failed.front().is_some_and(|(due, _)| *due <= now) {
+            if let Some((_, transfer)) = self.failed.pop_front() {
+                self.events.push_back(TransportEvent::SnapshotSent(transfer));
+            }
         }
         self.transfer_errors
             .retain(|_, (_, since)| now - *since < PROBLEM_TIME);
@@ -599,15 +592,15 @@ impl Transport {
         }
     }
 
-    /// Passes the new bytes of a link to the part that serves it. On an outgoing lane, the peer sends only acknowledgements.
+    /// Passes the new bytes of a link to the part that serves it. On an outgoing channel, the peer sends only acknowledgements.
     fn received(&mut self, link: Link, accepts: Accepts<'_>) {
         let connections = &mut self.connections;
         match self.roles.get(&link) {
             Some(Role::Inbound(_)) => self.receive_frames(link),
             Some(&Role::Channel(peer, kind)) => {
                 if let Some(answers) = connections.buffer(link).map(std::mem::take) {
-                    // Receipts free the budget. Any byte also shows that the lane works, which can begin or end a test of the path.
                     self.take_receipts(peer, &answers);
+                    // Any byte shows that the channel works, which can begin or end a test of the path.
                     self.note_confirmation(peer, kind);
                 }
             }
@@ -625,7 +618,7 @@ impl Transport {
             Some(&mut Role::Channel(peer, kind)) => {
                 self.channel(peer, kind).drained = self.connections.now;
                 if self.connections.unsent_bytes(link) == 0 {
-                    self.regain(peer, kind);
+                    self.note_working(peer, kind);
                 }
             }
             Some(Role::Sending(_)) => self.sending.sent(link, &mut self.connections),
@@ -643,15 +636,15 @@ impl Transport {
         match self.roles.remove(&link) {
             Some(Role::Channel(peer, kind)) if self.channel(peer, kind).link == Some(link) => {
                 self.log_failure(peer, kind);
-                // A lane that stalls while the other one works hints at a path that loses large packets.
-                self.note_failure(peer, kind);
-                // Drops the waiting frames, and delays the next attempt to connect.
+                self.note_possible_mtu_stall(peer, kind);
                 self.channel(peer, kind).failed(now);
-                self.lose(peer, kind);
+                self.note_loss(peer, kind);
             }
             Some(Role::Sending(to)) => {
-                // An idle group sends nothing large on the lanes, so these would never stall.
-                if self.sending.has_stalled(link, now) && !planted!(TransferPathUntested) {
+                let has_stalled = self.sending.has_stalled(link, now);
+                planted!(TransferPathUntested => let has_stalled = false);
+                // An idle group sends nothing large on the channels, so these would never stall.
+                if has_stalled {
                     self.test_path(to);
                 }
                 self.sending.ended(link, &mut self.connections);
@@ -671,10 +664,10 @@ impl Transport {
     /// Passes the new frames to their links, and opens the links that are needed. Returns the work for the network.
     pub(crate) fn actions(&mut self) -> impl Iterator<Item = NetAction> {
         let now = self.connections.now;
-        while let Some(to) = self.written.pop() {
+        while let Some(to) = self.unflushed_peers.pop() {
             let peer = self.peers.entry(to).or_default();
             peer.request_ack(self.instant, Budget::takes_ack_request);
-            // A peer that is heard although its lanes fail is dialed even without frames, to learn when it accepts connections again.
+            // A peer that is heard although its channels fail is dialed even without frames, to learn when it accepts connections again.
             let is_tested =
                 peer.one_way.is_heard && peer.one_way.since.is_some_and(|it| peer.heard > it);
             for kind in [ChannelKind::Data, ChannelKind::Control] {
@@ -699,18 +692,18 @@ impl Transport {
 
     /// Takes the new background jobs, which read and write snapshots, or read entries for a recovery.
     pub(crate) fn jobs(&mut self) -> impl Iterator<Item = TypedJob<TransportResult>> {
-        let (reads, writes) = (self.sending.jobs.drain(..), self.receiving.jobs.drain(..));
+        let reads = self.sending.jobs.drain(..);
         reads
             .chain(self.sending.streams.jobs.drain(..))
-            .chain(writes)
+            .chain(self.receiving.jobs.drain(..))
             .chain(self.comparing.jobs.drain(..))
     }
 
     /// Returns why connections to this address fail, although a host may run there.
     pub(crate) fn problem(&self, address: &str) -> Option<&Problem> {
         let is_there = |to| self.address(to).is_some_and(|it| it == address);
-        let blocked = self.blocked_paths().find(|it| is_there(it.0));
-        self.connections.problem(address).or(blocked.map(|it| it.1))
+        let blocked = self.blocked_paths().find(|&(peer, _)| is_there(peer));
+        self.connections.problem(address).or(blocked.map(|(_, problem)| problem))
     }
 
     /// Returns the problems of the connections, the paths and the snapshot transfers. The names of groups and members are added later.
@@ -718,12 +711,12 @@ impl Transport {
         let errors = self.transfer_errors.iter();
         let transfers = errors.map(|((group, replica), (error, _))| Problem::Transfer {
             group: group.0,
-            replica: self.known(*replica).0,
+            replica: self.resolve_host(*replica).0,
             error: error.clone(),
             group_name: None,
             member: None,
         });
-        let blocked = self.blocked_paths().map(|it| it.1);
+        let blocked = self.blocked_paths().map(|(_, problem)| problem);
         self.connections
             .problems()
             .chain(blocked)
@@ -731,7 +724,7 @@ impl Transport {
             .chain(transfers)
     }
 
-    /// Asserts that each lane uses a link of its own.
+    /// Asserts that each channel uses a link of its own.
     pub(crate) fn check_invariants(&self) {
         for (id, peer) in &self.peers {
             peer.budget.iter().for_each(Budget::check_invariants);

@@ -24,8 +24,9 @@ pub(crate) fn asked(
         report_needed(host, groups, storage, transport);
     }
     let on_all_hosts = || groups.all().filter(|it| !it.is_placed());
-    let (wanted, lacks) = (groups.wanted(), |it| !transport.all_have(&[host], it));
-    // `roles` records cluster features such as learners and placed groups. Its `voters` is set by `keep_voters`.
+    let wanted = groups.wanted();
+    let lacks = |feature| !transport.all_have(&[host], feature);
+    // `roles` exists once the cluster has used learners or placement, and its `voters` after `keep_voters`.
     if wanted.roles.is_some() && lacks(Features::PLACEMENT)
         || wanted.roles().voters.is_some() && lacks(Features::HEALTH_CHECK)
         || !storage.metadata.formats.is_empty() && lacks(storage.metadata.formats)
@@ -40,7 +41,7 @@ pub(crate) fn asked(
     // A voter only lacks a heartbeat. It asks for one in the group itself.
     let leader_of = |it: &RunningGroup| (it.id(), it.other_leader());
     let first = groups.get(FIRST_GROUP);
-    // Once the host takes part in the first group, only the `with_unsettled_members` groups can have other members. `None` is this host, or no leader.
+    // Once the host takes part in the first group, only the groups with unsettled members can lack it. `None` is this host, or no leader.
     let leaders: SortedMap<_, _> = match first.filter(|it| it.takes_part(node)) {
         Some(first) => groups
             .with_unsettled_members()
@@ -69,12 +70,12 @@ pub(crate) fn candidate(
 ) {
     // Only the first group records names. Another group could never remove a replica whose name stays unknown.
     let known = groups.wanted().members.known.get(&host).cloned();
-    let member = known.or(Some(member).filter(|_| id == FIRST_GROUP));
+    let member = known.or((id == FIRST_GROUP).then_some(member));
     let group = groups.touch(id).filter(|it| !it.is_placed());
     let is_removed = group
         .zip(member)
         .is_some_and(|(it, member)| it.candidate(host, member));
-    if let Some(host) = host.non_zero().filter(|_| is_removed) {
+    if is_removed && host != HostId::NONE {
         transport.send(host, Frame::Removed(id));
     }
 }

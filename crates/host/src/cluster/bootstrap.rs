@@ -32,10 +32,10 @@ impl Bootstrap {
 
     /// Records the greeting from an address. If one host now appears at several addresses, these are resolved and asked again.
     pub(crate) fn greeted(&mut self, address: &str, greeting: Greeting, transport: &mut Transport) {
-        let earlier = self.agreement.doubtful().clone();
+        let earlier = self.agreement.ambiguous().clone();
         self.agreement.greeted(address, greeting);
-        for address in self.agreement.doubtful().difference(&earlier) {
-            transport.distrust(address);
+        for address in self.agreement.ambiguous().difference(&earlier) {
+            transport.resolve_again(address);
         }
     }
 
@@ -56,12 +56,14 @@ impl Bootstrap {
         storage: &mut Storage,
         transport: &Transport,
     ) -> Result<bool, String> {
-        // Strangers are hosts that have recently called this one, and belong to a cluster that it has not planned.
-        let callers = Vec::from_iter(transport.foreign_hosts().map(|it| it.0.as_str()));
+        let callers = Vec::from_iter(transport.foreign_hosts().map(|(address, _)| address.as_str()));
         self.agreement.is_expected = !callers.is_empty();
-        match (!self.is_storing).then(|| self.agreement.decide()) {
-            Some(Next::Start) => return Ok(true),
-            Some(Next::Wait(Waiting::ForCluster))
+        if self.is_storing {
+            return Ok(false);
+        }
+        match self.agreement.decide() {
+            Next::Start => return Ok(true),
+            Next::Wait(Waiting::ForCluster)
                 if !callers.is_empty() && transport.problems().next().is_none() =>
             {
                 return Err(format!(
@@ -70,16 +72,15 @@ impl Bootstrap {
                     callers.join(", ")
                 ));
             }
-            Some(Next::Wait(waiting)) => {
+            Next::Wait(waiting) => {
                 return Err(explain(&waiting, transport.problems().next()));
             }
-            Some(Next::Store) => {
+            Next::Store => {
                 storage.metadata.identity = self.agreement.identity().clone();
                 // When this write is durable, the engine calls `stored`. No decision is made until then.
                 storage.store_metadata(Written::Identity);
                 self.is_storing = true;
             }
-            None => {}
         }
         Ok(false)
     }

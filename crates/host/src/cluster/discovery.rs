@@ -37,40 +37,44 @@ pub trait Network {
     fn converse(&mut self, conversation: &mut dyn Conversation) -> Result<(), OpenError>;
 }
 
-/// The conversation of `ask`: `Discovery` requests and collects the greetings, and the clock gives it its ticks.
-struct Asking(Discovery, Clock);
+/// A [`Discovery`] with the clock that ticks it.
+struct TimedDiscovery {
+    discovery: Discovery,
+    clock: Clock,
+}
 
-impl Conversation for Asking {
+impl Conversation for TimedDiscovery {
     fn handle(&mut self, event: NetEvent) {
-        self.0.handle(event);
+        self.discovery.handle(event);
     }
 
     fn poll(&mut self, now: Instant) -> Option<NetAction> {
-        if self.1.ticks(now) > 0 {
-            self.0.tick(self.1.tick);
+        if self.clock.ticks(now) > 0 {
+            self.discovery.tick(self.clock.tick);
         }
-        self.0.next_action()
+        self.discovery.next_action()
     }
 
     fn next_deadline(&self) -> Instant {
-        self.1.next
+        self.clock.next
     }
 
     fn is_finished(&self) -> bool {
-        self.0.is_finished()
+        self.discovery.is_finished()
     }
 }
 
 /// Asks each address for its greeting at least once, and repeats this for `duration`. Returns the last answers.
-pub(crate) fn ask(
+pub(crate) fn discover(
     network: &mut dyn Network,
     addresses: impl Iterator<Item = String>,
     duration: Duration,
 ) -> Result<SortedMap<String, Greeting>, OpenError> {
     let clock = Clock::new(network.time(), MAX_TRANSPORT_TICK, false);
-    let mut asking = Asking(Discovery::new(addresses, duration), clock);
-    if !asking.is_finished() {
-        network.converse(&mut asking)?;
+    let discovery = Discovery::new(addresses, duration);
+    let mut timed = TimedDiscovery { discovery, clock };
+    if !timed.is_finished() {
+        network.converse(&mut timed)?;
     }
-    Ok(asking.0.greetings)
+    Ok(timed.discovery.greetings)
 }

@@ -8,8 +8,10 @@ use crate::settings::Settings;
 use crate::storage::{Storage, Written};
 
 /// After a start, a Raft node waits for its own election timeout before it votes. If the last process has promised a longer time, the
-/// host takes part in no election until this moment.
-pub(crate) struct InheritedLease(Option<Instant>);
+/// host takes part in no election until that time has passed.
+pub(crate) struct InheritedLease {
+    until: Option<Instant>,
+}
 
 impl InheritedLease {
     /// Compares the lease time that the last process has stored with the configured one. Only a longer stored time blocks elections,
@@ -19,13 +21,14 @@ impl InheritedLease {
             .metadata
             .lease_millis
             .filter(|&it| Some(it) > settings.lease_millis());
-        Self(longer.map(|it| now + Duration::from_millis(it)))
+        let until = longer.map(|millis| now + Duration::from_millis(millis));
+        Self { until }
     }
 
     /// Returns whether a message has to be dropped, because it belongs to an election while a lease from before the restart may still
     /// last.
     pub(crate) const fn forbids(&self, message: &Message) -> bool {
-        self.0.is_some()
+        self.until.is_some()
             && matches!(
                 message.body,
                 Body::PreVote(_)
@@ -37,7 +40,7 @@ impl InheritedLease {
 
     /// Allows elections again when the old lease has expired, and only then persists the shorter lease time of this process.
     pub(crate) fn tick(&mut self, settings: &Settings, storage: &mut Storage, now: Instant) {
-        if self.0.take_if(|it| *it <= now).is_some() {
+        if self.until.take_if(|until| *until <= now).is_some() {
             storage.metadata.lease_millis = settings.lease_millis();
             storage.store_metadata(Written::Nothing);
         }

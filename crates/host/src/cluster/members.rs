@@ -98,9 +98,19 @@ fn refusal(change: &NamesChange, wanted: &Wanted, placed: &dyn PlacedGroups) -> 
         Some(new) => (new != old && wanted.stays(new)).then_some(WriteError::AlreadyMember),
         None => {
             let remaining = wanted.staying().filter(|it| *it != old).collect();
-            Some(WriteError::TooFewHosts).filter(|_| placed.needs(old, &remaining))
+            placed.needs(old, &remaining).then_some(WriteError::TooFewHosts)
         }
     }
+}
+
+/// Returns the error for a change that the first group has refused.
+fn error_of_refused(change: NamesChange, wanted: &Wanted) -> WriteError {
+    // If the change succeeds on copies of the current lists, a later entry has brought the member back.
+    let mut roles = wanted.roles().clone();
+    let mut members = roles.remaining(&wanted.members);
+    let is_possible = roles.change_names(&mut members, change, 0);
+    situation("a refused change has become possible", is_possible);
+    if is_possible { WriteError::Cancelled } else { WriteError::NoSuchMember }
 }
 
 /// Returns the change that takes back a removal, if the earlier ones leave too few hosts. Calls at the same time all pass [`refusal`].
@@ -109,10 +119,10 @@ fn withdrawal(
     wanted: &Wanted,
     placed: &dyn PlacedGroups,
 ) -> Option<RoleChange> {
-    let (name, roles) = (
-        change.remove.as_ref().filter(|_| change.add.is_none())?,
-        wanted.roles(),
-    );
+    let (None, Some(name)) = (&change.add, &change.remove) else {
+        return None;
+    };
+    let roles = wanted.roles();
     // `draining` has the log index of each removal that still waits for placed replicas to move. Later removals do not count here.
     let own = roles.draining.get(name)?;
     let remains = |it: &&String| roles.draining.get(*it).is_none_or(|it| it > own);
@@ -253,19 +263,15 @@ impl MemberChanges {
         if removed.is_some_and(|it| it.applied < it.committed() && !it.is_machine_stuck()) {
             return;
         }
-        let is_current =
-            removed.is_some_and(|it| !it.is_machine_stuck()) || planted!(DeletedReopens);
+        let is_current = removed.is_some_and(|it| !it.is_machine_stuck());
+        planted!(DeletedReopens => let is_current = true);
         self.unfinished.clear();
         self.one_of_many = None;
         for request in self.requests.give_up() {
             if let OwnRequest::Create(id) = request {
-                // A group may still need a removed host, to remove it too.
-                // The group opens with its initial voters if this host knows them. Otherwise its opening fails with `Stopped`.
-                life_cycle.created(
-                    id,
-                    life_cycle.known_first_voters(id).filter(|_| is_current),
-                    groups,
-                );
+                // A group may still need a removed host, to remove it too. Without its initial voters, its opening fails with `Stopped`.
+                let voters = if is_current { life_cycle.known_first_voters(id) } else { None };
+                life_cycle.created(id, voters, groups);
             }
         }
     }
@@ -278,7 +284,8 @@ impl MemberChanges {
         life_cycle: &mut LifeCycle,
         placed: &dyn PlacedGroups,
     ) {
-        let (wanted, roles) = (groups.wanted(), groups.wanted().roles());
+        let wanted = groups.wanted();
+        let roles = wanted.roles();
         for WriteResult { number, result } in results {
             let Some(request) = self.requests.finish(number) else {
                 continue;
@@ -290,29 +297,18 @@ impl MemberChanges {
                 OwnRequest::Change(change, Some(caller))
                     if is_refused && !roles.remaining(&wanted.members).includes(&change) =>
                 {
-                    // If the change is possible by now, a later entry has brought the member back.
-                    // This tries the change on copies. `remaining` omits the removed members whose placed replicas still have to move.
-                    let mut members = roles.remaining(&wanted.members);
-                    let error = match roles.clone().change_names(&mut members, change, 0) {
-                        true => WriteError::Cancelled,
-                        false => WriteError::NoSuchMember,
-                    };
-                    situation(
-                        "a refused change has become possible",
-                        error == WriteError::Cancelled,
-                    );
-                    reply(caller, Err(error));
+                    reply(caller, Err(error_of_refused(change, wanted)));
                 }
                 OwnRequest::Withdraw(_, caller) => reply(caller, Err(WriteError::TooFewHosts)),
                 OwnRequest::Change(mut change, Some(caller)) => {
-                    if let Some(back) = withdrawal(&change, wanted, placed).filter(|_| !is_refused)
-                    {
+                    if let (Some(back), false) = (withdrawal(&change, wanted, placed), is_refused) {
                         self.request(OwnRequest::Withdraw(back, caller));
                         continue;
                     }
-                    change
-                        .remove
-                        .take_if(|it| Some(&*it) == change.add.as_ref());
+                    // A member that replaces itself never leaves, so the call must not wait for that.
+                    if change.remove == change.add {
+                        change.remove = None;
+                    }
                     let is_learner = change.add.iter().any(|it| roles.learners.contains(it));
                     self.calls.push(MemberCall::new(change, is_learner, caller));
                 }

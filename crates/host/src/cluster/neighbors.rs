@@ -27,7 +27,7 @@ pub(crate) struct Neighbors {
     /// The last epoch of each other host.
     epochs: SortedMap<HostId, u64>,
     /// The tick since which each member is heard, but has sent no keepalive.
-    unvouched: SortedMap<HostId, Tick>,
+    without_keepalive: SortedMap<HostId, Tick>,
     /// The other members that were lost at the last tick.
     lost: BTreeSet<HostId>,
     /// The listed addresses at which a host of another cluster has answered, with that cluster and the tick.
@@ -42,7 +42,7 @@ impl Neighbors {
             hosts: Liveness::default(),
             lacks_catalog: false,
             epochs: SortedMap::new(),
-            unvouched: SortedMap::new(),
+            without_keepalive: SortedMap::new(),
             lost: BTreeSet::new(),
             foreign_hosts: SortedMap::new(),
         }
@@ -54,14 +54,14 @@ impl Neighbors {
     }
 
     /// Records a keepalive. Returns whether its sender can lead groups again.
-    pub(crate) fn note_keepalive(&mut self, from: HostId, life: Keepalive) -> bool {
+    pub(crate) fn note_keepalive(&mut self, from: HostId, keepalive: Keepalive) -> bool {
         let was_unable = self.hosts.unable_to_lead().any(|it| it == from);
-        self.unvouched.remove(&from);
-        self.hosts.set_host_full(from, life.is_disk_full);
-        self.hosts.set_ineligible(from, life.is_ineligible);
+        self.without_keepalive.remove(&from);
+        self.hosts.set_host_full(from, keepalive.is_disk_full);
+        self.hosts.set_ineligible(from, keepalive.is_ineligible);
         // A host is behind while many of its replicas still have to catch up, as after a restart.
-        let has_caught_up = self.hosts.set_behind(from, life.is_behind);
-        (was_unable || has_caught_up) && !life.is_disk_full && !life.is_ineligible
+        let has_caught_up = self.hosts.set_behind(from, keepalive.is_behind);
+        (was_unable || has_caught_up) && !keepalive.is_disk_full && !keepalive.is_ineligible
     }
 
     /// Records the epoch of a peer, a number that changes when it restarts or loses frames for this host. Returns whether the epoch is
@@ -86,12 +86,13 @@ impl Neighbors {
         now: Tick,
         transport: &Transport,
     ) {
-        let plan = identity.plan.filter(|_| identity.has_started);
-        let cluster = plan.map(|it| it.cluster);
-        let other = cluster.filter(|&it| transport.cluster.is_some_and(|own| own != it));
-        match other.filter(|_| transport.greeting.listed.contains(&address)) {
-            Some(cluster) => self.foreign_hosts.insert(address, (cluster.0, now)),
-            None => self.foreign_hosts.remove(&address),
+        let cluster = identity.plan.map(|plan| plan.cluster);
+        let other = cluster.filter(|&cluster| transport.cluster.is_some_and(|own| own != cluster));
+        match other {
+            Some(cluster) if identity.has_started && transport.greeting.listed.contains(&address) => {
+                self.foreign_hosts.insert(address, (cluster.0, now))
+            }
+            Some(_) | None => self.foreign_hosts.remove(&address),
         };
     }
 
@@ -104,9 +105,8 @@ impl Neighbors {
         storage: &mut Storage,
         transport: &mut Transport,
     ) {
-        let (now, asks) = (groups.now(), || {
-            groups.awake().any(|it| it.asks_for_admission())
-        });
+        let now = groups.now();
+        let asks = || groups.awake().any(|group| group.asks_for_admission());
         if now % GREET_TICKS == 0 && (is_new || asks()) {
             transport.greet();
         }
@@ -128,9 +128,7 @@ impl Neighbors {
                 self.greet_unknown_addresses(groups, transport);
             }
         }
-        // To store the numbers is a write too. With a difference of one, the hosts would never stop storing those of each other.
-        // `starts` has the number of the last log write of each peer. It later reveals a peer that runs with an old copy of its
-        // directory.
+        // The number of a peer's last log write later reveals if it runs with an old copy of its directory. Storing that number is a write too. So it takes a difference of two, or the hosts would never stop storing the numbers of each other.
         let starts = &mut transport.starts;
         let mut is_due =
             || starts.is_to_store() || now % STARTS_TICKS == 0 && starts.is_behind_by(2);
@@ -147,7 +145,7 @@ impl Neighbors {
         storage: &Storage,
         transport: &mut Transport,
     ) {
-        let life = Keepalive {
+        let keepalive = Keepalive {
             last_write: storage.log(FIRST_GROUP).last_write(),
             is_disk_full: storage.is_disk_full(),
             is_ineligible: groups.is_leaving() || storage.is_failing() || self.lacks_catalog,
@@ -158,7 +156,7 @@ impl Neighbors {
             if let Some(time) = storage.pace.announcement() {
                 transport.send(other, Frame::SyncTime(time.as_micros() as u64));
             }
-            transport.send(other, Frame::Alive(life));
+            transport.send(other, Frame::Alive(keepalive));
             transport.send(other, Frame::Epoch(transport.epoch(other)));
             transport.send(other, Frame::Clock(groups.moment().clock));
         }
@@ -167,11 +165,12 @@ impl Neighbors {
     /// Marks a member as ineligible to lead if its frames arrive for a long time without a keepalive. A host that has made no progress
     /// since this one has joined behaves so: it answers its groups, but reports nothing about its own health.
     fn expect_keepalives(&mut self, groups: &GroupsView) {
-        let (earlier, now) = (mem::take(&mut self.unvouched), groups.now());
+        let earlier = mem::take(&mut self.without_keepalive);
+        let now = groups.now();
         for other in groups.member_ids() {
             if other != self.me && self.hosts.was_host_heard(other, ELECTION_TICKS) {
                 let since = earlier.get(&other).copied().unwrap_or(now);
-                self.unvouched.insert(other, since);
+                self.without_keepalive.insert(other, since);
                 if now - since > REACHABLE_TICKS {
                     self.hosts.set_ineligible(other, true);
                 }
@@ -198,9 +197,10 @@ impl Neighbors {
         contacts: &mut SortedMap<HostId, Contact>,
         transport: &Transport,
     ) {
-        let others = transport.addresses().map(|it| it.0);
+        let others = transport.addresses().map(|(id, _)| id);
         for id in others.chain(self.me.non_zero()) {
-            let (contact, address) = (contacts.entry(id).or_default(), transport.address(id));
+            let contact = contacts.entry(id).or_default();
+            let address = transport.address(id);
             address.inspect(|&it| contact.address.clone_from(it));
             contact.is_reachable = self.is_reachable(id);
             contact.is_sick =
@@ -218,12 +218,13 @@ impl Neighbors {
         transport: &Transport,
     ) -> impl Iterator<Item = Problem> {
         // A host of another cluster has either answered at a listed address, or has called this host.
-        let listed = self.foreign_hosts.iter().map(|(at, it)| (at.clone(), it.0));
-        let callers = transport
-            .foreign_hosts()
-            .filter(|_| transport.cluster.is_some());
-        let foreign_hosts =
-            SortedMap::from_iter(listed.chain(callers.map(|(at, it)| (at.clone(), it.0))));
+        let listed = self.foreign_hosts.iter().map(|(address, &(cluster, _))| (address.clone(), cluster));
+        let mut foreign_hosts = SortedMap::from_iter(listed);
+        if transport.cluster.is_some() {
+            for (address, cluster) in transport.foreign_hosts() {
+                foreign_hosts.insert(address.clone(), cluster.0);
+            }
+        }
         let other = |(address, cluster)| Problem::OtherCluster { address, cluster };
         let foreign_hosts = foreign_hosts.into_iter().map(other);
         // A replica that was opened only recently has had no time to hear the others.
@@ -234,18 +235,16 @@ impl Neighbors {
         let silent = members.filter(|&id| !self.is_reachable(id));
         // A host is also alive if it is heard only through another one.
         let is_heard = |id| self.is_reachable(id) || self.hosts.is_alive(id);
-        let isolated = first.filter(|it| {
-            !it.members()
-                .has_quorum(|id| is_heard(HostId::of_member(id)))
-        });
-        let isolated = isolated.filter(|_| groups.wanted().roles().has_placement);
-        let others = foreign_hosts.chain(isolated.map(|_| Problem::Isolated));
+        let lacks_quorum = first.is_some_and(|first| !first.members().has_quorum(|id| is_heard(HostId::of_member(id))));
+        let is_isolated = lacks_quorum && groups.wanted().roles().has_placement;
+        let others = foreign_hosts.chain(is_isolated.then_some(Problem::Isolated));
         others.chain(silent.filter_map(move |id| {
             let address = transport.address(id).cloned().unwrap_or_default();
             // A host with a wrong certificate does not have to be started.
-            let name = first
-                .filter(|_| transport.problem(&address).is_none())?
-                .host_name(id)?;
+            if transport.problem(&address).is_some() {
+                return None;
+            }
+            let name = first?.host_name(id)?;
             Some(Problem::Unreachable { name, address })
         }))
     }

@@ -64,7 +64,8 @@ impl Reporter {
 
     /// Shows why the host still waits for a cluster.
     pub(crate) fn publish_waiting(&self, reason: String) {
-        let (state, mut status) = (State::Waiting(reason), self.published.first.lock());
+        let state = State::Waiting(reason);
+        let mut status = self.published.first.lock();
         if status.state != state {
             tracing::info!(%state, "this host is waiting for its cluster");
             status.state = state;
@@ -115,28 +116,23 @@ impl Reporter {
                 problem,
                 Problem::DiskFull | Problem::NeedsUpgrade { .. } | Problem::Diverged { .. }
             );
-            // The journal limits the rate of lines with the same remedy. It counts the excess for this summary line, and the details go
-            // to `debug`.
-            let summary = if is_severe {
-                LogLine::error
+            // The event log limits the rate of lines with the same remedy, and counts the excess for this summary line.
+            let level = if is_severe { LogLine::error } else { LogLine::warn };
+            let summary = level("further problems have the same remedy");
+            if !event_log.admits(summary.because(problem.remedy())) {
+                tracing::debug!("{}", one_line(problem));
+            } else if is_severe {
+                tracing::error!("{}. {}", one_line(problem), problem.remedy());
             } else {
-                LogLine::warn
-            }("further problems have the same remedy");
-            match is_severe {
-                _ if !event_log.admits(summary.because(problem.remedy())) => {
-                    tracing::debug!("{}", one_line(problem))
-                }
-                true => tracing::error!("{}. {}", one_line(problem), problem.remedy()),
-                false => tracing::warn!("{}. {}", one_line(problem), problem.remedy()),
+                tracing::warn!("{}. {}", one_line(problem), problem.remedy());
             }
-        }
+            }
         for problem in old.iter().filter(|it| lacks(new, it)) {
-            match event_log.admits(
-                LogLine::info("further problems with this remedy have ended")
-                    .because(problem.remedy()),
-            ) {
-                true => tracing::info!(problem = %one_line(problem), "a problem has ended"),
-                false => tracing::debug!(problem = %one_line(problem), "a problem has ended"),
+            let summary = LogLine::info("further problems with this remedy have ended");
+            if event_log.admits(summary.because(problem.remedy())) {
+                tracing::info!(problem = %one_line(problem), "a problem has ended");
+            } else {
+                tracing::debug!(problem = %one_line(problem), "a problem has ended");
             }
         }
         self.kinds.values_mut().for_each(|it| *it = 0);

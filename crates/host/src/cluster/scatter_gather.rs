@@ -1,7 +1,6 @@
 //! How a host asks several hosts at once: for a check, for a report, for a recovery or for a backup.
 //!
-//! A *roll call* numbers its questions, repeats them, collects the parts of the answers, and ends in time. It knows no format. Its owner
-//! sends each question in a frame or on a link, and passes the answers in.
+//! A scatter-gather gives each request an id, retries it, collects the parts of the responses, and ends at a timeout. It knows no format. Its owner sends each request in a frame or on a link, and passes the responses in.
 
 use std::collections::VecDeque;
 
@@ -19,11 +18,11 @@ pub(crate) struct RpcId {
     pub(crate) number: u64,
 }
 
-/// Identifies a roll call on this host. It is never sent.
+/// Identifies a scatter-gather on this host. It is never sent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct CallNumber(u64);
 
-/// What has arrived for one question.
+/// What has arrived for one request.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Response<P> {
     pub(crate) host: HostId,
@@ -31,7 +30,7 @@ pub(crate) struct Response<P> {
     pub(crate) is_complete: bool,
 }
 
-/// One sending of a question. Each has its own ticket, so that the parts of two answers do not mix.
+/// One sending of a request. Each has its own id, so that the parts of two answers do not mix.
 struct SentRequest<P> {
     call: CallNumber,
     position: usize,
@@ -40,14 +39,14 @@ struct SentRequest<P> {
 
 struct Gathering<Q, P, C> {
     caller: C,
-    questions: Vec<Q>,
+    requests: Vec<Q>,
     responses: Vec<Response<P>>,
     rpc_ids: Vec<RpcId>,
     start: u32,
     ticks: u64,
 }
 
-/// The roll calls with questions `Q`, whose answers have parts `P`, for callers `C`.
+/// The scatter-gathers with requests `Q`, whose responses have parts `P`, for callers `C`.
 pub(crate) struct ScatterGather<Q, P, C> {
     count: u64,
     running: SortedMap<CallNumber, Gathering<Q, P, C>>,
@@ -69,11 +68,11 @@ impl<Q, P, C> Default for ScatterGather<Q, P, C> {
 }
 
 impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
-    /// Asks each host its question. `start` is the number of this start of the own host.
+    /// Asks each host its request. `start` is the number of this start of the own host.
     pub(crate) fn begin(
         &mut self,
         start: u32,
-        questions: impl IntoIterator<Item = (HostId, Q)>,
+        requests: impl IntoIterator<Item = (HostId, Q)>,
         caller: C,
     ) {
         let silence = |host| Response {
@@ -81,13 +80,13 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
             parts: Vec::new(),
             is_complete: false,
         };
-        let (responses, questions) = questions
+        let (responses, requests) = requests
             .into_iter()
-            .map(|(host, question)| (silence(host), question))
+            .map(|(host, request)| (silence(host), request))
             .unzip();
         let mut call = Gathering {
             caller,
-            questions,
+            requests,
             responses,
             rpc_ids: Vec::new(),
             start,
@@ -99,10 +98,10 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
         self.keep_or_end(number, call);
     }
 
-    /// Queues the request for each host whose response is incomplete, with a new request id (`RpcId`).
+    /// Queues the request for each host whose response is incomplete, with a new request id.
     fn ask(&mut self, number: CallNumber, call: &mut Gathering<Q, P, C>) {
         let all = call.responses.iter().enumerate();
-        for (position, response) in all.filter(|it| !it.1.is_complete) {
+        for (position, response) in all.filter(|(_, response)| !response.is_complete) {
             self.count += 1;
             let rpc_id = RpcId {
                 start: call.start,
@@ -118,11 +117,11 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
                 },
             );
             self.unsent
-                .push_back((response.host, rpc_id, call.questions[position].clone()));
+                .push_back((response.host, rpc_id, call.requests[position].clone()));
         }
     }
 
-    /// Keeps a roll call running, unless all responses are complete or it has timed out. An ended one also returns its partial responses.
+    /// Keeps a scatter-gather running, unless all responses are complete or it has timed out. An ended one also returns its partial responses.
     fn keep_or_end(&mut self, number: CallNumber, mut call: Gathering<Q, P, C>) {
         if call.ticks <= SCATTER_GATHER_TICKS && call.responses.iter().any(|it| !it.is_complete) {
             self.running.insert(number, call);
@@ -151,17 +150,18 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
             self.attempts.insert(rpc_id, attempt);
         } else if let Some(mut call) = self.running.remove(&attempt.call) {
             let response = &mut call.responses[attempt.position];
-            (response.parts, response.is_complete) = (attempt.parts, true);
+            response.parts = attempt.parts;
+            response.is_complete = true;
             self.keep_or_end(attempt.call, call);
         }
     }
 
-    /// Repeats the open questions, and ends the roll calls that have waited too long. Only questions in frames need this. A link reports
+    /// Retries the open requests, and ends the scatter-gathers that have waited too long. Only requests in frames need this. A link reports
     /// its own failure, and stays open while the other host works.
     pub(crate) fn tick(&mut self) {
         for (number, mut call) in std::mem::take(&mut self.running) {
             call.ticks += 1;
-            // There is only one retry. The roll call ends after `SCATTER_GATHER_TICKS`.
+            // There is only one retry. The scatter-gather ends after `SCATTER_GATHER_TICKS`.
             if call.ticks == ELECTION_TICKS {
                 self.ask(number, &mut call);
             }
@@ -169,7 +169,7 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
         }
     }
 
-    /// Shortens the timeout of the roll call of `rpc_id` to at most half an election timeout from now, because its other answers matter
+    /// Shortens the timeout of the scatter-gather of `rpc_id` to at most half an election timeout from now, because its other answers matter
     /// less. Returns `None` and does nothing if the request is no longer open, or if `applies` rejects it.
     pub(crate) fn shorten_timeout(
         &mut self,
@@ -178,16 +178,19 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
     ) -> Option<()> {
         let attempt = self.attempts.get(&rpc_id)?;
         let call = self.running.get_mut(&attempt.call)?;
-        applies(&call.questions[attempt.position])
-            .then(|| call.ticks = call.ticks.max(SCATTER_GATHER_TICKS - ELECTION_TICKS / 2))
+        if !applies(&call.requests[attempt.position]) {
+            return None;
+        }
+        call.ticks = call.ticks.max(SCATTER_GATHER_TICKS - ELECTION_TICKS / 2);
+        Some(())
     }
 
-    /// Returns a question that the owner has to send, with its host and its ticket.
+    /// Returns a request that the owner has to send, with its host and its id.
     pub(crate) fn next_request(&mut self) -> Option<(HostId, RpcId, Q)> {
         self.unsent.pop_front()
     }
 
-    /// Returns the caller of a roll call that has ended, and the responses in the order of its questions.
+    /// Returns the caller of a scatter-gather that has ended, and the responses in the order of its requests.
     pub(crate) fn next_result(&mut self) -> Option<(C, Vec<Response<P>>)> {
         self.ended.pop_front()
     }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use almadia::{Entry, NodeId, Payload};
 
-use super::discovery::{Network, ask};
+use super::discovery::{Network, discover};
 use crate::error::OpenError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupLog};
 use crate::machine::{Backup, Machine, Owner, Replica, begin_with_state, replace_log};
-use crate::membership::{ClusterId, FIRST_GROUP, Greeting, HostId, Identity, Member, Plan};
+use crate::membership::{ClusterId, FIRST_GROUP, HostId, Identity, Member, Plan};
 use crate::settings::Settings;
 use crate::storage::{HostDirectory, RestoreStage, entries_from};
 
@@ -47,7 +47,7 @@ pub(crate) fn restore<M: Machine>(
     replica
         .restore_backup(backup()?)
         .map_err(OpenError::State)?;
-    // This drops the members and the list of groups of the old cluster, and keeps the user's state.
+    // The members and the groups in the backup belong to the old cluster.
     replica.forget_cluster();
     begin_cluster(&mut directory, &mut replica, plan)?;
     Ok((directory, replica.into_machine()))
@@ -62,9 +62,10 @@ pub(crate) fn plan_new_cluster(
     if directory.metadata.identity.plan.is_some() {
         return Err(OpenError::NotEmpty(settings.directory.clone()));
     }
-    let greetings = ask(network, settings.others().cloned(), Duration::ZERO)?;
-    let has_cluster = |it: &Greeting| it.identity.has_started && !planted!(SecondCluster);
-    if let Some((address, _)) = greetings.into_iter().find(|it| has_cluster(&it.1)) {
+    let greetings = discover(network, settings.others().cloned(), Duration::ZERO)?;
+    let started = greetings.into_iter().find(|(_, greeting)| greeting.identity.has_started);
+    planted!(SecondCluster => let started = None);
+    if let Some((address, _)) = started {
         return Err(OpenError::OtherCluster(address));
     }
     alone(settings, directory, settings.name.clone())
@@ -77,7 +78,7 @@ pub(crate) fn begin_cluster<M: Machine>(
     plan: Plan,
 ) -> Result<(), OpenError> {
     replica.continue_in(&plan);
-    // This writes the state into a snapshot file. The batch makes the log begin with that snapshot.
+    // The log begins with the new snapshot only when `join` stores this batch, together with the identity.
     let batch = replace_log(
         replica,
         &directory.log.group(FIRST_GROUP),
@@ -119,7 +120,7 @@ pub fn find_cluster(
     known: &BTreeMap<u64, String>,
     network: &mut dyn Network,
 ) -> Result<Option<u64>, OpenError> {
-    let greetings = ask(network, listed.iter().cloned(), Duration::ZERO)?;
+    let greetings = discover(network, listed.iter().cloned(), Duration::ZERO)?;
     let identities = listed.iter().filter_map(|it| greetings.get(it));
     let started = identities
         .map(|it| &it.identity)

@@ -15,7 +15,7 @@ use crate::status::published::Published;
 use crate::storage::{Storage, Written};
 use crate::transport::Transport;
 
-/// Returns the formats that a member allows now. A silent member may be going back, so it allows none.
+/// Returns the formats that a member allows now. A silent member may be in a downgrade, so it allows none.
 fn allowed_by(
     host: HostId,
     hosts: &Liveness,
@@ -45,9 +45,11 @@ pub(crate) fn awaited(
     members
 }
 
-/// The term in which this host has last appended the record, and the formats in it.
 #[derive(Default)]
-pub(crate) struct UpgradeRecord(Option<(Term, Features)>);
+pub(crate) struct UpgradeRecord {
+    /// The term in which this host has last appended the record, and the formats in it.
+    appended: Option<(Term, Features)>,
+}
 
 impl UpgradeRecord {
     /// Appends the entry that enables the formats which all members allow, if this host leads the first group. These can be the formats
@@ -74,11 +76,11 @@ impl UpgradeRecord {
             .into_iter()
             .map(|it| allowed_by(it, hosts, storage, transport))
             .fold(Features::FORMATS, Features::shared_with);
-        if recorded.has(allowed) || self.0 == Some((term, allowed)) {
+        if recorded.has(allowed) || self.appended == Some((term, allowed)) {
             return;
         }
         if let Some(first) = groups.touch(FIRST_GROUP) {
-            self.0 = first.begin_formats(allowed).then_some((term, allowed));
+            self.appended = first.begin_formats(allowed).then_some((term, allowed));
         }
     }
 }
@@ -99,9 +101,9 @@ pub(crate) fn follow(
         tracing::info!("the cluster uses newer formats, and admits no release without them");
         storage.store_metadata(Written::Nothing);
     }
-    let (known, members) = (groups.wanted().members.known.keys(), groups.member_ids());
+    let known = groups.wanted().members.known.keys();
+    let members = groups.member_ids();
     let removed = known.filter(|id| !members.contains(id));
-    // Hosts that lack these formats are refused from now on, except for removed members.
     transport.require(formats, removed.copied().collect());
     published
         .has_bounds

@@ -13,7 +13,7 @@ const MAX_LISTS: usize = 8;
 type ChecksumsByMember = BTreeMap<String, Result<u32, String>>;
 
 /// The calls with which [`ChecksumReport::collect`] reaches a database. A tool can implement them with your own protocol. Give each
-/// call a time limit.
+/// call a timeout.
 pub trait ChecksumSource {
     /// The reason why the groups cannot be listed.
     type Error;
@@ -67,7 +67,8 @@ impl ChecksumReport {
     ///
     /// If the source cannot list its groups at the start. After that, this only makes the report incomplete.
     pub async fn collect<S: ChecksumSource>(source: &mut S) -> Result<Self, S::Error> {
-        let (mut report, mut attempts) = (Self::default(), BTreeMap::<u64, u8>::new());
+        let mut report = Self::default();
+        let mut attempts = BTreeMap::<u64, u8>::new();
         for list in 1..=MAX_LISTS {
             let (groups, is_complete) = match source.groups().await {
                 Err(error) if list == 1 => return Err(error),
@@ -147,7 +148,8 @@ fn faults_of(found: Result<ChecksumsByMember, String>) -> Vec<ChecksumFault> {
         Ok(found) => found,
         Err(reason) => return vec![ChecksumFault::Group(reason)],
     };
-    let (mut sides, mut faults) = (BTreeMap::<u32, Vec<String>>::new(), Vec::new());
+    let mut sides = BTreeMap::<u32, Vec<String>>::new();
+    let mut faults = Vec::new();
     for (member, checksum) in found {
         match checksum {
             Ok(checksum) => sides.entry(checksum).or_default().push(member),

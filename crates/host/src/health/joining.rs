@@ -7,19 +7,20 @@ use crate::transport::Transport;
 
 /// Returns the answer to the request of a new replica, if its name is not wanted and members are silent.
 /// The answer names the silent members that the candidate may replace. If some of them had its address, it names only those.
-/// A name is *wanted* if it is in the configured members, and it *stays* unless its removal has begun.
 pub(crate) fn advice(
     candidate: &Member,
     groups: &GroupsView,
     hosts: &Liveness,
     transport: &Transport,
 ) -> Option<Message> {
-    let (wanted, name) = (groups.wanted(), &candidate.name);
-    let first = groups
-        .first()
-        .filter(|_| !wanted.members.wanted.contains(name))?;
-    // `member_host` of the local replica of the first group is this host.
-    let is_silent = |&id: &HostId| id != first.member_host() && !hosts.is_alive(id);
+    let wanted = groups.wanted();
+    let name = &candidate.name;
+    if wanted.members.wanted.contains(name) {
+        return None;
+    }
+    let first = groups.first()?;
+    let me = first.member_host();
+    let is_silent = |&id: &HostId| id != me && !hosts.is_alive(id);
     let mut silent = Vec::from_iter(groups.member_ids().into_iter().filter(is_silent));
     // A host without a configured name is named after its first address. It can have changed this address since.
     let was_there = |&id: &HostId| transport.address(id) == Some(&candidate.address);

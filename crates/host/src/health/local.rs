@@ -1,9 +1,6 @@
 //! The groups that this host should run, and why some of them are not ready.
 //!
 //! A replica falls asleep only with the whole log of its leader, so it is ready without any message. Each other one has to complete a read.
-//!
-//! A *placed* group has replicas on a few hosts, and a record in the *catalog*. All other groups run on each host, and `life_cycle` lists
-//! them. `planted!` injects a fault for tests, and is false in normal builds.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -206,7 +203,8 @@ impl Inspector<'_> {
 
     /// Returns whether this cluster is new, and still lacks groups of its backup.
     pub(super) fn is_rebuilding(&self) -> bool {
-        self.catalog.catalog().is_rebuilding() && !planted!(ReadyDuringRestore)
+        planted!(ReadyDuringRestore => return false);
+        self.catalog.catalog().is_rebuilding()
     }
 
     /// Returns whether the readiness of this host depends on a group. That holds for a placed group with a lasting voter here, for the
@@ -222,7 +220,7 @@ impl Inspector<'_> {
     /// Returns all groups except the first one and the catalog.
     fn further_groups(&self) -> Vec<GroupId> {
         let on_all_hosts = self.life_cycle.further_groups(usize::MAX).into_iter();
-        let placed = self.catalog.catalog().groups().map(|it| it.0);
+        let placed = self.catalog.catalog().groups().map(|(id, _)| id);
         on_all_hosts.chain(placed).collect()
     }
 
@@ -260,10 +258,10 @@ impl Inspector<'_> {
             InspectionScope::List => ([vec![FIRST_GROUP], self.further_groups()].concat(), true),
         };
         let inspect = |id| {
-            let (obstacle, mut read) = (self.obstacle(id, groups), None);
+            let obstacle = self.obstacle(id, groups);
+            let mut read = None;
             if obstacle.is_none() && !is_list {
-                // A replica at rest sleeps with its whole log applied, so `?` leaves it out. `touch_target` schedules an awake one, so
-                // that the engine processes its read.
+                // A sleeping replica has the whole log of its leader. It is ready, so `?` leaves it out.
                 let awake = groups.get(id).filter(|it| !it.is_asleep_and_applied())?;
                 let (reader, result) = oneshot::channel();
                 // A read with a lease would keep its leader awake.

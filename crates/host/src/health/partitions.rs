@@ -1,10 +1,6 @@
-//! The detection of *cuts*: two running hosts of which at least one does not hear the other.
+//! The detection of partial partitions: two running hosts of which at least one does not hear the other.
 //!
-//! A host sends probes to each silent member through a third host, and gets answers the same way. If probes keep arriving, both ends know
-//! the cut. They announce it to all members.
-//!
-//! A host is *lost*, or silent, if it has not been heard directly for an election timeout. A *detour* is a third host that still reaches
-//! it.
+//! Silence does not show whether a host has failed or is only cut off. So a host sends probes to each silent member through a third host, and gets answers the same way. If probes keep arriving, both ends know of the partition. They announce it to all members.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +18,7 @@ pub(crate) struct Probe {
 }
 
 /// The ticks of the first and of the last probe from a host, and the host that has passed the last one on.
-struct Proof {
+struct RelayedProbes {
     first: Tick,
     last: Tick,
     via: HostId,
@@ -30,7 +26,7 @@ struct Proof {
 
 #[derive(Default)]
 pub(crate) struct PartitionDetector {
-    proofs: SortedMap<HostId, Proof>,
+    relayed: SortedMap<HostId, RelayedProbes>,
     /// What the other hosts have announced, and at which tick.
     announced: SortedMap<HostId, (Vec<HostId>, Tick)>,
 }
@@ -50,9 +46,9 @@ impl PartitionDetector {
         if probe.to != me {
             return (via == from && !hosts.is_lost(to)).then_some((to, Message::Probe(probe)));
         }
-        let first = self.proofs.get(&from).map_or(now, |it| it.first);
+        let first = self.relayed.get(&from).map_or(now, |it| it.first);
         let last = now;
-        self.proofs.insert(from, Proof { first, last, via });
+        self.relayed.insert(from, RelayedProbes { first, last, via });
         let answer = Probe {
             from: me,
             to: probe.from,
@@ -75,14 +71,14 @@ impl PartitionDetector {
         hosts: &mut Liveness,
         now: Tick,
     ) -> HealthOutbox {
-        self.proofs.retain(|_, it| now - it.last <= PARTITION_TICKS);
-        self.announced.retain(|_, it| now - it.1 <= PARTITION_TICKS);
+        self.relayed.retain(|_, it| now - it.last <= PARTITION_TICKS);
+        self.announced.retain(|_, (_, renewed)| now - *renewed <= PARTITION_TICKS);
         let running = Vec::from_iter(others.iter().copied().filter(|&it| !hosts.is_lost(it)));
         // Some of the running hosts may be cut off from the silent one too.
         let next = (now.since_start() / PROBE_TICKS).checked_rem(running.len() as u64);
         // A probe takes the path of a recent one from its target. Otherwise, the running hosts take turns as the relay.
         let probe = |&to: &HostId| {
-            let known = self.proofs.get(&to);
+            let known = self.relayed.get(&to);
             let known = known.filter(|it| now - it.last <= PROBE_TICKS);
             let via = known.map(|it| it.via).or(Some(running[next? as usize]))?;
             let probe = Probe {
@@ -96,8 +92,8 @@ impl PartitionDetector {
         let mut outbox = Vec::from_iter(silent.filter_map(probe));
 
         // After a restart, a probe can arrive before the direct connection is there.
-        let lasting = self.proofs.iter();
-        let lasting = lasting.filter(|it| it.1.last - it.1.first >= ELECTION_TICKS);
+        let lasting = self.relayed.iter();
+        let lasting = lasting.filter(|(_, probes)| probes.last - probes.first >= ELECTION_TICKS);
         let relays: SortedMap<HostId, HostId> = lasting.map(|(&to, it)| (to, it.via)).collect();
         let own = Vec::from_iter(relays.keys().copied());
         if !own.is_empty() {
@@ -107,7 +103,7 @@ impl PartitionDetector {
                     .map(|&it| (it, Message::PartialPartitions(own.clone()))),
             );
         }
-        let all = self.announced.iter().map(|(&host, it)| (host, &it.0));
+        let all = self.announced.iter().map(|(&host, (others, _))| (host, others));
         let pairs = all
             .chain([(me, &own)])
             .flat_map(|(host, others)| others.iter().map(move |&it| (host, it)));
@@ -120,7 +116,7 @@ impl PartitionDetector {
 mod tests {
     use super::*;
 
-    /// Runs the hosts 1 to 4, and returns for each whether it knows a cut between the first two.
+    /// Runs the hosts 1 to 4, and returns for each whether it knows a partition between the first two.
     fn run(ticks: u64, arrives: impl Fn(u64, u64, u64) -> bool) -> Vec<bool> {
         let mut all = Vec::from_iter((1..=4).map(|_| <(PartitionDetector, Liveness)>::default()));
         for now in 1..=ticks {

@@ -1,10 +1,6 @@
 //! Whether calls through this host succeed.
 //!
-//! A probe *looks* at the host in each tick, and now and then calls some groups. One answer is enough, so it begins with the *witness*: the
-//! group that has answered the last probe. A probe of a working host so wakes one group, however many there are.
-//!
-//! A *placed* group has replicas on a few hosts, and a record in the *catalog*. All other groups, including the first one, run on each
-//! host. `planted!` injects a fault for tests, and does nothing in normal builds.
+//! A readiness probe checks the host in each tick, and now and then reads from some groups. One answer is enough, so it begins with the group that has answered the last probe. A probe of a working host therefore wakes one group, however many there are.
 
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, Receiver};
@@ -22,7 +18,7 @@ use crate::status::State;
 use crate::tuning::MAX_SAMPLED;
 use crate::tuning::SAMPLE_TICKS;
 
-/// The groups that a look calls.
+/// The groups from which one step of a probe reads.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum ProbedGroups {
     None,
@@ -33,12 +29,13 @@ pub(crate) enum ProbedGroups {
 
 /// A call of a probe.
 pub(crate) enum ProbeCall {
+    /// A recent write has succeeded, so no read is needed.
     Passed,
     Local(Receiver<Result<Delivery, ReadError>>),
     Routed(Receiver<Option<Result<Bytes, String>>>),
 }
 
-/// The result of a look.
+/// The result of one step of a probe.
 pub(crate) struct ProbeStep {
     pub(crate) now: Tick,
     /// Why this host cannot serve, even if a group answers.
@@ -58,7 +55,7 @@ pub(crate) struct Sampler {
     pub(crate) last_write: Option<(GroupId, Tick)>,
 }
 
-/// The parts that a look reads and calls.
+/// The parts that a probe reads and calls.
 pub(crate) struct Prober<'a> {
     pub(crate) parts: Inspector<'a>,
     pub(crate) groups: &'a mut Groups,
@@ -83,10 +80,8 @@ fn next_after<I: Iterator<Item = GroupId>>(
     cursor: &mut Option<GroupId>,
     ids: impl Fn() -> I,
 ) -> Vec<GroupId> {
-    let (later, earlier) = (
-        ids().filter(|&it| Some(it) > *cursor),
-        ids().take_while(|&it| Some(it) <= *cursor),
-    );
+    let later = ids().filter(|&id| Some(id) > *cursor);
+    let earlier = ids().take_while(|&id| Some(id) <= *cursor);
     let next = Vec::from_iter(later.chain(earlier).take(MAX_SAMPLED));
     *cursor = next.last().copied();
     next
@@ -106,58 +101,60 @@ impl Prober<'_> {
         if self.parts.is_rebuilding() {
             return Err(unready(CATALOG, REBUILDING));
         }
-        if sample != ProbedGroups::None && self.is_cut_off() {
+        let starts_reads = sample != ProbedGroups::None;
+        if starts_reads && self.is_cut_off() {
             return Err(unready(
                 FIRST_GROUP,
                 "this host is cut off from most groups",
             ));
         }
         let now = self.groups.now();
-        // The only hosts with the catalog can be down. A new member then has an empty copy, and hears of no later one.
-        let is_listed = self
-            .parts
-            .catalog
-            .member_ids()
-            .any(|it| it == self.parts.storage.me());
-        // The copy is current if its replica sleeps with its whole log applied, or if no other host reports a higher index.
-        let has_catalog = !self.parts.catalog.is_enabled()
-            || self
-                .groups
-                .get(CATALOG)
-                .is_some_and(RunningGroup::is_asleep_and_applied)
-            || is_listed && self.lag.is_level(now) && !planted!(ReadyNeedsMajority)
-            || planted!(ReadyWithOldCatalog);
-        let mut ids = match (
-            sample,
-            sampler.last_responder.filter(|&it| self.may_answer(it)),
-        ) {
-            (ProbedGroups::None, _) => Vec::new(),
-            (ProbedGroups::LastResponder, Some(last_responder)) => vec![last_responder],
-            (ProbedGroups::LastResponder | ProbedGroups::Next, _) => {
-                self.further(&mut sampler.cursors)
-            }
-        };
+        let has_catalog = self.is_catalog_current(now);
+        let mut ids = self.choose_groups(sample, sampler);
         planted!(ReadyByFirstGroup => ids = vec![FIRST_GROUP]);
-        ids.extend((sample != ProbedGroups::None && !has_catalog).then_some(CATALOG));
+        // An old catalog can route calls to the wrong hosts. A successful read proves that it is current.
+        if starts_reads && !has_catalog {
+            ids.push(CATALOG);
+        }
         // Under overload, a read can wait for longer than a probe. A write that has returned since the first sample proves as much.
-        let written = sampler.last_write.filter(|&(id, tick)| {
-            sample == ProbedGroups::Next
-                && now - tick < SAMPLE_TICKS
-                && id != CATALOG
-                && self.may_answer(id)
+        let recent_write = sampler.last_write.filter(|&(id, tick)| {
+            sample == ProbedGroups::Next && now - tick < SAMPLE_TICKS && id != CATALOG && self.may_answer(id)
         });
-        let calls = ids
-            .into_iter()
-            .filter_map(|id| Some((id, self.call(id)?)))
-            .chain(written.map(|(id, _)| (id, ProbeCall::Passed)))
-            .collect();
+        let mut calls = Vec::from_iter(ids.into_iter().filter_map(|id| Some((id, self.start_read(id)?))));
+        if let Some((id, _)) = recent_write {
+            calls.push((id, ProbeCall::Passed));
+        }
         Ok(ProbeStep {
             now,
             obstacle: self.obstacle(),
             has_catalog,
             calls,
         })
-    }
+        }
+
+        /// Returns whether the local copy of the catalog is known to be current without a read. A read needs a majority of the catalog, but this host can serve without one.
+        fn is_catalog_current(&self, now: Tick) -> bool {
+            planted!(ReadyWithOldCatalog => return true);
+            let copy = self.parts.catalog;
+            // A replica falls asleep only with the whole log of its leader.
+            let is_asleep = self.groups.get(CATALOG).is_some_and(RunningGroup::is_asleep_and_applied);
+            if !copy.is_enabled() || is_asleep {
+                return true;
+            }
+            planted!(ReadyNeedsMajority => return false);
+            // The only hosts with the catalog can be down. A new member then hears of no higher index, although its copy is empty. So the copy must also list this host.
+            let me = self.parts.storage.me();
+            copy.member_ids().any(|host| host == me) && self.lag.is_caught_up(now)
+        }
+
+        /// Returns the groups from which this step reads. If the last responder is unknown or can no longer answer, other groups take its place.
+        fn choose_groups(&self, sample: ProbedGroups, sampler: &mut Sampler) -> Vec<GroupId> {
+            match (sample, sampler.last_responder) {
+                (ProbedGroups::None, _) => Vec::new(),
+                (ProbedGroups::LastResponder, Some(id)) if self.may_answer(id) => vec![id],
+                (ProbedGroups::LastResponder | ProbedGroups::Next, _) => self.next_groups(&mut sampler.cursors),
+            }
+        }
 
     /// Returns why this host cannot serve even if a group answers: it has not joined the cluster, cannot follow the catalog, or has
     /// opened none of its placed replicas.
@@ -169,19 +166,21 @@ impl Prober<'_> {
             return self.explain(FIRST_GROUP);
         }
         let copy = self.parts.catalog;
-        // Without placement, there is no further obstacle. A copy is followed if it is usable, and is not behind that of another host.
-        copy.is_enabled().then_some(())?;
-        if !copy.is_followed() && !planted!(ReadyWithOldCatalog) {
-            return Some(unready(CATALOG, "this host cannot follow it"));
-        }
-        let is_open = |it: &RunningGroup| copy.record(it.id()).is_some() && !it.is_paused();
-        if !copy.has_replicas_on(self.parts.storage.me())
-            || self.groups.all().any(is_open)
-            || planted!(ReadyWithoutReplicas)
-        {
+        if !copy.is_enabled() {
             return None;
         }
-        let (id, _) = self.placed().find(|it| self.parts.has_voter(it.1))?;
+        // A copy is followed if it is usable, and is not behind that of another host.
+        let is_followed = copy.is_followed();
+        planted!(ReadyWithOldCatalog => let is_followed = true);
+        if !is_followed {
+            return Some(unready(CATALOG, "this host cannot follow it"));
+        }
+        planted!(ReadyWithoutReplicas => return None);
+        let is_open = |group: &RunningGroup| copy.record(group.id()).is_some() && !group.is_paused();
+        if !copy.has_replicas_on(self.parts.storage.me()) || self.groups.all().any(is_open) {
+            return None;
+        }
+        let (id, _) = self.placed().find(|(_, record)| self.parts.has_voter(record))?;
         let mut found = self.explain(id)?;
         found.reason += ". No other placed replica is open on this host";
         Some(found)
@@ -200,24 +199,23 @@ impl Prober<'_> {
     }
 
     /// Returns the placed groups that have their first state.
-    /// That excludes a group that still waits for a split or a backup (its `seed`), and one whose restore is unfinished.
+    /// That excludes a group that still waits for a split or a backup, and one whose restore is unfinished.
     fn placed(&self) -> impl Iterator<Item = (GroupId, &Record)> {
-        self.parts.catalog.catalog().groups().filter(|it| {
-            it.1.initial_source.is_none()
-                && !self.parts.catalog.catalog().is_restore_unfinished(it.1)
-        })
+        let catalog = self.parts.catalog.catalog();
+        catalog.groups().filter(|(_, record)| record.initial_source.is_none() && !catalog.is_restore_unfinished(record))
     }
 
     /// Returns whether more than half of `hosts` are this host or are heard, directly or through a relay. The id 0 names no host.
     fn hears_majority(&self, hosts: impl ExactSizeIterator<Item = HostId>) -> bool {
-        let (count, me) = (hosts.len(), self.parts.storage.me());
+        let count = hosts.len();
+        let me = self.parts.storage.me();
         let is_heard =
             |&it: &HostId| it == me || it.non_zero().is_some_and(|it| self.hosts.is_alive(it));
         2 * hosts.filter(is_heard).count() > count
     }
 
     /// Returns whether this host hears a majority of the voters of a group, or of the target of its move.
-    fn is_within_reach(&self, record: &Record) -> bool {
+    fn hears_majority_of(&self, record: &Record) -> bool {
         [&record.voters[..], record.target()]
             .into_iter()
             .any(|it| self.hears_majority(it.iter().copied().map(ReplicaId::host)))
@@ -226,7 +224,7 @@ impl Prober<'_> {
     /// Returns whether this host hears no majority of the members, and reaches less than half of the placed groups. It cannot distinguish
     /// a partition from the failure of the others, so the share of the groups decides.
     fn is_cut_off(&self) -> bool {
-        let reached = || self.placed().filter(|it| self.is_within_reach(it.1));
+        let reached = || self.placed().filter(|(_, record)| self.hears_majority_of(record));
         !self.hears_majority(self.groups.member_ids().into_iter())
             && 2 * reached().count() < self.placed().count()
     }
@@ -241,7 +239,7 @@ impl Prober<'_> {
     /// Returns whether a group may answer, and its answer would count.
     fn may_answer(&self, id: GroupId) -> bool {
         if let Some(record) = self.parts.catalog.record(id) {
-            return self.is_within_reach(record);
+            return self.hears_majority_of(record);
         }
         // A write to a group on all hosts returns only when this host has stored it.
         self.groups.is_host_eligible(self.parts.storage)
@@ -254,36 +252,37 @@ impl Prober<'_> {
 
     /// Returns the next groups to test, in a round robin over those that may answer. Groups on all hosts and placed ones have own
     /// cursors.
-    fn further(&self, [on_all, placed]: &mut [Option<GroupId>; 2]) -> Vec<GroupId> {
+    fn next_groups(&self, [on_all, placed]: &mut [Option<GroupId>; 2]) -> Vec<GroupId> {
         let may_answer = |&id: &GroupId| self.may_answer(id);
         let mut listed = self.parts.life_cycle.listed().clone();
         listed.insert(FIRST_GROUP);
         let on_all = next_after(on_all, || listed.iter().copied().filter(may_answer));
         let placed = next_after(placed, || {
             self.placed()
-                .filter(|it| self.is_within_reach(it.1))
-                .map(|it| it.0)
+                .filter(|(_, record)| self.hears_majority_of(record)).map(|(id, _)| id)
         });
         on_all.into_iter().chain(placed).collect()
     }
 
     /// Starts a test read: on the local replica of a group on all hosts, or through the router for a placed group. Returns `None` if the
     /// local replica is not available.
-    fn call(&mut self, id: GroupId) -> Option<ProbeCall> {
+    fn start_read(&mut self, id: GroupId) -> Option<ProbeCall> {
         if self.parts.catalog.record(id).is_none() {
-            let (key, (reader, read)) = (self.groups.get(id)?.key(), oneshot::channel());
-            // `touch_target` schedules the group, even if it sleeps. `true` demands the confirmation of a majority instead of a lease.
+            let key = self.groups.get(id)?.key();
+            let (reader, read) = oneshot::channel();
+            // `true` demands the confirmation of a majority instead of a lease.
             self.groups.touch_target(Some(key))?.read(true, reader);
             return Some(ProbeCall::Local(read));
         }
-        let question = match self.has_watches {
-            true => ReadRequest::Ready,
-            // The leader refuses the empty question after its read, which proves as much.
-            false => ReadRequest::Confirmed(Bytes::new()),
+        let request = if self.has_watches {
+            ReadRequest::Ready
+        } else {
+            // The leader refuses the empty query after its read, which proves as much.
+            ReadRequest::Confirmed(Bytes::new())
         };
         let (caller, answer) = oneshot::channel();
         self.router
-            .ask(id, question, caller, self.parts.catalog, self.groups.now());
+            .ask(id, request, caller, self.parts.catalog, self.groups.now());
         Some(ProbeCall::Routed(answer))
     }
 }

@@ -1,6 +1,6 @@
 //! Whether some hosts can be stopped now.
 //!
-//! In a *roll call*, each host lists its running replicas, and each leader adds which of its voters have its log. A voter counts only if
+//! In a scatter-gather, each host lists its running replicas, and each leader adds which of its voters have its log. A voter counts only if
 //! both agree: its own host knows whether it works, and its leader whether it has caught up.
 
 use std::collections::BTreeSet;
@@ -62,15 +62,13 @@ impl fmt::Display for StopCheck {
             "not safe. Check the other hosts of these groups. One or two voters can spare none:",
         )?;
         for it in self.groups.iter().take(MAX_NAMED) {
-            let (label, voters) = (Label(it.group, &it.group_name), &it.voters);
-            match voters.is_empty() {
-                true => write!(f, "\n{label} has no leader that answers"),
-                false => write!(
-                    f,
-                    "\n{label} would keep only {:?} of {voters:?}",
-                    it.remaining
-                ),
-            }?;
+            let label = Label(it.group, &it.group_name);
+            let voters = &it.voters;
+            if voters.is_empty() {
+                write!(f, "\n{label} has no leader that answers")?;
+            } else {
+                write!(f, "\n{label} would keep only {:?} of {voters:?}", it.remaining)?;
+            }
         }
         match self.groups.len().saturating_sub(MAX_NAMED) {
             0 => Ok(()),
@@ -96,27 +94,26 @@ struct LeaderReport {
     caught_up: Vec<ReplicaId>,
 }
 
-/// The answers to a roll call, and the names for their ids.
+/// The replicas that the hosts have reported, and the names for their ids.
 #[derive(Default)]
 pub(crate) struct ClusterReplicas {
     answers: SortedMap<HostId, Vec<ReplicaReport>>,
     /// The name of each host.
     members: SortedMap<HostId, String>,
     catalog: Catalog,
-    /// The partial partitions: pairs of running hosts that cannot reach each other.
     partitions: PartialPartitions,
 }
 
 type ReplicasSender = Sender<Result<ClusterReplicas, WriteError>>;
 
 #[derive(Default)]
-pub(crate) struct StopChecks(
-    ScatterGather<(), Vec<ReplicaReport>, (ClusterReplicas, ReplicasSender)>,
-);
+pub(crate) struct StopChecks {
+    requests: ScatterGather<(), Vec<ReplicaReport>, (ClusterReplicas, ReplicasSender)>,
+}
 
-/// Describes whether a replica works, which it never does without `is_fit`, the health of this host. A leader adds its voters, and those
+/// Describes whether a replica works, which it never does on an unhealthy host. A leader adds its voters, and those
 /// of them that answer and lack at most the latest commits.
-fn replica_report(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> ReplicaReport {
+fn replica_report(group: &RunningGroup, hosts: &Liveness, is_host_healthy: bool) -> ReplicaReport {
     let members = group.members();
     let has_caught_up = |&id: &NodeId| {
         id == group.replica() || !hosts.is_replica_lost(id) && group.has_caught_up(id)
@@ -131,7 +128,7 @@ fn replica_report(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> Repli
     ReplicaReport {
         group: group.id(),
         replica: group.replica_id(),
-        works: is_fit
+        works: is_host_healthy
             && group.makes_progress()
             && !group.is_machine_slow()
             && !group.awaits_recovery(),
@@ -139,25 +136,19 @@ fn replica_report(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> Repli
     }
 }
 
-/// Describes each running replica of this host for a stop check. `is_fit` says whether the host itself works.
-fn replica_reports(groups: &GroupsView, (hosts, is_fit): (&Liveness, bool)) -> Vec<ReplicaReport> {
+/// Describes each running replica of this host for a stop check.
+fn replica_reports(groups: &GroupsView, hosts: &Liveness, is_host_healthy: bool) -> Vec<ReplicaReport> {
     let members = groups.all().filter(|it| !it.is_removed());
     members
-        .map(|it| replica_report(it, hosts, is_fit))
+        .map(|it| replica_report(it, hosts, is_host_healthy))
         .collect()
 }
 
-/// Answers the roll call of another host.
-pub(crate) fn answer(
-    (to, rpc_id): (HostId, RpcId),
-    groups: &GroupsView,
-    hosts: (&Liveness, bool),
-) -> HealthOutbox {
+/// Returns the messages that list the replicas of this host for the stop check of another one.
+pub(crate) fn answer(to: HostId, rpc_id: RpcId, groups: &GroupsView, hosts: &Liveness, is_host_healthy: bool) -> HealthOutbox {
     let voters = |it: &ReplicaReport| it.lead.as_ref().map_or(0, |it| it.voters[0].len());
-    let (all, max_bytes) = (
-        replica_reports(groups, hosts),
-        groups.settings.max_message_bytes(),
-    );
+    let all = replica_reports(groups, hosts, is_host_healthy);
+    let max_bytes = groups.settings.max_message_bytes();
     // Each part fits into a frame, by an estimate of 32 bytes for each report and each voter. A host without replicas sends one empty
     // part.
     let mut parts = Vec::from_iter(in_parts(all, max_bytes, |it| 32 * (1 + voters(it))));
@@ -169,28 +160,31 @@ pub(crate) fn answer(
 
 impl StopChecks {
     /// Starts a stop check, and returns the requests that ask the reachable members for their replicas. `start` is the number of this
-    /// start of the host, and the flag in `hosts` says whether this host works.
+    /// start of the host.
     pub(crate) fn begin(
         &mut self,
         caller: ReplicasSender,
         (me, start): (HostId, u32),
-        (groups, catalog): (&GroupsView, Catalog),
-        hosts: (&Liveness, bool),
-    ) -> HealthOutbox {
-        let (known, members) = (&groups.wanted().members.known, groups.member_ids());
-        let roll = ClusterReplicas {
-            answers: [(me, replica_reports(groups, hosts))].into(),
+        groups: &GroupsView,
+        catalog: Catalog,
+        hosts: &Liveness,
+        is_host_healthy: bool,
+        ) -> HealthOutbox {
+        let known = &groups.wanted().members.known;
+        let members = groups.member_ids();
+        let replicas = ClusterReplicas {
+            answers: [(me, replica_reports(groups, hosts, is_host_healthy))].into(),
             members: known
                 .iter()
                 .map(|(&host, it)| (host, it.name.clone()))
                 .collect(),
             catalog,
-            partitions: hosts.0.partitions().clone(),
+            partitions: hosts.partitions().clone(),
         };
         let others = members.into_iter().filter(|&it| it != me);
-        let asked = others.filter(|&it| !hosts.0.is_lost(it));
-        self.0
-            .begin(start, asked.map(|host| (host, ())), (roll, caller));
+        let asked = others.filter(|&it| !hosts.is_lost(it));
+        self.requests
+            .begin(start, asked.map(|host| (host, ())), (replicas, caller));
         self.follow_up()
     }
 
@@ -201,28 +195,28 @@ impl StopChecks {
         part: Vec<ReplicaReport>,
         parts: usize,
     ) -> HealthOutbox {
-        self.0.receive(rpc_id, part, |arrived| arrived >= parts);
+        self.requests.receive(rpc_id, part, |arrived| arrived >= parts);
         self.follow_up()
     }
 
-    /// Retries the unanswered requests when that is due, and answers the callers whose roll calls have timed out. Returns the requests to
+    /// Retries the unanswered requests when that is due, and answers the callers whose checks have timed out. Returns the requests to
     /// send.
     pub(crate) fn tick(&mut self) -> HealthOutbox {
-        self.0.tick();
+        self.requests.tick();
         self.follow_up()
     }
 
-    /// Answers the callers, and returns the questions. An incomplete answer counts as none.
+    /// Answers the callers, and returns the requests. An incomplete answer counts as none.
     fn follow_up(&mut self) -> HealthOutbox {
-        while let Some(((mut roll, caller), responses)) = self.0.next_result() {
+        while let Some(((mut replicas, caller), responses)) = self.requests.next_result() {
             for it in responses.into_iter().filter(|it| it.is_complete) {
-                roll.answers
+                replicas.answers
                     .insert(it.host, it.parts.into_iter().flatten().collect());
             }
-            reply(caller, Ok(roll));
+            reply(caller, Ok(replicas));
         }
-        let questions = std::iter::from_fn(|| self.0.next_request());
-        questions
+        let requests = std::iter::from_fn(|| self.requests.next_request());
+        requests
             .filter_map(|(to, rpc_id, ())| Some((to.non_zero()?, Message::ListReplicas(rpc_id))))
             .collect()
     }
@@ -263,16 +257,16 @@ impl ClusterReplicas {
         let placed = self
             .catalog
             .groups()
-            .map(|it| (it.0, GroupAnswers::default()));
+            .map(|(id, _)| (id, GroupAnswers::default()));
         let mut groups: SortedMap<GroupId, GroupAnswers<'_>> = placed.collect();
         for it in self.answers.values().flatten() {
             let group = groups.entry(it.group).or_default();
             let leads = group.lead.into_iter().chain(it.lead.as_deref());
             group.lead = leads.max_by_key(|it| it.term);
             group.is_concerned |= stops(it.replica);
-            group
-                .working
-                .extend((it.works && !stops(it.replica)).then_some(it.replica));
+            if it.works && !stops(it.replica) {
+                group.working.push(it.replica);
+            }
         }
         // A silent host may still run, and vote in a part of the cluster that this host does not reach.
         let answering = self.names(self.answers.keys().map(|it| it.member()));
@@ -337,16 +331,16 @@ mod tests {
             };
             (HostId(replica), vec![report])
         };
-        let roll = ClusterReplicas {
+        let replicas = ClusterReplicas {
             answers: answers.map(answer).into(),
             members: (1..=4).map(|it| (HostId(it), it.to_string())).collect(),
             ..ClusterReplicas::default()
         };
         assert_eq!(
-            roll.judge(&["5".to_owned()].into()),
+            replicas.judge(&["5".to_owned()].into()),
             Err(WriteError::NoSuchMember)
         );
-        let is_safe = |it: &u64| roll.judge(&[it.to_string()].into()).unwrap().is_safe();
+        let is_safe = |it: &u64| replicas.judge(&[it.to_string()].into()).unwrap().is_safe();
         (1..=4).filter(is_safe).collect()
     }
 
@@ -357,8 +351,8 @@ mod tests {
         let all = [leader(&[1, 2, 3]), second(true), third(true)];
         assert_eq!(stoppable(all), [1, 2, 3, 4]);
         assert_eq!(stoppable([leader(&[1, 2, 3]), second(true)]), [3, 4]);
-        let sick = [leader(&[1, 2, 3]), second(true), third(false)];
-        assert_eq!(stoppable(sick), [3, 4]);
+        let unhealthy = [leader(&[1, 2, 3]), second(true), third(false)];
+        assert_eq!(stoppable(unhealthy), [3, 4]);
         let behind = [leader(&[1, 2]), second(true), third(true)];
         assert_eq!(stoppable(behind), [3, 4]);
     }

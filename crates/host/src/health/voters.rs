@@ -27,28 +27,29 @@ struct MemberHealth {
 pub(crate) struct VoterKeeper {
     zones: SortedMap<HostId, String>,
     /// The tick since which each member has not worked.
-    troubled: SortedMap<String, Tick>,
+    failing_since: SortedMap<String, Tick>,
     /// The last ticks at which the members were changing, and at which this host did not lead the first group.
     changed_at: Tick,
     followed_at: Tick,
     pub(crate) problem: Option<Problem>,
 }
 
-/// Returns the next exchange towards `wanted` voters. Unless the members are calm, it only replaces lost voters, so that it does not
+/// Returns the next exchange towards `wanted` voters. Unless the members have been stable for a while, it only replaces lost voters, so that it does not
 /// cancel the call of an operator.
-fn next_exchange(seats: &[MemberHealth], wanted: usize, is_calm: bool) -> Option<Exchange> {
-    let voters = || seats.iter().filter(|it| it.is_voter);
+fn next_exchange(members: &[MemberHealth], wanted: usize, is_stable: bool) -> Option<Exchange> {
+    let voters = || members.iter().filter(|it| it.is_voter);
     let sound = || voters().filter(|it| !it.is_lost);
-    let in_zone = |seat: &MemberHealth| sound().filter(|it| it.zone == seat.zone).count();
-    let learners = seats.iter().filter(|it| !it.is_voter && it.works);
+    let in_zone = |member: &MemberHealth| sound().filter(|it| it.zone == member.zone).count();
+    let learners = members.iter().filter(|it| !it.is_voter && it.works);
     // Promote in the zone with the fewest voters, and demote in the one with the most. In a tie, another host is demoted before this one.
     let best = learners.min_by_key(|it| in_zone(it));
     let worst = sound().max_by_key(|it| (in_zone(it), !it.is_me));
-    let (lost, count) = (voters().find(|it| it.is_lost), voters().count());
+    let lost = voters().find(|it| it.is_lost);
+    let count = voters().count();
     let (promoted, demoted) = match lost {
         Some(_) if count > wanted => (None, lost),
         Some(_) => (Some(best?), lost),
-        None if !is_calm => return None,
+        None if !is_stable => return None,
         None if count < wanted => (Some(best?), None),
         None if voters().any(|it| !it.works) => return None,
         None if count > wanted => (None, worst),
@@ -60,10 +61,11 @@ fn next_exchange(seats: &[MemberHealth], wanted: usize, is_calm: bool) -> Option
 }
 
 /// Returns a problem if fewer than `wanted` voters work. Without that number, only if learners could raise the tolerated failures.
-fn shortage(seats: &[MemberHealth], wanted: Option<usize>) -> Option<Problem> {
-    let voters = || seats.iter().filter(|it| it.is_voter);
-    let (count, working) = (voters().count(), voters().filter(|it| !it.is_lost).count());
-    let learners = seats.iter().filter(|it| !it.is_voter && it.works);
+fn shortage(members: &[MemberHealth], wanted: Option<usize>) -> Option<Problem> {
+    let voters = || members.iter().filter(|it| it.is_voter);
+    let count = voters().count();
+    let working = voters().filter(|it| !it.is_lost).count();
+    let learners = members.iter().filter(|it| !it.is_voter && it.works);
     let learners = Vec::from_iter(learners.map(|it| it.name.clone()));
     // The goal is an odd number of at least 3. It helps if it tolerates more failures than the `working - (count / 2 + 1)` of now.
     let possible = (count | 1).max(3).min(working + learners.len());
@@ -82,33 +84,40 @@ impl VoterKeeper {
         self.zones.insert(host, zone);
     }
 
-    /// Describes each member that has joined and stays, and updates since when each one has not worked. `is_fit` says whether this host
-    /// works. Returns `None` without the first group.
-    fn seats(
+    /// Describes each member that has joined and stays, and updates since when each one has not worked. Returns `None` without the first group.
+    fn describe_members(
         &mut self,
         groups: &GroupsView,
         hosts: &Liveness,
-        is_fit: bool,
+        is_host_healthy: bool,
     ) -> Option<Vec<MemberHealth>> {
-        let (first, wanted, now) = (groups.first()?, groups.wanted(), groups.now());
-        let (me, members) = (first.member_host(), groups.member_ids());
+        let first = groups.first()?;
+        let wanted = groups.wanted();
+        let now = groups.now();
+        let me = first.member_host();
+        let members = groups.member_ids();
         self.zones.retain(|it, _| members.contains(it));
         self.zones.insert(me, groups.settings.zone_key());
-        self.troubled.retain(|it, _| wanted.stays(it));
-        let works = |&id: &HostId| match id == me {
-            true => is_fit,
-            false => hosts.is_alive(id) && hosts.unable_to_lead().all(|it| it != id),
+        self.failing_since.retain(|it, _| wanted.stays(it));
+        let works = |&id: &HostId| {
+            if id == me {
+                return is_host_healthy;
+            }
+            hosts.is_alive(id) && hosts.unable_to_lead().all(|it| it != id)
         };
         let running = members.into_iter().filter(works);
         let running: SortedMap<_, _> = running
             .filter_map(|it| Some((first.host_name(it)?, it)))
             .collect();
         let has_joined = |name: &&String| wanted.members.known.values().any(|it| it.name == **name);
-        let seat = |name: &String| {
+        let member = |name: &String| {
             let id = running.get(name);
             let since = match id {
-                Some(_) => self.troubled.remove(name).and(None),
-                None => Some(*self.troubled.entry(name.clone()).or_insert(now)),
+                Some(_) => {
+                    self.failing_since.remove(name);
+                    None
+                }
+                None => Some(*self.failing_since.entry(name.clone()).or_insert(now)),
             };
             let zone = id.and_then(|it| self.zones.get(it));
             MemberHealth {
@@ -120,7 +129,7 @@ impl VoterKeeper {
                 is_me: id == Some(&me),
             }
         };
-        Some(wanted.staying().filter(has_joined).map(seat).collect())
+        Some(wanted.staying().filter(has_joined).map(member).collect())
     }
 
     /// Updates the problem about too few voters, and sends the zone of this host to the leader of the first group. On that leader,
@@ -128,18 +137,19 @@ impl VoterKeeper {
     pub(crate) fn tick(
         &mut self,
         groups: &Groups,
-        (hosts, is_fit): (&Liveness, bool),
+        hosts: &Liveness,
+        is_host_healthy: bool,
         outbox: &mut HealthOutbox,
     ) -> Option<ClusterChange> {
-        let (roles, now) = (groups.wanted().roles(), groups.now());
+        let roles = groups.wanted().roles();
+        let now = groups.now();
         self.problem = None;
-        // A current replica has applied an entry of its present leader. Without learners and without `keep_voters`, there is nothing to
-        // do.
-        let first = groups.get(FIRST_GROUP).filter(|it| it.is_current());
-        let Some(first) = first.filter(|_| roles.voters.is_some() || !roles.learners.is_empty())
-        else {
-            self.troubled.clear();
-            (self.changed_at, self.followed_at) = (now, now);
+        let has_work = roles.voters.is_some() || !roles.learners.is_empty();
+        // A current replica has applied an entry of its present leader.
+        let Some(first) = groups.get(FIRST_GROUP).filter(|first| has_work && first.is_current()) else {
+            self.failing_since.clear();
+            self.changed_at = now;
+            self.followed_at = now;
             return None;
         };
         // The members count as changing while the first group has a change left to do, or another group may have other members.
@@ -147,8 +157,10 @@ impl VoterKeeper {
         if !is_complete || groups.with_unsettled_members().next().is_some() {
             self.changed_at = now;
         }
-        let seats = self.seats(groups, hosts, is_fit)?;
-        self.problem = shortage(&seats, roles.voters).filter(|_| is_complete);
+        let members = self.describe_members(groups, hosts, is_host_healthy)?;
+        if is_complete {
+            self.problem = shortage(&members, roles.voters);
+        }
         let wanted = roles.voters?;
         if let Some(leader) = first.other_leader() {
             self.followed_at = now;
@@ -158,9 +170,11 @@ impl VoterKeeper {
             ));
         }
         // A new leader first has to learn the zones.
-        (now - self.followed_at > 2 * ELECTION_TICKS).then_some(())?;
-        let is_calm = now - self.changed_at > VOTER_SWAP_DELAY_TICKS;
-        next_exchange(&seats, wanted, is_calm).map(ClusterChange::Exchange)
+        if now - self.followed_at <= 2 * ELECTION_TICKS {
+            return None;
+        }
+        let is_stable = now - self.changed_at > VOTER_SWAP_DELAY_TICKS;
+        next_exchange(&members, wanted, is_stable).map(ClusterChange::Exchange)
     }
 }
 
@@ -169,8 +183,8 @@ mod tests {
     use super::*;
 
     /// Each word is a member whose zone is its first letter. A voter is in upper case. `?` marks a silent member, and `!` a lost one.
-    fn seats(text: &str) -> Vec<MemberHealth> {
-        let seat = |word: &str| MemberHealth {
+    fn describe_members(text: &str) -> Vec<MemberHealth> {
+        let member = |word: &str| MemberHealth {
             name: word.to_owned(),
             zone: word[..1].to_lowercase(),
             is_voter: word.starts_with(char::is_uppercase),
@@ -178,12 +192,12 @@ mod tests {
             is_lost: word.ends_with('!'),
             is_me: word.ends_with('*'),
         };
-        text.split(' ').map(seat).collect()
+        text.split(' ').map(member).collect()
     }
 
     #[test]
     fn exchanges_lead_to_the_wanted_voters_in_different_zones() {
-        for (members, is_calm, expected) in [
+        for (members, is_stable, expected) in [
             ("A B C a b", true, None),
             ("A B C? a c", true, None),
             ("A B C! a c", false, Some(("c", "C!"))),
@@ -197,7 +211,7 @@ mod tests {
             ("A A* B b c", true, Some(("c", "A"))),
             ("A A* B b", true, None),
         ] {
-            let found = next_exchange(&seats(members), 3, is_calm);
+            let found = next_exchange(&describe_members(members), 3, is_stable);
             let found = found.map(|it| [it.promoted, it.demoted].map(Option::unwrap_or_default));
             let expected = expected.map(|it| [it.0, it.1].map(str::to_owned));
             assert_eq!(found, expected, "{members}");
@@ -219,7 +233,7 @@ mod tests {
             ("A B C D e", None, true),
             ("A B C", Some(5), true),
         ] {
-            let found = shortage(&seats(members), wanted);
+            let found = shortage(&describe_members(members), wanted);
             assert_eq!(found.is_some(), is_reported, "{members}");
         }
     }

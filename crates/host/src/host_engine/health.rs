@@ -1,7 +1,4 @@
-//! The connections of the checkup to the other parts.
-//!
-//! The checkup diagnoses the cluster. A stop check (roll call) asks all hosts about their replicas, to find out whether a host can stop
-//! safely. A cut is a partial partition between two hosts.
+//! The connections of the health checks to the other parts.
 
 use super::Engine;
 use super::event::CallerRequest;
@@ -19,7 +16,9 @@ impl Engine {
     /// Serves a diagnostic request of an operator, such as whether a host can be stopped safely, or whether the replicas of a group
     /// agree.
     pub(super) fn serve_health_request(&mut self, request: HealthRequest) {
-        let (groups, storage, parts) = (&mut self.groups, &self.storage, &mut self.placement);
+        let groups = &mut self.groups;
+        let storage = &self.storage;
+        let parts = &mut self.placement;
         let inspector = Inspector {
             life_cycle: &self.life_cycle,
             storage,
@@ -36,13 +35,14 @@ impl Engine {
                 reply(caller, Err(WriteError::NeedsUpgrade))
             }
             HealthRequest::CollectReplicas(caller) => {
-                let hosts = (&self.neighbors.hosts, groups.is_host_eligible(storage));
-                let (own, catalog) = (
+                let calls = self.health.stop_checks.begin(
+                    caller,
                     (storage.me(), storage.metadata.starts),
-                    parts.catalog.catalog(),
+                    groups,
+                    parts.catalog.catalog().shared(),
+                    &self.neighbors.hosts,
+                    groups.is_host_eligible(storage),
                 );
-                let all = (&**groups, catalog.shared());
-                let calls = self.health.stop_checks.begin(caller, own, all, hosts);
                 health::send(calls, &mut self.transport);
             }
             HealthRequest::Inspect(scope, caller) => {
@@ -76,8 +76,12 @@ impl Engine {
     /// Handles a message of another host about the health of the cluster: partial partitions, zones, stop checks or the lag of the
     /// catalog.
     pub(super) fn receive_health_message(&mut self, from: HostId, content: &[u8]) {
-        let (groups, hosts, part) = (&self.groups, &self.neighbors.hosts, &mut self.health);
-        let (me, now, mut outbox) = (self.storage.me(), groups.now(), HealthOutbox::new());
+        let groups = &self.groups;
+        let hosts = &self.neighbors.hosts;
+        let part = &mut self.health;
+        let me = self.storage.me();
+        let now = groups.now();
+        let mut outbox = HealthOutbox::new();
         match decode(content) {
             Some(Message::Probe(it)) => {
                 outbox.extend(part.partitions.probed((from, it), me, hosts, now))
@@ -91,10 +95,9 @@ impl Engine {
                 ends.for_each(|it| self.transport.test_path(it));
             }
             Some(Message::Zone(zone)) => part.voters.note_zone(from, zone),
-            // The stop check of another host asks about the replicas on this one.
             Some(Message::ListReplicas(rpc_id)) => {
-                let is_fit = groups.is_host_eligible(&self.storage);
-                outbox = stopping::answer((from, rpc_id), groups, (hosts, is_fit));
+                let is_host_healthy = groups.is_host_eligible(&self.storage);
+                outbox = stopping::answer(from, rpc_id, groups, hosts, is_host_healthy);
             }
             Some(Message::Replicas(rpc_id, replicas, parts)) => {
                 outbox = part.stop_checks.receive(rpc_id, replicas, parts)
@@ -106,9 +109,11 @@ impl Engine {
             // The sender checks whether its copy of the catalog lags. Only a host that is ahead answers.
             Some(Message::CatalogAt(index)) => {
                 let own = self.placement.catalog.catalog().index();
-                outbox.extend((own > index).then_some((from, Message::CatalogAhead(own))));
+                if own > index {
+                    outbox.push((from, Message::CatalogAhead(own)));
+                }
             }
-            Some(Message::CatalogAhead(index)) => part.lag.note_lead(from, index, now),
+            Some(Message::CatalogAhead(index)) => part.lag.note_host_ahead(from, index, now),
             None => report_undecodable("checkup", Some(from)),
         }
         health::send(outbox, &mut self.transport);
@@ -124,28 +129,27 @@ impl Engine {
     /// Advances the running stop checks. Every `PROBE_TICKS`, also looks for partial partitions, a lagging catalog and a wrong number of
     /// voters.
     pub(super) fn tick_health_checks(&mut self) {
-        let (groups, hosts, part) = (
-            &mut self.groups,
-            &mut self.neighbors.hosts,
-            &mut self.health,
-        );
-        let (me, now) = (self.storage.me(), groups.now());
+        let groups = &mut self.groups;
+        let hosts = &mut self.neighbors.hosts;
+        let part = &mut self.health;
+        let me = self.storage.me();
+        let now = groups.now();
         health::send(part.stop_checks.tick(), &mut self.transport);
         if now % PROBE_TICKS != 0 {
             return;
         }
-        let (mut others, earlier) = (groups.member_ids(), hosts.partitions().clone());
+        let earlier = hosts.partitions().clone();
+        let mut others = groups.member_ids();
         others.retain(|&it| it != me);
         let mut outbox = part.partitions.tick(me, &others, hosts, now);
-        // With other cuts, another replica may be the better leader, and a sleeping leader would not notice.
+        // With other partitions, another replica may be the better leader, and a sleeping leader would not notice.
         if *hosts.partitions() != earlier {
             groups.wake_leaders(|_| true);
         }
-        let (copy, peers) = (&mut self.placement.catalog, (&*hosts, &self.transport));
-        part.lag.tick(copy, groups, peers, &mut outbox);
-        let hosts = (&*hosts, groups.is_host_eligible(&self.storage));
-        // The change promotes or demotes members, and the first group has to commit it.
-        if let Some(change) = part.voters.tick(groups, hosts, &mut outbox) {
+        let copy = &mut self.placement.catalog;
+        part.lag.tick(copy, groups, hosts, &self.transport, &mut outbox);
+        let is_host_healthy = groups.is_host_eligible(&self.storage);
+        if let Some(change) = part.voters.tick(groups, hosts, is_host_healthy, &mut outbox) {
             self.members.request_once(change);
         }
         health::send(outbox, &mut self.transport);

@@ -28,10 +28,10 @@ impl Features {
     pub(crate) const VERSIONS: Self = Self(256);
     /// `Frame::HealthCheck`, and the commands that keep a number of voters.
     pub(crate) const HEALTH_CHECK: Self = Self(512);
-    /// `Frame::Clock`, `Frame::Saving`, the notes that settle results, and a lull without a heartbeat.
+    /// `Frame::Clock`, `Frame::Saving`, the notes that settle results, and a sleep point without a heartbeat.
     /// A service sends digest reports only while it needs answers.
     pub(crate) const QUIET: Self = Self(1024);
-    /// The questions that a leader holds, and the survey of one placed group.
+    /// The long polls on a leader, and the request for the report of one placed group.
     pub(crate) const WATCHES: Self = Self(2048);
     /// Reserved names and the origins of groups in the catalog.
     pub(crate) const RESTORES: Self = Self(4096);
@@ -49,8 +49,8 @@ impl Features {
     pub(crate) const BALANCE: Self = Self(262144);
     /// The checksums of the data that a state machine chooses for `verify`.
     pub(crate) const CHECKSUMS: Self = Self(524288);
-    /// The terms in a `Hello`, the record that ends an upgrade, the second hash in notes, and the relays about deleted groups and kept
-    /// results. As a stored format: the bounds of calls with keys.
+    /// The peer settings in a `Hello`, the record that ends an upgrade, the second hash in notes, and the relays about deleted groups and kept
+    /// results. As a stored format: the bounds of calls with idempotency keys.
     pub(crate) const BOUNDS: Self = Self(1048576);
     /// `Frame::AckRequest` with its receipts, `Frame::SyncTime` and `Frame::ApplyLag`. A follower with a full disk sleeps without all entries.
     pub(crate) const FLOW: Self = Self(2097152);

@@ -37,7 +37,7 @@ impl HostFence {
     }
 
     /// Returns whether a host may have data from the history that this recovery has ended. That is any host, unless it is listed as
-    /// remaining, has this fence or a later one, or is blank and was not declared lost.
+    /// remaining, has this fence or a later one, or has no history and was not declared lost.
     pub(crate) fn excludes(&self, other: FenceStatus<'_>) -> bool {
         let knows_this = |it: &Self| it.id == self.id || it.follows(Some(self));
         let is_new = other.has_no_history && !self.lost.contains(&other.host);

@@ -1,10 +1,10 @@
 //! The ids of hosts and of replicas, and all conversions between them and the ids of Raft nodes.
 //!
-//! The id of a replica consists of the id of its host (54 bits), and of the number of the *incarnation* of the group on this host. So a host
+//! The id of a replica consists of the id of its host (54 bits), and of the number of the incarnation of the group on this host. So a host
 //! that returns to a group has a new id, and each id still shows where its messages go.
 //!
 //! A group on all hosts has only incarnation 0, so its replicas have the numbers of their hosts. A cluster without placement can have been
-//! founded with larger numbers. The conversions for *members* therefore keep all 64 bits, and the others keep only the bits of the host.
+//! founded with larger numbers. The conversions for members therefore keep all 64 bits, and the others keep only the bits of the host.
 //!
 //! A [`NodeId`] always names a replica. It is the form that the core uses, and it cannot be 0.
 
@@ -18,7 +18,7 @@ const HOST_BITS: u32 = 54;
 pub(crate) const ROUTE: u16 = 1023;
 
 /// The id of a host with its data directory, from 1 to 2^53. Usually, the id is a random number that is created together with the
-/// directory. The API calls this id that of a *replica*.
+/// directory. The API calls this id that of a replica.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct HostId(pub u64);

@@ -1,10 +1,6 @@
 //! The detection of failed hosts.
 //!
 //! Each host regularly sends a keepalive message to the other hosts. Idle and sleeping groups rely on these messages.
-//!
-//! A *cut* is a partial partition: two running hosts that cannot reach each other. `masked` keeps the 54 bits of a host id that the id
-//! of a placed replica contains. `of_member` and `member` convert between the ids of a host and of its replica in the groups on all
-//! hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +47,7 @@ impl PartialPartitions {
         self.0.is_empty()
     }
 
-    /// Returns whether a host is at an end of any cut.
+    /// Returns whether a host is at an end of any partial partition.
     pub(crate) fn touches(&self, host: HostId) -> bool {
         let mut own = self
             .0
@@ -61,8 +57,8 @@ impl PartialPartitions {
 
     /// Returns the number of the `others` that a host cannot reach.
     pub(crate) fn misses(&self, host: HostId, others: impl IntoIterator<Item = HostId>) -> usize {
-        let is_cut = |&it: &HostId| self.0.contains(&(host, it));
-        others.into_iter().filter(is_cut).count()
+        let is_cut_off = |&it: &HostId| self.0.contains(&(host, it));
+        others.into_iter().filter(is_cut_off).count()
     }
 }
 
@@ -88,24 +84,29 @@ impl Liveness {
     }
 
     pub(crate) fn set_host_full(&mut self, host: HostId, is_full: bool) {
-        match is_full {
-            true => self.full.insert(host),
-            false => self.full.remove(&host),
-        };
+        if is_full {
+            self.full.insert(host);
+        } else {
+            self.full.remove(&host);
+        }
     }
 
     /// Records whether a host must not become a leader, because it is about to stop or its log does not work.
     pub(crate) fn set_ineligible(&mut self, host: HostId, is_ineligible: bool) {
-        match is_ineligible {
-            true => self.ineligible.insert(host),
-            false => self.ineligible.remove(&host),
-        };
+        if is_ineligible {
+            self.ineligible.insert(host);
+        } else {
+            self.ineligible.remove(&host);
+        }
     }
 
     /// Records whether many replicas of a host still have to catch up. Returns whether the host has just caught up.
     pub(crate) fn set_behind(&mut self, host: HostId, is_behind: bool) -> bool {
-        self.behind.extend(is_behind.then_some(host));
-        !is_behind && self.behind.remove(&host)
+        if is_behind {
+            self.behind.insert(host);
+            return false;
+        }
+        self.behind.remove(&host)
     }
 
     /// Returns whether the host of a replica has reported that many of its replicas still have to catch up.
@@ -119,7 +120,7 @@ impl Liveness {
     }
 
     pub(crate) fn is_host_slower(&self, host: HostId) -> bool {
-        self.slower.contains(&self.known(host.member()))
+        self.slower.contains(&self.resolve_host(host.member()))
     }
 
     /// Forgets which hosts have reported a full disk, that they must not lead, or that they are behind. A removed host calls this,
@@ -150,7 +151,8 @@ impl Liveness {
         partitions: PartialPartitions,
         relays: SortedMap<HostId, HostId>,
     ) {
-        (self.partitions, self.relays) = (partitions, relays);
+        self.partitions = partitions;
+        self.relays = relays;
     }
 
     /// Returns whether a host is heard, directly or through another one.
@@ -159,12 +161,15 @@ impl Liveness {
     }
 
     /// Returns a host that may still reach a lost one. The running hosts take turns, because some of them may be cut off from it too.
-    /// Prefers a known detour. Otherwise returns `None` if the host is not lost, or if no other host runs.
+    /// Prefers a known relay. Otherwise returns `None` if the host is not lost, or if no other host runs.
     pub(crate) fn relay_for(&self, host: HostId) -> Option<HostId> {
         if let Some(&known) = self.relays.get(&host) {
             return Some(known);
         }
-        let count = self.is_lost(host).then(|| self.running().count())?;
+        if !self.is_lost(host) {
+            return None;
+        }
+        let count = self.running().count();
         let turn = (self.now.since_start() / RELAY_TICKS).checked_rem(count as u64)?;
         self.running().nth(turn as usize)
     }
@@ -184,16 +189,16 @@ impl Liveness {
         self.now
             - self
                 .heard
-                .get(&self.known(host.member()))
+                .get(&self.resolve_host(host.member()))
                 .unwrap_or(&Tick::START)
     }
 
     fn host_of(&self, replica: NodeId) -> HostId {
-        self.known(ReplicaId::of(replica))
+        self.resolve_host(ReplicaId::of(replica))
     }
 
     /// Returns the host of a replica. An id that was heard as a whole stays unchanged, because older clusters can have larger host ids.
-    fn known(&self, replica: ReplicaId) -> HostId {
+    fn resolve_host(&self, replica: ReplicaId) -> HostId {
         known_host(replica, |it| self.heard.contains_key(it))
     }
 
@@ -204,7 +209,7 @@ impl Liveness {
     }
 
     pub(crate) fn is_host_full(&self, host: HostId) -> bool {
-        self.full.contains(&self.known(host.member()))
+        self.full.contains(&self.resolve_host(host.member()))
     }
 
     /// Returns whether a host may have failed, because no message from it has arrived for some time.
@@ -220,7 +225,7 @@ impl Liveness {
     }
 
     pub(crate) fn was_host_heard(&self, host: HostId, ticks: u64) -> bool {
-        let heard = self.heard.get(&self.known(host.member()));
+        let heard = self.heard.get(&self.resolve_host(host.member()));
         heard.is_some_and(|heard| self.now - heard < ticks)
     }
 }

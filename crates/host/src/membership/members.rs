@@ -141,39 +141,41 @@ impl Members {
         for name in &self.wanted {
             // `old` contains the current voters with this name, and `new` the current learners.
             let [old, new] = [&voting, &following]
-                .map(|all| Vec::from_iter(all.iter().filter(|it| it.1 == name).map(|it| it.0)));
+                .map(|all| Vec::from_iter(all.iter().filter(|(_, other)| *other == name).map(|&(id, _)| id)));
             let outsider = |id: &HostId| id.member_node().filter(|&it| !now.contains(it));
-            let mut asking = candidates.iter().filter(|it| it.1.name == *name);
+            let mut asking = candidates.iter().filter(|(_, member)| member.name == *name);
             let candidate = asking.find_map(|(id, member)| Some((outsider(id)?, member)));
             // The group has to record the name and the address of a candidate when it joins.
             goal.names
                 .extend(candidate.map(|(id, member)| (id, member.clone())));
-            let candidate = candidate.map(|it| it.0);
+            let candidate = candidate.map(|(id, _)| id);
             if learners.contains(name) {
                 // A lost learner leaves before its successor comes. A demotion can also come in the middle of a replacement.
                 let has_successor = candidate.is_some() || old.len() + new.len() > 1;
                 let lost = new.iter().find(|&&it| has_successor && is_silent(it));
                 goal.learners
                     .extend(old.iter().chain(&new).filter(|&it| Some(it) != lost));
-                goal.learners
-                    .extend(candidate.filter(|_| old.is_empty() && new.is_empty()));
+                if old.is_empty() && new.is_empty() {
+                    goal.learners.extend(candidate);
+                }
                 continue;
             }
             // A learner that answers, or else a candidate, becomes the voter of this member, but only if all its old voters are silent.
             let learner = new.into_iter().find(|&it| !is_silent(it));
-            let successor = learner.or(candidate);
-            match successor.filter(|_| old.iter().all(|&it| is_silent(it))) {
-                Some(new) => {
+            match learner.or(candidate) {
+                Some(new) if old.iter().all(|&it| is_silent(it)) => {
                     goal.voters.push(new);
                     goal.successors.extend(old.into_iter().map(|it| (it, new)));
                 }
-                None => {
+                Some(_) | None => {
                     // While a wanted member has no voter, another voter leaves only in exchange for a new one.
                     goal.lacks_voter |= old.is_empty();
                     // A new leader has to watch the old voter for the whole time again. Until it answers, its successor stays. Otherwise
                     // that host would report its removal, and would need all data once more.
                     let is_back = old.iter().any(|&it| has_just_answered(it));
-                    goal.learners.extend(learner.filter(|_| !is_back));
+                    if !is_back {
+                        goal.learners.extend(learner);
+                    }
                     goal.voters.extend(old);
                 }
             }

@@ -1,6 +1,6 @@
 //! The ids of placed groups, and the data that such a group replicates about its moves and splits.
 //!
-//! A placed group (a shard) has replicas on only some hosts, which the catalog group chooses. In a split, a parent group freezes, so that
+//! In a split, a parent group freezes, so that
 //! a new child group can begin with a copy of its state.
 
 use std::ops::Range;
@@ -19,7 +19,7 @@ pub(crate) const fn placed_group(number: u64) -> GroupId {
     GroupId(CATALOG.0 + number)
 }
 
-/// A command that the leader of a placed group appends by itself. A repetition has no effect.
+/// A command that the leader of a placed group appends by itself. A duplicate has no effect.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Directive {
     Assign(Target),
@@ -85,7 +85,7 @@ impl Directed {
     pub(crate) fn is_older_than(&self, target: &Target) -> bool {
         self.target
             .as_ref()
-            .is_none_or(|it| it.0.epoch < target.epoch)
+            .is_none_or(|(recorded, _)| recorded.epoch < target.epoch)
     }
 
     /// Applies the directive in the entry at `index`. Ignores duplicates and stale ones. While a split is frozen, no other split can

@@ -1,7 +1,6 @@
 //! The data of the first group about learners and placement. [`Members`] is released, and cannot get further fields.
 //!
-//! The first group is the Raft group that records the members of the cluster. A removed member is drained: it stays until its placed
-//! replicas (those of shards) have moved to other hosts.
+//! A removed member is drained: it stays until its placed replicas have moved to other hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -96,16 +95,15 @@ impl Roles {
         change: NamesChange,
         index: u64,
     ) -> bool {
-        let (mut after, mut learners) = (self.remaining(members), self.learners.clone());
+        let mut after = self.remaining(members);
+        let mut learners = self.learners.clone();
         if let Some(new) = &change.add {
-            match change
-                .remove
-                .as_ref()
-                .is_some_and(|old| learners.contains(old))
-            {
-                true => learners.insert(new.clone()),
-                false => learners.remove(new),
-            };
+            let replaces_learner = change.remove.as_ref().is_some_and(|old| learners.contains(old));
+            if replaces_learner {
+                learners.insert(new.clone());
+            } else {
+                learners.remove(new);
+            }
         }
         if !after.change_names(change.clone()) || after.wanted.is_subset(&learners) {
             return false;
@@ -119,30 +117,28 @@ impl Roles {
         self.draining.retain(|name, _| !after.wanted.contains(name));
         after.wanted.extend(self.draining.keys().cloned());
         learners.retain(|it| after.wanted.contains(it));
-        (*members, self.learners) = (after, learners);
+        *members = after;
+        self.learners = learners;
         true
     }
 
     /// Adds a member with a role, or changes its role. Returns false and changes nothing if a new member already votes, if another one
     /// does not exist, or if no voter would remain. A new member can also be a draining one, whose removal is then taken back.
     pub(crate) fn change_role(&mut self, members: &mut Members, change: RoleChange) -> bool {
-        let (
-            RoleChange {
-                name,
-                is_learner,
-                is_new,
-            },
-            wanted,
-        ) = (change, self.remaining(members).wanted);
+        let RoleChange { name, is_learner, is_new } = change;
+        let wanted = self.remaining(members).wanted;
         let mut voters = wanted.difference(&self.learners);
-        let is_possible = match is_new {
-            true => voters.all(|it| *it != name),
-            false => wanted.contains(&name) && (!is_learner || voters.any(|it| *it != name)),
+        let is_possible = if is_new {
+            voters.all(|voter| *voter != name)
+        } else {
+            wanted.contains(&name) && (!is_learner || voters.any(|voter| *voter != name))
         };
         if is_possible {
             self.draining.remove(&name);
             self.learners.remove(&name);
-            self.learners.extend(is_learner.then(|| name.clone()));
+            if is_learner {
+                self.learners.insert(name.clone());
+            }
             members.wanted.insert(name);
         }
         is_possible
@@ -151,7 +147,8 @@ impl Roles {
     /// Promotes a learner, demotes a voter, or does both. Returns false and changes nothing if the exchange is stale: the roles have
     /// changed, or it would lead away from the wanted number of voters.
     pub(crate) fn exchange(&mut self, members: &Members, exchange: Exchange) -> bool {
-        let (Exchange { promoted, demoted }, staying) = (exchange, self.remaining(members).wanted);
+        let Exchange { promoted, demoted } = exchange;
+        let staying = self.remaining(members).wanted;
         let voters = &staying - &self.learners;
         let is_possible = self.voters.is_some_and(|wanted| {
             (promoted.is_some() || voters.len() > wanted.max(1))

@@ -70,7 +70,7 @@ impl LeaderView<'_> {
         let mut new = learners().filter(|it| goal.voters.contains(it)).peekable();
         add(&goal.voters).or_else(|| match new.peek() {
             Some(_) => Some(self.promote(new.find(|&it| self.is_ready(it))?, goal)),
-            None => self.dismiss(goal).or_else(|| add(&goal.learners)),
+            None => self.remove_surplus_voter(goal).or_else(|| add(&goal.learners)),
         })
     }
 
@@ -98,36 +98,36 @@ impl LeaderView<'_> {
         match self.leaving(goal, Some(learner)) {
             // If no other voter can lead, the learner has to become a voter first.
             Some(old) if old == self.leader => self.transfer(goal).unwrap_or(change([promotion])),
-            Some(old) => change([promotion, retirement(old, goal)]),
+            Some(old) => change([promotion, demote_or_remove(old, goal)]),
             None => change([promotion]),
         }
     }
 
     /// Takes the vote from a replica without a successor. Waits if the smaller group would tolerate fewer further failures. If that
     /// replica is the leader, it returns a leadership transfer instead.
-    fn dismiss(&self, goal: &Goal) -> Option<Step> {
-        let (old, voters) = (self.leaving(goal, None)?, self.members.incoming());
+    fn remove_surplus_voter(&self, goal: &Goal) -> Option<Step> {
+        let old = self.leaving(goal, None)?;
+        let voters = self.members.incoming();
         // With an even number of voters, one voter fewer also makes the majority smaller.
         let keeps_tolerance = !(self.works)(old) || goal.is_requested && voters.len() % 2 == 0;
         let working = voters.iter().filter(|&&it| it != old && (self.works)(it));
         let keeps_majority = working.count() > (voters.len() - 1) / 2;
         let is_safe =
             goal.voters.iter().all(|&it| (self.works)(it)) || keeps_tolerance && keeps_majority;
-        match old == self.leader {
-            _ if !is_safe || goal.lacks_voter || goal.voters.is_empty() => None,
-            true => self.transfer(goal),
-            false if keeps_majority => Some(change([retirement(old, goal)])),
-            // The leader cannot know which of them will work again, so none of them may stay behind.
-            false => {
-                let is_leaving =
-                    |it: &NodeId| !goal.voters.contains(it) && !goal.successors.contains_key(it);
-                let leaving = voters.iter().copied().filter(is_leaving);
-                let all = leaving.filter(|&it| it == old || !(self.works)(it));
-                Some(Step::Change(MembershipChange::of(
-                    all.map(|it| retirement(it, goal)),
-                )))
-            }
+        if !is_safe || goal.lacks_voter || goal.voters.is_empty() {
+            return None;
         }
+        if old == self.leader {
+            return self.transfer(goal);
+        }
+        if keeps_majority {
+            return Some(change([demote_or_remove(old, goal)]));
+        }
+        // The leader cannot know which of the failed voters will work again, so all that have to leave do so together.
+        let is_leaving = |it: &NodeId| !goal.voters.contains(it) && !goal.successors.contains_key(it);
+        let leaving = voters.iter().copied().filter(is_leaving);
+        let all = leaving.filter(|&it| it == old || !(self.works)(it));
+        Some(Step::Change(MembershipChange::of(all.map(|it| demote_or_remove(it, goal)))))
     }
 
     /// Returns a leadership transfer to a remaining voter that has caught up, if there is one. Prefers one that can lead, and then the
@@ -141,11 +141,8 @@ impl LeaderView<'_> {
 }
 
 /// Returns the change that takes the vote from a replica. The replica stays as a learner if the goal wants that, and is removed otherwise.
-fn retirement(id: NodeId, goal: &Goal) -> MemberChange {
-    match goal.learners.contains(&id) {
-        true => MemberChange::AddLearner(id),
-        false => MemberChange::Remove(id),
-    }
+fn demote_or_remove(id: NodeId, goal: &Goal) -> MemberChange {
+    if goal.learners.contains(&id) { MemberChange::AddLearner(id) } else { MemberChange::Remove(id) }
 }
 
 /// Returns the step that changes a replica, and that records the name and the address of its host. They travel as JSON in the context of
@@ -181,14 +178,14 @@ mod tests {
             learners: nodes(learners),
             ..ConfState::of_voters(nodes(voters))
         };
-        let mover = LeaderView {
+        let view = LeaderView {
             leader: nodes(&[1])[0],
             members: &Membership::try_from(&members).unwrap(),
             works: &|id| !stopped.contains(&id.get()),
             has_log: &|_| true,
             can_lead: &|_| true,
         };
-        mover.next_step(goal)
+        view.next_step(goal)
     }
 
     fn goal(voters: &[u64], is_requested: bool) -> Goal {

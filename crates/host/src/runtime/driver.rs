@@ -1,7 +1,6 @@
-//! The loop that passes events to a process, and carries out its effects.
+//! The loop that passes events to a process, and carries out its actions.
 //!
-//! The tasks of the connections share the thread with this loop, so they run only while it awaits. An *omission* is a return from `drive`
-//! for a job. It can leave the connections without a turn.
+//! The tasks of the connections share the thread with this loop, so they run only while it awaits. A return from `drive` for an inline job can therefore leave the connections without a turn.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -22,7 +21,7 @@ use crate::tuning::LONG_JOB_PERIOD;
 /// The maximum number of events that the engine receives before it is polled again.
 const MAX_EVENTS: usize = 4096;
 /// The connections get a turn at the latest after they were passed over this number of times.
-const MAX_OMISSIONS: u8 = 4;
+const MAX_SKIPPED_TURNS: u8 = 4;
 
 /// Tokio finds the connections with events in the first turn, and runs their tasks in the second. Another order would only add latency.
 async fn serve_connections() {
@@ -36,8 +35,9 @@ pub(super) struct Driver<'a> {
     network: &'a Sockets,
     /// A new timer for each wait would cost two system calls.
     timer: Pin<Box<Sleep>>,
-    omissions: u8,
-    next_relief: Instant,
+    /// How often `drive` has returned for a job since the connections had their last turn.
+    skipped_turns: u8,
+    next_pool_check: Instant,
 }
 
 impl<'a> Driver<'a> {
@@ -54,8 +54,8 @@ impl<'a> Driver<'a> {
             events,
             network,
             timer,
-            omissions: 0,
-            next_relief: Instant::now(),
+            skipped_turns: 0,
+            next_pool_check: Instant::now(),
         }
     }
 
@@ -66,25 +66,24 @@ impl<'a> Driver<'a> {
         start: impl Fn(Job) -> Option<T>,
         appliers: Option<&ThreadPool<Job>>,
     ) -> Option<T> {
-        if self.omissions >= MAX_OMISSIONS {
-            self.omissions = 0;
+        if self.skipped_turns >= MAX_SKIPPED_TURNS {
+            self.skipped_turns = 0;
             serve_connections().await;
         }
         let mut first = self.events.try_recv().ok();
         loop {
             self.handle(first);
             let now = Instant::now();
-            if now >= self.next_relief {
-                self.next_relief = now + LONG_JOB_PERIOD;
-                // The pool adds threads in place of those whose jobs take long.
-                appliers.inspect(|it| it.relieve());
+            if now >= self.next_pool_check {
+                self.next_pool_check = now + LONG_JOB_PERIOD;
+                appliers.inspect(|it| it.replace_busy_threads());
             }
-            while let Some(effect) = self.process.poll(now) {
-                match effect {
-                    Action::Net(effect) => self.network.carry_out(effect),
+            while let Some(action) = self.process.poll(now) {
+                match action {
+                    Action::Net(action) => self.network.carry_out(action),
                     Action::Run(job) => {
                         if let Some(value) = start(job) {
-                            self.omissions += 1;
+                            self.skipped_turns += 1;
                             return Some(value);
                         }
                     }
@@ -142,7 +141,7 @@ impl<'a> Driver<'a> {
     /// While the process asks to stay awake (`awake_until`), this polls instead of sleeping. The connections get a turn even if events
     /// are waiting.
     async fn wait(&mut self) -> Option<Event> {
-        self.omissions = 0;
+        self.skipped_turns = 0;
         if !self.events.is_empty() {
             serve_connections().await;
         }

@@ -45,7 +45,7 @@ struct SocketTask {
     events: UnboundedSender<Event>,
     /// `None` until the connection is open.
     stream: Option<PeerStream>,
-    /// The bytes to write. If they have a receipt, it is reported to the engine when they are written.
+    /// The bytes to write. If they have a number, it is reported to the engine when they are written.
     unwritten: VecDeque<(Bytes, Option<u64>)>,
     buffer: BytesMut,
     is_reading: bool,
@@ -67,7 +67,7 @@ impl SocketTask {
             return Poll::Pending;
         };
         let context = &mut Context::from_waker(&self.task);
-        while let Some((bytes, receipt)) = self.unwritten.front_mut() {
+        while let Some((bytes, number)) = self.unwritten.front_mut() {
             while !bytes.is_empty() {
                 match ready!(Pin::new(&mut *stream).poll_write(context, bytes))? {
                     0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -75,8 +75,8 @@ impl SocketTask {
                 }
             }
             ready!(Pin::new(&mut *stream).poll_flush(context))?;
-            if let Some(receipt) = *receipt {
-                report(&self.events, NetEvent::Sent(self.id, receipt));
+            if let Some(number) = *number {
+                report(&self.events, NetEvent::Sent(self.id, number));
             }
             self.unwritten.pop_front();
         }
@@ -87,7 +87,7 @@ impl SocketTask {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.task.clone_from(context.waker());
         // Reading comes first, because the other host may have sent the reason for an error.
-        while let Some(stream) = self.stream.as_mut().filter(|_| self.is_reading) {
+        while let (true, Some(stream)) = (self.is_reading, &mut self.stream) {
             // The received bytes are split off without a copy, so the block shrinks until a new one is needed.
             if self.buffer.capacity() < READ_BYTES / 8 {
                 self.buffer = BytesMut::with_capacity(READ_BYTES);
@@ -102,7 +102,9 @@ impl SocketTask {
                 Poll::Pending => break,
             }
         }
-        self.error.take().map_or(Ok(()), Err)?;
+        if let Some(error) = self.error.take() {
+            return Poll::Ready(Err(error));
+        }
         ready!(self.poll_write())?;
         Poll::Pending
     }
@@ -122,7 +124,8 @@ impl Sockets {
     pub(super) fn listen(&self, listener: std::net::TcpListener) -> io::Result<()> {
         listener.set_nonblocking(true)?;
         let _entered = self.runtime.enter();
-        let (listener, network) = (TcpListener::from_std(listener)?, self.clone());
+        let listener = TcpListener::from_std(listener)?;
+        let network = self.clone();
         self.runtime.spawn(async move {
             for number in 0.. {
                 match listener.accept().await {
@@ -211,12 +214,12 @@ impl Sockets {
     }
 
     /// Carries out a network request of the engine without blocking. Its results, including the errors of writes, arrive as events.
-    pub(super) fn carry_out(&self, effect: NetAction) {
-        match effect {
+    pub(super) fn carry_out(&self, action: NetAction) {
+        match action {
             NetAction::Resolve(address) => self.resolve(address),
             NetAction::Connect(id, address, sockets) => self.connect(id, address, sockets),
-            NetAction::Send(id, bytes, receipt) => self.with(id, |connection| {
-                connection.unwritten.push_back((bytes, receipt));
+            NetAction::Send(id, bytes, number) => self.with(id, |connection| {
+                connection.unwritten.push_back((bytes, number));
                 if let Poll::Ready(Err(error)) = connection.poll_write() {
                     connection.error = Some(error);
                     connection.task.wake_by_ref();

@@ -1,6 +1,6 @@
 //! The threads that carry out a [`JobSchedule`].
 //!
-//! The schedule runs the jobs of each *queue* one at a time and in order, and decides how many threads the pool wants.
+//! The schedule runs the jobs of each queue one at a time and in order, and decides how many threads the pool wants.
 
 #[cfg(test)]
 mod tests;
@@ -91,7 +91,7 @@ impl<T: Send + 'static> ThreadPool<T> {
 
     /// Adds threads in place of those whose jobs take long, if other jobs wait. Call this regularly. If the system refuses a thread, the
     /// next call tries again.
-    pub(super) fn relieve(&self) {
+    pub(super) fn replace_busy_threads(&self) {
         let mut state = self.0.state.lock();
         // A job counts as long if it has been running since before the previous call.
         state.schedule.age();

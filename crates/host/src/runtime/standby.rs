@@ -50,7 +50,8 @@ impl<T> Standby<T> {
     /// Puts the value aside during a job. Returns `None` if the other thread has taken it.
     pub(super) fn during(&self, value: T, job: impl FnOnce()) -> Option<T> {
         let mut state = self.state.lock();
-        (state.aside, state.jobs) = (Some(value), state.jobs + 1);
+        state.aside = Some(value);
+        state.jobs += 1;
         let sleeps = state.other == Other::Sleeps;
         drop(state);
         if sleeps {
@@ -63,7 +64,8 @@ impl<T> Standby<T> {
     /// Waits until a job takes too long, and returns the value. Returns `None` after [`end`](Self::end). A job takes too long if no
     /// further one has begun for half of `Job::MAX_DELAY`, and the value still lies aside.
     pub(super) fn wait(&self) -> Option<T> {
-        let (mut state, mut seen) = (self.state.lock(), None);
+        let mut state = self.state.lock();
+        let mut seen = None;
         while state.other != Other::Ends {
             if seen.replace(state.jobs) != Some(state.jobs) {
                 state.other = Other::Watches;

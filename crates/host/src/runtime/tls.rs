@@ -27,7 +27,7 @@ use tokio_rustls::rustls::{
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use self::own::OwnCertificate;
-use self::socket::Quiet;
+use self::socket::NoSigpipe;
 use crate::error::TlsError;
 
 /// A connection to another host, with or without encryption.
@@ -67,6 +67,20 @@ struct Loaded {
 }
 
 impl TlsFiles {
+    /// Turns an error of the TLS configuration into one that names the file to correct.
+    fn explain(&self, error: rustls::Error) -> TlsError {
+        if !matches!(error, rustls::Error::InconsistentKeys(_)) {
+            return error_in(&self.certificate, error);
+        }
+        error_in(
+            &self.certificate,
+            format_args!(
+                "its first certificate does not belong to the key in {}. Put the certificate of this host first",
+                self.key.display()
+            ),
+        )
+    }
+
     /// Returns the contents of the CA file, the certificate and the key, in this order.
     fn read(&self) -> Result<[Vec<u8>; 3], TlsError> {
         Ok([
@@ -85,17 +99,7 @@ impl Loaded {
         content: [Vec<u8>; 3],
         mut names: Vec<ServerName<'static>>,
     ) -> Result<Self, TlsError> {
-        let unfit = |error: rustls::Error| match matches!(error, rustls::Error::InconsistentKeys(_))
-        {
-            true => error_in(
-                &files.certificate,
-                format_args!(
-                    "its first certificate does not belong to the key in {}. Put the certificate of this host first",
-                    files.key.display()
-                ),
-            ),
-            false => error_in(&files.certificate, error),
-        };
+        let config_error = |error| files.explain(error);
         let provider: Arc<CryptoProvider> = Arc::new(ring::default_provider());
         let mut authorities = RootCertStore::empty();
         for certificate in
@@ -131,16 +135,16 @@ impl Loaded {
         }
         let acceptor = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(VERSIONS)
-            .map_err(unfit)?
+            .map_err(config_error)?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(unfit)?;
+            .map_err(config_error)?;
         let connector = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(VERSIONS)
-            .map_err(unfit)?
+            .map_err(config_error)?
             .with_root_certificates(authorities)
             .with_client_auth_cert(chain, key)
-            .map_err(unfit)?;
+            .map_err(config_error)?;
         Ok(Self {
             content,
             acceptor: TlsAcceptor::from(Arc::new(acceptor)),
@@ -177,10 +181,8 @@ impl Tls {
         let now = UnixTime::now();
         let unusable = |error| format!("the new TLS files cannot be used: {error}");
         let reloaded = self.reload(now).map_err(unusable);
-        let (current, path) = (
-            Arc::clone(&self.current.lock()),
-            self.files.certificate.display(),
-        );
+        let current = Arc::clone(&self.current.lock());
+        let path = self.files.certificate.display();
         if let Some(Ok(end)) =
             pem::expiry(&current.own.chain[0]).map(|it| it.duration_since(UNIX_EPOCH))
         {
@@ -198,7 +200,8 @@ impl Tls {
 
     /// Lets new connections use the files if they have changed and are usable. Does not replace a valid certificate with an invalid one.
     fn reload(&self, now: UnixTime) -> Result<(), TlsError> {
-        let (content, old) = (self.files.read()?, Arc::clone(&self.current.lock()));
+        let content = self.files.read()?;
+        let old = Arc::clone(&self.current.lock());
         if old.content != content {
             let new = Loaded::new(&self.files, content, old.names.clone())?;
             if old.content[1] != new.content[1] && old.verify(now).is_ok() {
@@ -215,14 +218,13 @@ impl Tls {
     pub(super) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<PeerStream> {
         let name = server_name(address)?;
         let connector = self.current.lock().connector.clone();
-        // `Quiet` keeps a write to a closed connection from raising `SIGPIPE`.
-        Ok(Box::new(connector.connect(name, Quiet(stream)).await?))
+        Ok(Box::new(connector.connect(name, NoSigpipe(stream)).await?))
     }
 
     /// Encrypts a connection that another host has made.
     pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<PeerStream> {
         let acceptor = self.current.lock().acceptor.clone();
-        Ok(Box::new(acceptor.accept(Quiet(stream)).await?))
+        Ok(Box::new(acceptor.accept(NoSigpipe(stream)).await?))
     }
 }
 

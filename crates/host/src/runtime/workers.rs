@@ -90,10 +90,7 @@ impl Workers {
             }
         };
         let is_one_of_many = matches!(job.queue, Queue::Apply(_));
-        let claimed = match job.is_inline && may_claim() {
-            true => pool.claim(queue, job),
-            false => Err(job),
-        };
+        let claimed = if job.is_inline && may_claim() { pool.claim(queue, job) } else { Err(job) };
         let claimed = claimed.map_err(|job| pool.add(queue, job));
         // `add` wakes no thread. The caller wakes the appliers once, after it has added all their jobs.
         if !is_one_of_many {

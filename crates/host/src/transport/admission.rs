@@ -1,9 +1,6 @@
 //! The links that other hosts open.
 //!
 //! Decides which hosts may connect: those of this cluster, unless their directory is an old copy. Receives their frames.
-//!
-//! A *greeting* describes the identity and the listed addresses of a host. A *fence* is the decision of an unsafe recovery about which
-//! hosts remain. A *lane* is an outgoing link for frames, and a *mark* is a frame that asks for a receipt.
 
 use std::time::Duration;
 
@@ -32,7 +29,7 @@ pub(super) struct Inbound {
     confirms: bool,
     /// Whether bytes have arrived since the last acknowledgement.
     has_news: bool,
-    /// The number of marks without a receipt, and whether they have waited for the disk.
+    /// The number of ack requests without a receipt, and whether they have waited for the disk.
     pub(super) ack_requests: usize,
     pub(super) has_waited: bool,
     /// The times of the last bytes, and of the last confirmation.
@@ -41,18 +38,21 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
-    /// Acknowledges received bytes periodically, and closes the link if it is silent for too long. `is_crowded` means that the limit of
+    /// Acknowledges received bytes periodically, and closes the link if it is silent for too long. `is_at_limit` means that the limit of
     /// connections was hit. The timeout is then shorter, so that the dead links of restarted hosts make room.
-    pub(super) fn tick(&mut self, link: Link, is_crowded: bool, connections: &mut Connections) {
+    pub(super) fn tick(&mut self, link: Link, is_at_limit: bool, connections: &mut Connections) {
         let now = connections.now;
         if self.confirms && self.has_news && now - self.confirmed >= CONFIRM_INTERVAL {
-            (self.confirmed, self.has_news) = (now, false);
+            self.confirmed = now;
+            self.has_news = false;
             connections.send(link, Bytes::from_static(&[0]));
         }
-        let limit = match self.confirms {
-            true if is_crowded => SILENCE_TIMEOUT,
-            true => INBOUND_SILENCE_TIMEOUT,
-            false => UNTESTED_SILENCE_TIMEOUT,
+        let limit = if !self.confirms {
+            UNTESTED_SILENCE_TIMEOUT
+        } else if is_at_limit {
+            SILENCE_TIMEOUT
+        } else {
+            INBOUND_SILENCE_TIMEOUT
         };
         if now - self.received > limit {
             connections.close(link);
@@ -67,22 +67,23 @@ impl Transport {
         let features = hello.features.shared_with(self.own_features);
         let answer = self.answer(hello, features);
         self.connections.answer(link, &answer);
+        if !matches!(answer, HelloAnswer::Welcome | HelloAnswer::WelcomeWith(_)) {
+            return self.connections.close(link);
+        }
         // The conversion to Raft node ids fails only for the id 0, which stands for no host.
-        let nodes = hello
-            .from
-            .member_node()
-            .zip(self.identity().replica.member_node());
-        let is_welcome = matches!(answer, HelloAnswer::Welcome | HelloAnswer::WelcomeWith(_));
-        let Some((caller, me)) = nodes.filter(|_| is_welcome) else {
+        let me = self.identity().replica.member_node();
+        let (Some(caller), Some(me)) = (hello.from.member_node(), me) else {
             return self.connections.close(link);
         };
-        let (from, now) = (hello.from, self.connections.now);
+        let from = hello.from;
+        let now = self.connections.now;
         let peer = self.peers.entry(from).or_default();
         if hello.address.is_some() {
-            (peer.address, peer.announced) = (hello.address.clone(), hello.address.clone());
+            peer.address.clone_from(&hello.address);
+            peer.announced.clone_from(&hello.address);
         }
-        // The caller runs, so the lanes to it may connect again without their backoff.
-        peer.channels.iter_mut().for_each(Channel::hurry);
+        // The caller runs, so the channels to it may connect again without their backoff.
+        peer.channels.iter_mut().for_each(Channel::skip_backoff);
         let role = match hello.purpose {
             Purpose::Greet | Purpose::Frames(..) => Role::Inbound(Inbound {
                 from,
@@ -121,19 +122,15 @@ impl Transport {
                 hello.version
             ));
         }
-        let is_of_cluster = hello.cluster.is_some() && hello.cluster == self.cluster;
-        if let Some(cluster) = hello.cluster.filter(|_| !is_of_cluster) {
-            self.note_foreign_host(hello, cluster);
-        }
-        // `check_fences` can also adopt a later fence of the caller. `peer_settings` refuses an earlier release after the end of an upgrade.
-        if let Some(refusal) = is_of_cluster
-            .then(|| {
-                self.check_fences(hello)
-                    .or_else(|| self.peer_settings.refusal(hello))
-            })
-            .flatten()
-        {
-            return refusal;
+        match hello.cluster {
+            Some(cluster) if Some(cluster) == self.cluster => {
+                let refusal = self.check_fences(hello);
+                if let Some(refusal) = refusal.or_else(|| self.peer_settings.refusal(hello)) {
+                    return refusal;
+                }
+            }
+            Some(cluster) => self.note_foreign_host(hello, cluster),
+            None => {}
         }
         let (Purpose::Frames(cluster, to)
         | Purpose::Snapshot(cluster, to)
@@ -145,7 +142,7 @@ impl Transport {
         if let Some(refusal) = self.refusal(cluster, to) {
             return refusal;
         }
-        // Two hosts that both wait to join have nothing to exchange, and must stay blank until they learn the fence of the cluster.
+        // Two hosts that both wait to join have nothing to exchange, and must stay without a history until they learn the fence of the cluster.
         if self.are_both_new(hello) {
             return HelloAnswer::Other;
         }
@@ -180,11 +177,8 @@ impl Transport {
     /// Returns the addresses of the hosts that have recently called this one, and belong to another cluster than it has or plans.
     pub(crate) fn foreign_hosts(&self) -> impl Iterator<Item = (&String, ClusterId)> {
         let own = self.identity().plan.as_ref().map(|it| it.cluster);
-        let all = self
-            .foreign_hosts
-            .iter()
-            .map(|(address, it)| (address, it.0));
-        all.filter(move |it| Some(it.1) != own)
+        let all = self.foreign_hosts.iter().map(|(address, &(cluster, _))| (address, cluster));
+        all.filter(move |&(_, cluster)| Some(cluster) != own)
     }
 
     /// Records the features and the settings of a caller. The features that it reports about third hosts only fill gaps.
@@ -225,7 +219,7 @@ impl Transport {
             let candidate = TransportEvent::Candidate(hello.from, Member { name, address });
             self.events.push_back(candidate);
             if let Some(peer) = hello.from.non_zero().and_then(|id| self.peers.get_mut(&id)) {
-                peer.channels.iter_mut().for_each(Channel::hurry);
+                peer.channels.iter_mut().for_each(Channel::skip_backoff);
             }
         }
     }
@@ -254,7 +248,8 @@ impl Transport {
         else {
             return;
         };
-        (inbound.received, inbound.has_news) = (now, true);
+        inbound.received = now;
+        inbound.has_news = true;
         let from = inbound.from;
         if !self.starts.is_last(from, inbound.start) {
             // The host was started again, perhaps with another copy of its directory.
@@ -270,19 +265,22 @@ impl Transport {
                 return self.connections.close(link);
             };
             if matches!(frame, Frame::AckRequest) {
-                // `send_receipts` answers the marks later, when the disk has room.
-                self.unanswered_links
-                    .extend((inbound.ack_requests == 0).then_some(link));
+                // `send_receipts` answers later, when the disk has room.
+                if inbound.ack_requests == 0 {
+                    self.unanswered_links.push(link);
+                }
                 inbound.ack_requests += 1;
                 continue;
             }
-            if let Frame::Alive(life) = frame {
+            if let Frame::Alive(keepalive) = frame {
                 // If the peer later starts with a lower last write, its directory is an old copy.
-                self.starts.reported(from, life.last_write);
+                self.starts.reported(from, keepalive.last_write);
             }
             // Until the peer has accepted a connection from this process, this host itself may be an old copy.
-            if !peer.has_admitted && !planted!(OldCopyApplies) {
-                distrust_commit(&mut frame);
+            let may_be_old_copy = !peer.has_admitted;
+            planted!(OldCopyApplies => let may_be_old_copy = false);
+            if may_be_old_copy {
+                clear_commit_index(&mut frame);
             }
             if !is_blocked && peer.one_way.problem.is_none() {
                 self.events.push_back(TransportEvent::Frame(from, frame));
@@ -293,7 +291,7 @@ impl Transport {
 
 /// Removes the commit index from a heartbeat. The leader relies on what an earlier process has acknowledged. If the directory is an
 /// old copy, the log can contain other entries up to this index, and the host would apply them.
-fn distrust_commit(frame: &mut Frame) {
+fn clear_commit_index(frame: &mut Frame) {
     if let Frame::Message(_, message) = frame {
         if let Body::Heartbeat(heartbeat) = &mut message.body {
             heartbeat.leader_commit = LogIndex::ZERO;

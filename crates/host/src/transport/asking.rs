@@ -28,8 +28,9 @@ pub(super) struct RequestStream {
     request: Option<Bytes>,
     /// Whether this host is working on the reply.
     is_working: bool,
-    /// Whether the link stays open after the reply, and whether it now waits for a further request.
+    /// Whether the link stays open after the reply.
     is_reused: bool,
+    /// Whether it has had its reply, and waits for a further request.
     pub(super) is_spare: bool,
     /// The time of the last bytes. `None` during the handshake, which has its own limit.
     progressed: Option<Duration>,

@@ -1,14 +1,14 @@
 //! One direction of the messages between two hosts.
 //!
-//! A host sends frames only over links that it has dialed. It has two lanes to each peer, so that heartbeats and votes do not
-//! wait behind large entries. The receiver confirms from time to time that bytes have arrived. A lane whose bytes are not
+//! A host sends frames only over links that it has dialed. It has two channels to each peer, so that heartbeats and votes do not
+//! wait behind large entries. The receiver confirms from time to time that bytes have arrived. A channel whose bytes are not
 //! confirmed is replaced, even if the opposite direction works.
 //!
-//! The budget of the peer keeps a lane short. A broken lane drops its frames, and so does one that has no budget and is full.
+//! The budget of the peer keeps a channel short. A broken channel drops its frames, and so does one that has no budget and is full.
 //! That is safe, because Raft and the callers' hosts send important ones again.
 //!
 //! The features of a link depend on the release of the peer. With `SUPERVISION`, it confirms bytes and knows pings. With `FLOW`, it also
-//! answers *marks* with *receipts*, from which the budget learns how many bytes are in flight.
+//! answers ack requests with receipts, from which the budget learns how many bytes are in flight.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ impl ChannelKind {
         }
     }
 
-    /// Returns the lane on which a frame travels.
+    /// Returns the channel on which a frame travels.
     pub(super) fn of(frame: &Frame) -> Self {
         let Frame::Message(_, message) = frame else {
             return if is_bulk(frame) {
@@ -72,7 +72,7 @@ impl ChannelKind {
 fn is_bulk(frame: &Frame) -> bool {
     matches!(frame, Frame::Message(_, it) if matches!(&it.body, Body::AppendEntries(append) if !append.entries.is_empty()))
         || matches!(frame, Frame::Commands(..) | Frame::Relay(..))
-        || matches!(frame, Frame::Note(_, note) | Frame::HealthCheck(note) if note.len() > MAX_CONTROL_BYTES)
+        || matches!(frame, Frame::Note(_, content) | Frame::HealthCheck(content) if content.len() > MAX_CONTROL_BYTES)
 }
 
 #[derive(Default)]
@@ -89,20 +89,20 @@ pub(super) struct Channel {
     tested: Duration,
     /// The time of the first write after the last confirmation.
     unconfirmed_since: Option<Duration>,
-    /// The last time at which the link had no backlog, or has reduced it.
+    /// The last time at which the link had no unsent bytes, or has sent some.
     pub(super) drained: Duration,
     retry_at: Duration,
     backoff: Duration,
-    /// Whether frames were lost, and the lane has not worked since.
+    /// Whether frames were lost, and the channel has not worked since.
     pub(super) is_lost: bool,
-    /// Whether the other lane to the peer has stalled since the last confirmation on this link.
+    /// Whether the other channel to the peer has stalled since the last confirmation on this link.
     pub(super) has_outlived_other: bool,
     /// The number of confirmations since this link has got its padding.
     since_padding: Option<u8>,
 }
 
 impl Channel {
-    /// Returns the number of bytes that wait in the lane and in its link.
+    /// Returns the number of bytes that wait in the channel and in its link.
     pub(super) fn queued_bytes(&self, connections: &Connections) -> u64 {
         self.unsent_bytes(connections) + self.pending.len() as u64
     }
@@ -119,14 +119,14 @@ impl Channel {
 
     /// Adds a frame. Returns false if the frame is dropped, because too many bytes wait.
     pub(super) fn push(&mut self, frame: &Frame, connections: &Connections) -> bool {
-        // Repeated commands could otherwise displace the acknowledgements without which they are never committed.
-        let reserve = match is_bulk(frame) {
+        let reserve = if !is_bulk(frame) {
+            // Retried commands could otherwise displace the acknowledgements without which they are never committed.
+            MAX_FRAME_BYTES
+        } else if matches!(frame, Frame::Commands(..)) && self.expects_receipts() {
             // The budget limits commands, and their sender would retry them only after a long time. Routes ask for the room first.
-            true if matches!(frame, Frame::Commands(..)) && self.expects_receipts() => {
-                MAX_FRAME_BYTES / 2
-            }
-            true => 0,
-            false => MAX_FRAME_BYTES,
+            MAX_FRAME_BYTES / 2
+        } else {
+            0
         };
         if self.queued_bytes(connections) > connections.limits.queued_bytes + reserve as u64 {
             return false;
@@ -137,18 +137,18 @@ impl Channel {
         true
     }
 
-    /// Adds a mark, which asks the peer for a receipt. Flow control learns from it that the earlier bytes have arrived.
+    /// Asks the peer for a receipt, from which flow control learns that the earlier bytes have arrived.
     pub(super) fn push_ack_request(&mut self) {
         Frame::AckRequest.encode(&mut self.pending);
     }
 
-    /// Returns whether the peer answers marks, or may do so as soon as the link is open.
+    /// Returns whether the peer answers ack requests, or may do so as soon as the link is open.
     pub(super) fn expects_receipts(&self) -> bool {
         self.features
             .map_or(!self.is_lost, |it| it.has(Features::FLOW))
     }
 
-    /// Returns whether the lane has frames or is being tested, and may try to connect now. The caller sets `is_tested` to learn whether a
+    /// Returns whether the channel has frames or is being tested, and may try to connect now. The caller sets `is_tested` to learn whether a
     /// peer that it hears accepts connections again.
     pub(super) fn wants_link(&self, now: Duration, is_tested: bool) -> bool {
         self.link.is_none() && (is_tested || !self.pending.is_empty()) && now >= self.retry_at
@@ -156,8 +156,10 @@ impl Channel {
 
     /// Passes the waiting frames to the link, if it is open.
     pub(super) fn flush(&mut self, connections: &mut Connections) {
-        let has_work = self.features.is_some() && !self.pending.is_empty();
-        if let Some(link) = self.link.filter(|_| has_work) {
+        if !self.is_open() || self.pending.is_empty() {
+            return;
+        }
+        if let Some(link) = self.link {
             self.tested = connections.now;
             self.unconfirmed_since.get_or_insert(connections.now);
             connections.send(link, self.pending.split().freeze());
@@ -168,6 +170,11 @@ impl Channel {
         }
     }
 
+    /// Returns whether the handshake of the link is complete.
+    pub(super) const fn is_open(&self) -> bool {
+        self.features.is_some()
+    }
+
     /// Returns whether the link is open, and the other host knows this feature.
     pub(super) fn has(&self, feature: Features) -> bool {
         self.features.is_some_and(|it| it.has(feature))
@@ -176,7 +183,8 @@ impl Channel {
     /// Records that the handshake is complete, with the features that both hosts know. Resets the backoff.
     pub(super) fn opened(&mut self, features: Features, now: Duration) {
         self.features = Some(features);
-        (self.opened, self.drained) = (now, now);
+        self.opened = now;
+        self.drained = now;
         self.backoff = Duration::ZERO;
     }
 
@@ -198,7 +206,8 @@ impl Channel {
     /// MTU.
     pub(super) fn pad(&mut self, now: Duration) {
         if self.since_padding.is_none() {
-            (self.since_padding, self.used) = (Some(0), now);
+            self.since_padding = Some(0);
+            self.used = now;
             while self.pending.len() < PADDING_BYTES {
                 Frame::Ping.encode(&mut self.pending);
             }
@@ -217,7 +226,7 @@ impl Channel {
     }
 
     /// Ends the wait before the next attempt to connect, because the other host runs again.
-    pub(super) const fn hurry(&mut self) {
+    pub(super) const fn skip_backoff(&mut self) {
         self.retry_at = Duration::ZERO;
     }
 
@@ -235,20 +244,16 @@ impl Channel {
 
     /// Tests an open link, and closes it if it is dead or no longer needed. `heard` is the time of the last frame from the peer.
     pub(super) fn tick(&mut self, connections: &mut Connections, heard: Duration) {
-        let (Some(link), Some(_), now) = (self.link, self.features, connections.now) else {
+        let now = connections.now;
+        let (Some(link), Some(_)) = (self.link, self.features) else {
             return;
         };
         // A peer of the first release confirms nothing. Any frame from it then counts as a sign of life, and its link is renewed
         // regularly.
         let confirms = self.has(Features::SUPERVISION);
         let since = self.unconfirmed_since;
-        let (limit, since) = match confirms {
-            true => (connections.extended(CONFIRM_TIMEOUT), since),
-            false => (
-                connections.extended(SILENCE_TIMEOUT),
-                since.map(|it| it.max(heard)),
-            ),
-        };
+        let since = if confirms { since } else { since.map(|since| since.max(heard)) };
+        let limit = connections.extended(if confirms { CONFIRM_TIMEOUT } else { SILENCE_TIMEOUT });
         let is_old = !confirms && now - self.opened > UNCONFIRMED_LIFETIME;
         let unsent_bytes = connections.unsent_bytes(link);
         let is_blocked = !confirms && unsent_bytes > 0 && now - self.drained > SILENCE_TIMEOUT;
@@ -258,8 +263,10 @@ impl Channel {
         if is_blocked || since.is_some_and(|since| now - since > limit) {
             connections.close(link);
         } else if now - self.used > IDLE_TIMEOUT || is_old && unsent_bytes == 0 {
-            // The lane forgets the link first, so that its end does not count as a failure.
-            (self.link, self.features, self.unconfirmed_since) = (None, None, None);
+            // The channel forgets the link first, so that its end does not count as a failure.
+            self.link = None;
+            self.features = None;
+            self.unconfirmed_since = None;
             connections.close(link);
         } else if confirms && now - self.tested >= PING_INTERVAL {
             Frame::Ping.encode(&mut self.pending);

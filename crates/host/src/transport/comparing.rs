@@ -21,15 +21,18 @@ use crate::tuning::TRANSFER_PROGRESS_TIMEOUT;
 
 type FrameSource = Box<dyn Iterator<Item = Result<Frame, StorageError>> + Send>;
 
-pub(super) struct ComparisonStep(Link, FrameSource, Option<Result<Frame, StorageError>>);
+pub(super) struct ComparisonStep {
+    link: Link,
+    rest: FrameSource,
+    next: Option<Result<Frame, StorageError>>,
+}
 
 /// Returns a job that reads the next message.
-fn read_next(link: Link, mut frames: FrameSource) -> TransportJob {
+fn read_next(link: Link, mut rest: FrameSource) -> TransportJob {
     job(move || {
-        let next = frames.next();
-        Some(TransferJobResult::Compared(ComparisonStep(
-            link, frames, next,
-        )))
+        let next = rest.next();
+        let step = ComparisonStep { link, rest, next };
+        Some(TransferJobResult::Compared(step))
     })
 }
 
@@ -90,7 +93,7 @@ impl Comparing {
 
     /// Sends the message that a job has read, or an empty frame after the last one. Closes the link if the log cannot be read.
     pub(super) fn was_read(&mut self, compared: ComparisonStep, connections: &mut Connections) {
-        let ComparisonStep(link, rest, next) = compared;
+        let ComparisonStep { link, rest, next } = compared;
         let Some(state) = self.links.get_mut(&link) else {
             return;
         };
@@ -107,7 +110,7 @@ impl Comparing {
             }
         };
         *state = (stage, connections.now);
-        // `sent` is called as soon as the operating system has accepted these bytes.
+        // Reading continues in `sent`, so a slow receiver keeps only one message in memory.
         connections.send_watched(link, bytes.freeze());
     }
 
@@ -158,7 +161,8 @@ fn frames(
         // The other host may not know all groups.
         let other = others.remove(&own.group);
         let other = other.unwrap_or_else(|| LogExtent::nothing(own.group));
-        let (group, term) = (GroupId(own.group), own.last().term);
+        let group = GroupId(own.group);
+        let term = own.last().term;
         later_entries(&log.other(group), &own, &other).map(move |later| {
             let body = Body::AppendEntries(later?);
             let message = Message {

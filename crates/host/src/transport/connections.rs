@@ -28,7 +28,7 @@ pub(super) enum LinkEvent {
     Answered(Link, String, Box<HelloAnswer>),
     /// The [buffer](Connections::buffer) contains new bytes.
     Received(Link),
-    /// The [backlog](Connections::unsent_bytes) has become smaller.
+    /// The number of [unsent bytes](Connections::unsent_bytes) has fallen.
     Sent(Link),
     Ended(Link),
 }
@@ -167,7 +167,7 @@ impl Connections {
     /// Starts a DNS lookup for an address that is unresolved or has failed, unless one runs or has just ended. Also moves the first known
     /// socket address to the end, so that the next attempt begins with another one.
     fn look_up(&mut self, address: &str) {
-        if self.names.doubt(address, self.now) {
+        if self.names.note_miss(address, self.now) {
             self.actions
                 .push_back(NetAction::Resolve(address.to_owned()));
         }
@@ -222,8 +222,8 @@ impl Connections {
         self.queue(link, bytes, 0);
     }
 
-    /// Passes bytes to the network. Asks for a `NetEvent::Sent` once at least `receipt_bytes` were queued since the last such request.
-    fn queue(&mut self, link: Link, bytes: Bytes, receipt_bytes: u64) {
+    /// Passes bytes to the network. Asks for a `NetEvent::Sent` once at least `report_bytes` were queued since the last such request.
+    fn queue(&mut self, link: Link, bytes: Bytes, report_bytes: u64) {
         let Some(connection) = self.all.get_mut(&link) else {
             return;
         };
@@ -231,11 +231,11 @@ impl Connections {
         if let Some(peer) = connection.peer {
             self.traffic.entry(peer).or_default().sent += bytes.len() as u64;
         }
-        let is_watched = connection.queued - connection.requested >= receipt_bytes;
-        let receipt = is_watched.then_some(connection.queued);
-        connection.requested = receipt.unwrap_or(connection.requested);
+        let is_watched = connection.queued - connection.requested >= report_bytes;
+        let report_as = is_watched.then_some(connection.queued);
+        connection.requested = report_as.unwrap_or(connection.requested);
         let id = connection.id(link);
-        self.actions.push_back(NetAction::Send(id, bytes, receipt));
+        self.actions.push_back(NetAction::Send(id, bytes, report_as));
     }
 
     /// Returns the number of bytes that wait until the system accepts them. The last few small writes do not count.
@@ -285,7 +285,7 @@ impl Connections {
             .retain(|_, (_, since)| now - *since < PROBLEM_TIME);
     }
 
-    /// Processes an event of the network, and queues the resulting notices and effects. Ignores the events of replaced connections.
+    /// Processes an event of the network, and queues the resulting link events and actions. Ignores the events of replaced connections.
     pub(super) fn handle(&mut self, event: NetEvent) {
         match event {
             NetEvent::Resolved(address, sockets) => self.resolved(&address, sockets),
@@ -306,7 +306,8 @@ impl Connections {
             }
             NetEvent::Received(id, bytes) => {
                 if let Some(connection) = self.current(id) {
-                    let (peer, size) = (connection.peer, bytes.len() as u64);
+                    let peer = connection.peer;
+                    let size = bytes.len() as u64;
                     connection.buffer.unsplit(bytes);
                     match connection.stage {
                         ConnectionStage::Open => {
@@ -407,18 +408,18 @@ impl Connections {
                 return self.try_next(link);
             }
         };
-        let notice = match &connection.dial {
+        let event = match &connection.dial {
             Some(dial) => serde_json::from_slice(&frame)
                 .map(|answer| LinkEvent::Answered(link, dial.address.clone(), answer)),
             None => serde_json::from_slice(&frame).map(|hello| LinkEvent::Called(link, hello)),
         };
-        let Ok(notice) = notice else {
+        let Ok(event) = event else {
             report_undecodable("handshake", None);
             return self.try_next(link);
         };
         connection.stage = ConnectionStage::Open;
         let has_more = !connection.buffer.is_empty();
-        if let LinkEvent::Answered(_, address, answer) = &notice {
+        if let LinkEvent::Answered(_, address, answer) = &event {
             if let HelloAnswer::Refused(reason) = &**answer {
                 let (address, reason) = (address.clone(), reason.clone());
                 self.report(
@@ -433,9 +434,10 @@ impl Connections {
                 self.problems.remove(address);
             }
         }
-        self.events.push_back(notice);
-        self.events
-            .extend(has_more.then_some(LinkEvent::Received(link)));
+        self.events.push_back(event);
+        if has_more {
+            self.events.push_back(LinkEvent::Received(link));
+        }
     }
 
     /// Records a problem at an address, in place of the last one there. `tick` forgets it after `PROBLEM_TIME`.

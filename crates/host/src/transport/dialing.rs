@@ -1,7 +1,4 @@
 //! The links that this host opens: the addresses that it tries, its handshake, and the answers of other hosts.
-//!
-//! A *greeting* describes the identity and the listed addresses of a host. A *lane* is a link for frames, with either data or small
-//! control frames.
 
 use std::collections::BTreeSet;
 
@@ -27,9 +24,7 @@ impl Transport {
             features: self.own_features,
             others: self.features_of_peers(),
             fence: self.fence.clone(),
-            // A blank host has never admitted another one, so it has no data from before a recovery.
             has_no_history: self.fence_status().has_no_history,
-            // The settings on which other hosts depend: the allowed storage formats, and the lease time.
             peer_settings: self
                 .own_features
                 .has(Features::BOUNDS)
@@ -78,7 +73,7 @@ impl Transport {
 
     /// Makes sure that the next greeting from an address comes from the host that a new lookup finds there. Forgets the result of DNS,
     /// and closes a running request for a greeting.
-    pub(crate) fn distrust(&mut self, address: &str) {
+    pub(crate) fn resolve_again(&mut self, address: &str) {
         self.connections.forget(address);
         for (&link, role) in &self.roles {
             if matches!(role, Role::Greeting(at) if at == address) {
@@ -132,9 +127,8 @@ impl Transport {
                     // Flow control forgets the bytes that were in flight on the last link.
                     self.budget(peer).reconnect();
                 }
-                // The waiting frames are flushed next. After a loss on the data lane, `regain` reports the peer as reachable.
-                self.written.push(peer);
-                self.regain(peer, kind);
+                self.unflushed_peers.push(peer);
+                self.note_working(peer, kind);
                 peer
             }
             Some(&Role::Sending(peer)) => {
@@ -158,7 +152,8 @@ impl Transport {
         };
         self.connections.set_peer(link, peer);
         let peer = self.peers.entry(peer).or_default();
-        // The welcome also shows that the peer does not know this directory as an old copy.
-        (peer.address, peer.has_admitted) = (Some(address), true);
+        peer.address = Some(address);
+        // The welcome shows that the peer does not know this directory as an old copy.
+        peer.has_admitted = true;
     }
 }

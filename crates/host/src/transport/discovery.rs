@@ -1,6 +1,6 @@
 //! Asking other hosts for their greetings, without a running host.
 //!
-//! A greeting describes the identity and the listed addresses of a host. The requests are anonymous: their `Hello` names no sender.
+//! The requests are anonymous: their `Hello` names no sender.
 
 use std::time::Duration;
 
@@ -75,8 +75,8 @@ impl Discovery {
 
     /// Records the greetings that have arrived, and schedules the next attempt for each link that has ended.
     fn take_link_events(&mut self) {
-        while let Some(notice) = self.connections.events.pop_front() {
-            match notice {
+        while let Some(event) = self.connections.events.pop_front() {
+            match event {
                 LinkEvent::Answered(link, address, answer) => {
                     if let HelloAnswer::Greeting(greeting) = *answer {
                         self.greetings.insert(address, greeting);
@@ -85,7 +85,7 @@ impl Discovery {
                 }
                 LinkEvent::Ended(link) => {
                     let all = self.addresses.iter_mut();
-                    for (address, probe) in all.filter(|it| it.1.link == Some(link)) {
+                    for (address, probe) in all.filter(|(_, probe)| probe.link == Some(link)) {
                         probe.link = None;
                         probe.next = self.connections.now + GREETING_INTERVAL;
                         probe.was_asked |= !self.connections.is_resolving(address);

@@ -1,7 +1,6 @@
 //! The links with hosts that a recovery has excluded.
 //!
-//! An unsafe recovery leaves a *fence*, which lists the hosts that remain in the cluster and excludes all others. A *blank* directory has
-//! never admitted another host. It has no old data, so a fence excludes it only if it names that host as lost.
+//! The fence of a recovery excludes all hosts that it does not list as remaining. A directory that has never admitted another host has no old data, so a fence excludes it only if it names that host as lost.
 
 use super::wire::{Hello, HelloAnswer};
 use super::{Role, Transport, TransportEvent};
@@ -24,10 +23,10 @@ impl Transport {
 
     /// Returns whether this host and a caller both wait to join their cluster, and have heard nothing from it.
     ///
-    /// Such a caller has nothing to send. If it were admitted, this directory would no longer be blank, and would still lack the fence.
+    /// Such a caller has nothing to send. If it were admitted, this directory would count as having a history, and would still lack the fence. The members would then exclude it.
     pub(super) fn are_both_new(&self, hello: &Hello) -> bool {
-        let (identity, own) = (self.identity(), self.fence_status());
-        // The plan lists the members with which the cluster was formed.
+        let identity = self.identity();
+        let own = self.fence_status();
         let is_founder = |id| identity.plan.iter().any(|it| it.members.contains_key(&id));
         let is_new = own.has_no_history && own.fence.is_none() && !is_founder(identity.replica);
         is_new && hello.has_no_history && hello.fence.is_none() && !is_founder(hello.from)
@@ -64,7 +63,10 @@ impl Transport {
         };
         let own = self.fence_status();
         let is_lost = own.fence.is_some_and(|it| it.lost.contains(&caller.host));
-        match (own.excludes(caller) && !planted!(Unfenced), caller.excludes(own)) {
+        let is_caller_excluded = own.excludes(caller);
+        planted!(Unfenced => let is_caller_excluded = false);
+        let is_self_excluded = caller.excludes(own);
+        match (is_caller_excluded, is_self_excluded) {
             (true, true) => Some(HelloAnswer::Refused(
                 "two recoveries have declared each other's hosts lost, so there are two clusters. Stop the hosts of one of them, and keep \
                  their directories"

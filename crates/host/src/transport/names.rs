@@ -30,7 +30,7 @@ impl Names {
 
     /// Records that the wanted host was not found at the known socket addresses. Returns whether a lookup has to begin. The caller must
     /// then start it. The first socket address moves to the end.
-    pub(super) fn doubt(&mut self, address: &str, now: Duration) -> bool {
+    pub(super) fn note_miss(&mut self, address: &str, now: Duration) -> bool {
         if address.parse::<SocketAddr>().is_ok() {
             return false;
         }
@@ -55,7 +55,7 @@ impl Names {
         let name = self.0.entry(address.to_owned()).or_default();
         name.is_looked_up = false;
         name.next_lookup = now + LOOKUP_INTERVAL;
-        // The same result keeps the order that `doubt` has produced, and a failure keeps the old addresses.
+        // The same result keeps the order that `note_miss` has produced, and a failure keeps the old addresses.
         let is_same = sockets.len() == name.sockets.len()
             && sockets.iter().all(|it| name.sockets.contains(it));
         if !sockets.is_empty() && !is_same {

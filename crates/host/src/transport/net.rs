@@ -12,7 +12,7 @@ pub struct ConnectionId {
     pub(crate) attempt: u32,
 }
 
-/// The id of a conversation with another host.
+/// The id of a logical connection to another host. It stays the same while a dial tries several addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Link {
     Dialed(u64),

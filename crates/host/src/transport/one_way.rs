@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use super::Transport;
-use crate::membership::Features;
+use super::channel::Channel;
 use crate::status::problem::Problem;
 use crate::tuning::{ONE_WAY_TIME, SILENCE_TIMEOUT};
 
 #[derive(Default)]
 pub(super) struct OneWay {
-    /// The time since which the peer is heard, but its lanes fail.
+    /// The time since which the peer is heard, but its channels fail.
     pub(super) since: Option<Duration>,
     /// `None` until its frames are dropped.
     pub(super) problem: Option<Problem>,
@@ -24,22 +24,20 @@ impl Transport {
     /// Marks each peer that has been heard for `ONE_WAY_TIME` while no connection to it opens, so that its frames are dropped. When this
     /// ends, closes the links from that peer, so that it notices the loss. Runs in each tick.
     pub(super) fn review_one_way_peers(&mut self) {
-        let (now, limit, mut ended) = (
-            self.connections.now,
-            self.connections.extended(ONE_WAY_TIME),
-            Vec::new(),
-        );
+        let now = self.connections.now;
+        let limit = self.connections.extended(ONE_WAY_TIME);
+        let mut ended = Vec::new();
         for (&id, peer) in &mut self.peers {
-            // A lane has lost frames, and neither lane is open. `has(Features::NONE)` is true for any open lane.
-            let fails = peer.channels.iter().any(|it| it.is_lost)
-                && !peer.channels.iter().any(|it| it.has(Features::NONE));
+            let cannot_connect = peer.channels.iter().any(|channel| channel.is_lost)
+                && !peer.channels.iter().any(Channel::is_open);
             peer.one_way.is_heard = now - peer.heard <= self.connections.extended(SILENCE_TIMEOUT);
-            // A pause or a restart of the peer does not open its port.
-            if !fails
-                || !peer.one_way.is_heard && peer.one_way.problem.is_none()
-                || planted!(HeardIsWorking)
-            {
-                ended.extend(std::mem::take(&mut peer.one_way).problem.map(|_| id));
+            // A known problem outlasts silence, because a pause or a restart of the peer does not open its port.
+            let is_one_way = cannot_connect && (peer.one_way.is_heard || peer.one_way.problem.is_some());
+            planted!(HeardIsWorking => let is_one_way = false);
+            if !is_one_way {
+                if std::mem::take(&mut peer.one_way).problem.is_some() {
+                    ended.push(id);
+                }
             } else if peer.heard > *peer.one_way.since.get_or_insert(now) + limit {
                 let address = peer.address.clone().unwrap_or_default();
                 peer.one_way.problem = Some(Problem::CannotConnect {

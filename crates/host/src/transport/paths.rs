@@ -1,12 +1,10 @@
 //! The paths to other hosts that carry keepalives, but no entries. A wrong MTU has this effect, because only full packets are lost.
 //!
-//! If one lane to a peer stalls while the other one works, this host *tests* the path: it sends padding on the lane for data. If that lane
-//! stalls too, the path is *blocked*. This host then exchanges no frames with the peer until padding gets through. So all other parts see
+//! If one channel to a peer stalls while the other one works, this host tests the path: it sends padding on the data channel. If that channel
+//! stalls too, the path is blocked. This host then exchanges no frames with the peer until padding gets through. So all other parts see
 //! a silent host, and elect other leaders, route around it and replace its replicas.
 //!
 //! A snapshot that stalls also begins a test. The padding consists of pings, which each host that confirms bytes knows.
-//!
-//! `channel.has(Features::SUPERVISION)` means that the lane is open, and that its peer confirms bytes.
 
 use std::mem;
 use std::time::Duration;
@@ -28,11 +26,12 @@ pub(super) struct PathTest {
 
 impl Transport {
     /// Begins to test the path to a peer, unless a test runs. Does nothing for an unknown peer, or for one that confirms no bytes.
-    /// `continue_test` adds the padding with the next frame.
+    /// `pad_if_testing_path` adds the padding with the next frame.
     pub(crate) fn test_path(&mut self, to: HostId) {
+        planted!(PathUntested => return);
         let is_possible =
             self.peers.contains_key(&to) && self.all_have(&[to], Features::SUPERVISION);
-        if is_possible && !self.path_tests.contains_key(&to) && !planted!(PathUntested) {
+        if is_possible && !self.path_tests.contains_key(&to) {
             let now = self.connections.now;
             let test = PathTest {
                 began: now,
@@ -51,42 +50,39 @@ impl Transport {
             .is_some_and(|it| it.problem.is_some())
     }
 
-    /// Adds padding to the data lane during a test, once for each link. `send` calls this for each frame. A former member gets no frames,
+    /// Adds padding to the data channel during a test, once for each link. `send` calls this for each frame. A former member gets no frames,
     /// so its test ends.
-    pub(super) fn continue_test(&mut self, to: HostId) {
+    pub(super) fn pad_if_testing_path(&mut self, to: HostId) {
         if self.path_tests.contains_key(&to) {
             let now = self.connections.now;
             self.channel(to, ChannelKind::Data).pad(now);
         }
     }
 
-    /// Records whether a link has ended by stalling while the other lane is open, which hints at a wrong MTU. Call this before the lane
+    /// Records whether a link has ended by stalling while the other channel is open, which hints at a wrong MTU. Call this before the channel
     /// forgets the link. During a test, the stall of an open link also keeps the test from expiring.
-    pub(super) fn note_failure(&mut self, to: HostId, kind: ChannelKind) {
+    pub(super) fn note_possible_mtu_stall(&mut self, to: HostId, kind: ChannelKind) {
         let now = self.connections.now;
         let channel = self.channel(to, kind);
-        let (has_stalled, was_open) =
-            (channel.has_stalled(now), channel.has(Features::SUPERVISION));
+        let has_stalled = channel.has_stalled(now);
+        let was_open = channel.has(Features::SUPERVISION);
         let other = self.channel(to, kind.other());
         other.has_outlived_other |= has_stalled && other.has(Features::SUPERVISION);
-        if let Some(test) = self
-            .path_tests
-            .get_mut(&to)
-            .filter(|_| has_stalled && was_open)
-        {
-            test.suspected = now;
+        if has_stalled && was_open {
+            if let Some(test) = self.path_tests.get_mut(&to) {
+                test.suspected = now;
+            }
         }
     }
 
-    /// Handles an acknowledgement on a lane. If the other lane has stalled meanwhile, this begins a test of the path, or blocks the path
+    /// Handles an acknowledgement on a channel. If the other channel has stalled meanwhile, this begins a test of the path, or blocks the path
     /// during a test. Acknowledged padding ends the test.
     pub(super) fn note_confirmation(&mut self, to: HostId, kind: ChannelKind) {
-        let (now, channel) = (self.connections.now, self.channel(to, kind));
+        let now = self.connections.now;
+        let channel = self.channel(to, kind);
         channel.confirmed();
-        let (is_alone, has_passed) = (
-            mem::take(&mut channel.has_outlived_other),
-            channel.has_carried_padding(),
-        );
+        let is_alone = mem::take(&mut channel.has_outlived_other);
+        let has_passed = channel.has_carried_padding();
         match self.path_tests.get(&to) {
             None if is_alone => self.test_path(to),
             Some(_) if has_passed => self.end_test(to),
@@ -103,10 +99,8 @@ impl Transport {
 
     /// Marks the path to a peer as losing large packets. Closes the links for frames in both directions, and reports this to the engine.
     fn block(&mut self, to: HostId) {
-        let (now, address) = (
-            self.connections.now,
-            self.address(to).cloned().unwrap_or_default(),
-        );
+        let now = self.connections.now;
+        let address = self.address(to).cloned().unwrap_or_default();
         if let Some(test) = self.path_tests.get_mut(&to) {
             test.suspected = now;
             test.problem = Some(Problem::LargePacketsLost {
@@ -118,9 +112,8 @@ impl Transport {
             if let Some(link) = self.channel(to, kind).link {
                 self.connections.close(link);
             }
-            // Drops the waiting frames, and records their loss. For the data lane, that reports the peer as unreachable.
             self.channel(to, kind).failed(now);
-            self.lose(to, kind);
+            self.note_loss(to, kind);
         }
         self.close_links_from(to);
         self.events.push_back(TransportEvent::Blocked(to));
@@ -138,7 +131,7 @@ impl Transport {
                 .channel(to, ChannelKind::Data)
                 .has(Features::SUPERVISION)
             {
-                self.regain(to, ChannelKind::Data);
+                self.note_working(to, ChannelKind::Data);
             }
         }
     }
@@ -153,13 +146,13 @@ impl Transport {
     }
 
     /// Ends the tests that have had no sign of lost packets for `PROBLEM_TIME`, for example because the peer has stopped.
-    pub(super) fn end_old_tests(&mut self) {
+    pub(super) fn expire_path_tests(&mut self) {
         let now = self.connections.now;
         let old = self
             .path_tests
             .iter()
-            .filter(|it| now - it.1.suspected > PROBLEM_TIME);
-        for to in Vec::from_iter(old.map(|it| *it.0)) {
+            .filter(|(_, test)| now - test.suspected > PROBLEM_TIME);
+            for to in Vec::from_iter(old.map(|(&to, _)| to)) {
             self.end_test(to);
         }
     }
@@ -172,15 +165,11 @@ impl Transport {
                 .as_ref()
                 .is_none_or(|it| self.connections.problem(it).is_none())
         };
-        let one_way = self.peers.iter().filter_map(move |(&to, it)| {
-            Some((
-                to,
-                it.one_way
-                    .problem
-                    .as_ref()
-                    .filter(|_| it.one_way.is_heard && is_unexplained(it))?,
-            ))
-        });
+        let one_way = self
+            .peers
+            .iter()
+            .filter(move |(_, peer)| peer.one_way.is_heard && is_unexplained(peer))
+            .filter_map(|(&to, peer)| Some((to, peer.one_way.problem.as_ref()?)));
         self.path_tests
             .iter()
             .filter_map(|(&to, it)| Some((to, it.problem.as_ref()?)))

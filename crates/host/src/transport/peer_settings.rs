@@ -1,7 +1,6 @@
 //! What follows from the settings and the releases of other hosts: whether an upgrade may end, and whether leases are safe.
 //!
-//! The *terms* of a host are the settings in its handshake: the storage formats that it allows, and its lease time. That is the time for
-//! which it promises not to vote after it has heard a leader.
+//! Each handshake carries the storage formats that its sender allows, and its lease time. That is the time for which the sender promises not to vote after it has heard a leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,14 +36,15 @@ impl KnownSettings {
     }
 
     /// Records the settings in the handshake of a peer, and whether its lease time is shorter than that of this host. A peer that
-    /// announces no lease time counts as shorter. A release that sends no terms is not recorded.
+    /// announces no lease time counts as shorter. A release that sends no settings is not recorded.
     pub(super) fn note(&mut self, hello: &Hello) {
         self.others.remove(&hello.from);
         self.with_shorter_lease.remove(&hello.from);
         if let Some(peer_settings) = hello.peer_settings {
             self.others.insert(hello.from, peer_settings);
-            self.with_shorter_lease
-                .extend((peer_settings.lease_millis < self.own.lease_millis).then_some(hello.from));
+            if peer_settings.lease_millis < self.own.lease_millis {
+                self.with_shorter_lease.insert(hello.from);
+            }
         }
     }
 
@@ -77,7 +77,8 @@ impl Transport {
 
     /// Refuses hosts that lack these storage formats from now on, except the `removed` ones.
     pub(crate) fn require(&mut self, formats: Features, removed: BTreeSet<HostId>) {
-        (self.peer_settings.required, self.peer_settings.removed) = (formats, removed);
+        self.peer_settings.required = formats;
+        self.peer_settings.removed = removed;
     }
 
     /// Returns the recently heard hosts that make leases unsafe, because they could vote for another leader before a lease of this host

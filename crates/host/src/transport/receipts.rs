@@ -1,10 +1,8 @@
-//! The marks and the receipts on the lanes for data, and the [`Budget`] of each peer.
+//! The ack requests and the receipts on the data channels, and the [`Budget`] of each peer.
 //!
-//! A receipt is one byte in the opposite direction of its connection, where it waits behind no frame. A confirmation is the byte 0.
+//! The budget limits the bytes that a peer has not yet covered by a receipt. A replica or a route that has used up its allowance waits for its turn. Only a peer with `Features::FLOW` answers ack requests.
 //!
-//! A *mark* is a frame that asks the peer for a receipt. The budget limits the bytes without a receipt. A *sender* is a replica or a
-//! route (the calls to a placed group). If it has used up its allowance, it waits for a *turn*. Only a peer with `Features::FLOW` answers
-//! marks.
+//! A receipt is one byte in the opposite direction of its connection, where it waits behind no frame. The periodic acknowledgement, which only shows that the link works, is the byte 0.
 
 use std::time::{Duration, Instant};
 
@@ -21,21 +19,13 @@ const RECEIPT: u8 = 1;
 const LATE_RECEIPT: u8 = 2;
 
 impl Peer {
-    /// Adds a mark (a request for a receipt) to the data lane, if the peer supports marks and `takes` finds one due. Does nothing without
-    /// `now`.
-    pub(super) fn request_ack(
-        &mut self,
-        now: Option<Instant>,
-        takes: fn(&mut Budget, Instant) -> bool,
-    ) {
+    /// Adds an ack request to the data channel, if the peer supports them and `takes` finds one due. Does nothing without `now`.
+    pub(super) fn request_ack(&mut self, now: Option<Instant>, takes: fn(&mut Budget, Instant) -> bool) {
         let channel = &mut self.channels[ChannelKind::Data as usize];
-        if channel.has(Features::FLOW)
-            && self
-                .budget
-                .as_mut()
-                .zip(now)
-                .is_some_and(|(budget, now)| takes(budget, now))
-        {
+        let (Some(budget), Some(now)) = (&mut self.budget, now) else {
+            return;
+        };
+        if channel.has(Features::FLOW) && takes(budget, now) {
             channel.push_ack_request();
         }
     }
@@ -44,8 +34,8 @@ impl Peer {
     /// `unit_bytes` is the smallest size of its window.
     fn budget(&mut self, unit_bytes: u64) -> &mut Budget {
         let budget = self.budget.get_or_insert_with(|| Budget::new(unit_bytes));
-        budget.is_limited = self.channels[ChannelKind::Data as usize].expects_receipts()
-            && !planted!(UnlimitedLinks);
+        budget.is_limited = self.channels[ChannelKind::Data as usize].expects_receipts();
+        planted!(UnlimitedLinks => budget.is_limited = false);
         budget
     }
 }
@@ -56,15 +46,15 @@ impl Transport {
         self.budget(self.host_of(to))
     }
 
-    /// Returns the send budget for a host, which limits the bytes in flight on its data lane.
+    /// Returns the send budget for a host, which limits the bytes in flight on its data channel.
     pub(crate) fn budget(&mut self, to: HostId) -> &mut Budget {
         self.peers
-            .entry(self.known(to.member()))
+            .entry(self.resolve_host(to.member()))
             .or_default()
             .budget(self.connections.limits.window_bytes)
     }
 
-    /// Returns the size of the commands that a sender may send now. Without a budget, only the size of the lane limits them.
+    /// Returns the size of the commands that a sender may send now. Without a budget, only the size of the channel limits them.
     pub(crate) fn allowance(&mut self, to: HostId, sender: Sender) -> u64 {
         match self.budget(to).allowance(sender) {
             u64::MAX => self.room(to),
@@ -73,9 +63,9 @@ impl Transport {
     }
 
     /// Returns whether commands for a host need no early retry, because an event or a new epoch would show their loss. This holds for the
-    /// own host, and for an open data lane with receipts.
+    /// own host, and for an open data channel with receipts.
     pub(crate) fn is_reliable(&self, to: HostId) -> bool {
-        let to = self.known(to.member());
+        let to = self.resolve_host(to.member());
         to == self.identity().replica
             || self
                 .peers
@@ -99,7 +89,7 @@ impl Transport {
         })
     }
 
-    /// Answers the marks that have arrived, unless their senders have to wait for the disk of this host. Holding receipts back slows the
+    /// Answers the ack requests that have arrived, unless their senders have to wait for the disk of this host. Delaying the receipts slows the
     /// senders down. A delayed receipt is marked as late, so that it is not taken for a slow link.
     pub(crate) fn send_receipts(&mut self, is_disk_busy: bool) {
         self.unanswered_links.retain(|link| {
@@ -121,8 +111,7 @@ impl Transport {
         });
     }
 
-    /// Frees a part of the budget for each receipt among the bytes that a peer has sent back. The receipt for a probe (a mark on an empty
-    /// link) also measures the round trip, unless it has waited for the disk.
+    /// Frees a part of the budget for each receipt among the bytes that a peer has sent back. The receipt for a probe (an ack request on an empty link) also measures the round trip, unless it has waited for the disk.
     pub(super) fn take_receipts(&mut self, from: HostId, answers: &[u8]) {
         let Some(now) = self.instant else {
             return;
@@ -131,11 +120,7 @@ impl Transport {
             .iter()
             .filter(|&&it| it == RECEIPT || it == LATE_RECEIPT)
         {
-            if let Some(took) = self
-                .budget(from)
-                .probe_time(now)
-                .filter(|_| answer == RECEIPT)
-            {
+            if let (Some(took), RECEIPT) = (self.budget(from).probe_time(now), answer) {
                 self.note_round_trip(from, took);
             }
             self.budget(from).receive(answer == LATE_RECEIPT, now);
@@ -159,9 +144,8 @@ impl Transport {
 
     /// Returns the longest round trip to a connected peer. An earlier release sends no receipts, and counts with `unknown`.
     pub(crate) fn longest_round_trip(&self, unknown: Duration) -> Duration {
-        // `has(Features::NONE)` is true for any open lane.
         let connected = self.budgets().filter(|(id, _)| {
-            self.peers[id].channels[ChannelKind::Data as usize].has(Features::NONE)
+            self.peers[id].channels[ChannelKind::Data as usize].is_open()
         });
         connected
             .map(|(id, it)| {

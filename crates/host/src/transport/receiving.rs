@@ -3,8 +3,7 @@
 //! Jobs write the arriving bytes into a file. The Raft node gets the `InstallSnapshot` message only when this file is complete,
 //! checked and durable. The file of an interrupted transfer stays for a while, so that the next attempt can continue it.
 //!
-//! A transfer begins with a header: the message, and the size of the snapshot. A *stream* is a snapshot that the sender produces while it
-//! sends, so its header has an id in place of a size. The *name* of a transfer is the `SnapshotDigest` from this header.
+//! A transfer begins with a header: the message, and the size of the snapshot. The size of a stream is not known in advance, so its header has an id instead.
 
 use std::io;
 use std::time::Duration;
@@ -28,7 +27,7 @@ use crate::tuning::{CONFIRM_INTERVAL, KEEP_PARTIAL_TIME, TRANSFER_PROGRESS_TIMEO
 
 /// Identifies the content of a snapshot. Two replicas can write different bytes for the same state.
 #[derive(Clone, Copy, PartialEq)]
-struct SnapshotDigest {
+struct SnapshotIdentity {
     group: GroupId,
     id: LogId,
     from: HostId,
@@ -51,7 +50,7 @@ pub(crate) type Accepts<'a> = &'a mut dyn FnMut(&Announcement) -> bool;
 
 /// The part of a snapshot that has arrived.
 pub(super) struct Download {
-    name: SnapshotDigest,
+    identity: SnapshotIdentity,
     file: Option<Partial<AnyFiles>>,
     received: u64,
     hasher: Hasher,
@@ -81,7 +80,7 @@ impl Download {
         checksum: Option<u32>,
     ) -> io::Result<Option<Self>> {
         // Only a snapshot of the catalog may use the reserved space of a full disk.
-        let begin = || snapshots.begin_with(self.name.group == CATALOG);
+        let begin = || snapshots.begin_with(self.identity.group == CATALOG);
         let mut file = self.file.take().map_or_else(begin, Ok)?;
         for chunk in content {
             file.append(chunk)?;
@@ -92,11 +91,13 @@ impl Download {
             self.file = Some(file);
             return Ok(Some(self));
         };
-        if checksum != self.hasher.finalize() && !planted!(TransferUnchecked) {
+        let is_intact = checksum == self.hasher.finalize();
+        planted!(TransferUnchecked => let is_intact = true);
+        if !is_intact {
             return Err(damaged());
         }
         file.append(&checksum.to_le_bytes())?;
-        file.finish(self.name.group, self.name.id).map(|()| None)
+        file.finish(self.identity.group, self.identity.id).map(|()| None)
     }
 }
 
@@ -105,11 +106,11 @@ struct IncomingTransfer {
     resumes: bool,
     message: Option<(GroupId, Message)>,
     /// `None` until the size has arrived.
-    name: Option<SnapshotDigest>,
-    /// `None` before the name is known, and while a job has it.
+    identity: Option<SnapshotIdentity>,
+    /// `None` before the identity is known, and while a job has it.
     download: Option<Download>,
     received: u64,
-    /// The number of pieces of a stream that the job writes.
+    /// The number of chunks of a stream that the job writes.
     chunks: usize,
     is_paused: bool,
     /// The times of the last progress, and of the last confirmation.
@@ -170,7 +171,7 @@ impl Receiving {
             from,
             resumes: features.has(Features::RESUMPTION),
             message: None,
-            name: None,
+            identity: None,
             download: None,
             received: 0,
             chunks: 0,
@@ -196,24 +197,24 @@ impl Receiving {
             return;
         };
         transfer.progressed = now;
-        if transfer.name.is_none() {
-            let name = match transfer.read_name(buffer) {
-                Ok(Some(name)) => name,
+        if transfer.identity.is_none() {
+            let identity = match transfer.read_header(buffer) {
+                Ok(Some(identity)) => identity,
                 Ok(None) => return,
                 Err(Malformed) => return connections.close(link),
             };
             let announcement = Announcement {
-                group: name.group,
+                group: identity.group,
                 last_child: transfer.take_last_child().unwrap_or(GroupId::NONE),
                 arriving: self.groups(),
             };
             if !accepts(&announcement) {
                 return connections.close(link);
             }
-            let needed = self
-                .too_large
-                .get(&name.group)
-                .map(|&reached| name.stream.map_or(name.size, |_| reached));
+            let needed = self.too_large.get(&identity.group).map(|&reached| match identity.stream {
+                Some(_) => reached,
+                None => identity.size,
+            });
             if self
                 .scarce_bytes
                 .zip(needed)
@@ -222,17 +223,17 @@ impl Receiving {
                 let result = Err(io::ErrorKind::StorageFull.into());
                 return self.was_written(Appended { link, result }, connections);
             }
-            self.too_large.remove(&name.group);
-            self.begin(link, name, connections);
+            self.too_large.remove(&identity.group);
+            self.begin(link, identity, connections);
         }
         self.write(link, connections);
     }
 
     /// Starts the download, in place of an earlier transfer of the same group. Resumes an interrupted download of the same snapshot if
     /// possible, and sends the offset at which the sender has to continue.
-    fn begin(&mut self, link: Link, name: SnapshotDigest, connections: &mut Connections) {
+    fn begin(&mut self, link: Link, identity: SnapshotIdentity, connections: &mut Connections) {
         // The sender has given up an earlier link, which may not have ended on this side.
-        let is_of_group = |it: &IncomingTransfer| it.name.is_some_and(|it| it.group == name.group);
+        let is_of_group = |it: &IncomingTransfer| it.identity.is_some_and(|it| it.group == identity.group);
         let earlier = self.transfers.iter().find(|(_, it)| is_of_group(it));
         if let Some((&earlier, transfer)) = earlier {
             let is_writing = transfer.download.is_none();
@@ -246,11 +247,11 @@ impl Receiving {
         let Some(transfer) = self.transfers.get_mut(&link) else {
             return;
         };
-        let mut kept = self.interrupted.remove(&name.group).map(|it| it.0);
-        let same = kept.take_if(|it| it.name == name && transfer.resumes);
+        let mut kept = self.interrupted.remove(&identity.group).map(|(download, _)| download);
+        let same = kept.take_if(|it| it.identity == identity && transfer.resumes);
         self.jobs.extend(kept.map(Download::discard));
         let download = same.unwrap_or_else(|| Download {
-            name,
+            identity,
             file: None,
             received: 0,
             hasher: Hasher::new(),
@@ -262,7 +263,8 @@ impl Receiving {
             connections.send(link, answer.freeze());
         }
         transfer.received = download.received;
-        (transfer.name, transfer.download) = (Some(name), Some(download));
+        transfer.identity = Some(identity);
+        transfer.download = Some(download);
     }
 
     /// Passes the received bytes to a job, unless one runs. Stops reading while the disk is too far behind.
@@ -281,14 +283,14 @@ impl Receiving {
             .take_if(|_| length > 0 || checksum.is_some())
         {
             transfer.received += length as u64;
-            transfer.chunks = download.name.stream.map_or(0, |_| content.len());
+            transfer.chunks = download.identity.stream.map_or(0, |_| content.len());
             let snapshots = self.snapshots.clone();
             self.jobs.push(job(move || {
                 let result = download.append(&snapshots, &content, checksum);
                 Some(TransferJobResult::Appended(Appended { link, result }))
             }));
         }
-        // One piece of a stream can be larger than the buffer.
+        // One chunk of a stream can be larger than the buffer.
         let is_paused = transfer.download.is_none() && buffer.len() > self.buffer_bytes;
         if std::mem::replace(&mut transfer.is_paused, is_paused) != is_paused {
             connections.set_reading(link, !is_paused);
@@ -304,7 +306,8 @@ impl Receiving {
         };
         let result = match result {
             Ok(Some(download)) => {
-                (transfer.download, transfer.progressed) = (Some(download), connections.now);
+                transfer.download = Some(download);
+                transfer.progressed = connections.now;
                 // The sender of a stream keeps each chunk until it is acknowledged here.
                 if transfer.chunks > 0 {
                     connections.send(link, vec![CHUNK_WRITTEN; transfer.chunks].into());
@@ -343,8 +346,8 @@ impl Receiving {
         }
         if let Some(download) = self.transfers.remove(&link).and_then(|it| it.download) {
             if self.interrupted.len() < self.max_transfers {
-                let (group, until) = (download.name.group, now + KEEP_PARTIAL_TIME);
-                self.interrupted.insert(group, (download, until));
+                let until = now + KEEP_PARTIAL_TIME;
+                self.interrupted.insert(download.identity.group, (download, until));
             } else {
                 self.jobs.push(download.discard());
             }
@@ -362,24 +365,24 @@ impl Receiving {
         for (&link, transfer) in &mut self.transfers {
             let is_silent =
                 !transfer.is_writing() && now - transfer.progressed > TRANSFER_PROGRESS_TIMEOUT;
-            if is_silent || transfer.name.is_some_and(|it| !is_open(it.group)) {
+            if is_silent || transfer.identity.is_some_and(|it| !is_open(it.group)) {
                 connections.close(link);
                 continue;
             }
             // A confirmation shows the sender that its bytes arrive.
             let has_news = transfer.is_writing() || transfer.progressed >= transfer.confirmed;
             let is_due = has_news && now - transfer.confirmed >= CONFIRM_INTERVAL;
-            if transfer.resumes && transfer.name.is_some() && is_due {
+            if transfer.resumes && transfer.identity.is_some() && is_due {
                 transfer.confirmed = now;
                 connections.send(link, Bytes::from_static(&[0]));
             }
         }
         self.too_large.retain(|&it, _| is_open(it));
         let kept = self.interrupted.iter();
-        let old = kept.filter(|&(&group, it)| now > it.1 || !is_open(group));
+        let old = kept.filter(|&(&group, &(_, until))| now > until || !is_open(group));
         for group in old.map(|(&group, _)| group).collect::<Vec<_>>() {
             let download = self.interrupted.remove(&group);
-            self.jobs.extend(download.map(|it| it.0.discard()));
+            self.jobs.extend(download.map(|(download, _)| download.discard()));
         }
     }
 
@@ -390,13 +393,13 @@ impl Receiving {
 
     pub(super) fn describe(&self) -> impl Iterator<Item = SnapshotTransfer> {
         self.transfers.values().filter_map(|transfer| {
-            let name = transfer.name?;
+            let identity = transfer.identity?;
             Some(SnapshotTransfer {
-                group: name.group.0,
-                replica: name.from.0,
+                group: identity.group.0,
+                replica: identity.from.0,
                 is_sending: false,
                 done_bytes: transfer.received,
-                size_bytes: name.size,
+                size_bytes: identity.size,
             })
         })
     }
@@ -405,16 +408,16 @@ impl Receiving {
 impl IncomingTransfer {
     /// Returns whether a job has taken the download to write to its file.
     const fn is_writing(&self) -> bool {
-        self.name.is_some() && self.download.is_none()
+        self.identity.is_some() && self.download.is_none()
     }
 
     /// Removes the bytes for the next job from the buffer, unless a job runs. There is a checksum at the end of the snapshot.
     fn take_content(&self, buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u32>), Malformed> {
-        match self.download.as_ref().map(|it| it.name) {
+        match self.download.as_ref().map(|it| it.identity) {
             None => Ok((Vec::new(), None)),
-            Some(name) if name.stream.is_some() => take_chunks(buffer),
-            Some(name) => {
-                let rest = name.size - self.received;
+            Some(identity) if identity.stream.is_some() => take_chunks(buffer),
+            Some(identity) => {
+                let rest = identity.size - self.received;
                 let content = buffer.split_to(rest.min(buffer.len() as u64) as usize);
                 let is_last = content.len() as u64 == rest && buffer.len() >= 4;
                 Ok((vec![content.freeze()], is_last.then(|| buffer.get_u32_le())))
@@ -425,7 +428,8 @@ impl IncomingTransfer {
     /// Takes the id of the last group that was split off from the `data` field of the `InstallSnapshot` message. `None` if the sender has
     /// set none.
     fn take_last_child(&mut self) -> Option<GroupId> {
-        let Body::InstallSnapshot(snapshot) = &mut self.message.as_mut()?.1.body else {
+        let (_, message) = self.message.as_mut()?;
+        let Body::InstallSnapshot(snapshot) = &mut message.body else {
             return None;
         };
         std::mem::take(&mut snapshot.data)
@@ -435,7 +439,7 @@ impl IncomingTransfer {
     }
 
     /// Reads the message and the size with which a transfer begins. Returns `None` if they have not arrived completely.
-    fn read_name(&mut self, buffer: &mut BytesMut) -> Result<Option<SnapshotDigest>, Malformed> {
+    fn read_header(&mut self, buffer: &mut BytesMut) -> Result<Option<SnapshotIdentity>, Malformed> {
         if self.message.is_none() {
             let Some(frame) = read_frame(buffer, MAX_HELLO_BYTES)? else {
                 return Ok(None);
@@ -456,7 +460,7 @@ impl IncomingTransfer {
             (Ok(size), _) => (size, None),
         };
         buffer.advance(if stream.is_some() { 16 } else { 8 });
-        Ok(Some(SnapshotDigest {
+        Ok(Some(SnapshotIdentity {
             group,
             id,
             from,

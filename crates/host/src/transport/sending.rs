@@ -1,11 +1,9 @@
 //! The snapshots that this host sends.
 //!
-//! Each snapshot has a link of its own, so that it does not delay other messages. Jobs read the file in pieces, as fast as the
+//! Each snapshot has a link of its own, so that it does not delay other messages. Jobs read the file in chunks, as fast as the
 //! link and the rate limit allow. They also compute its checksum, so the sender notices if its own file is damaged.
 //!
-//! An *offer* is a snapshot that waits or is being sent. A *stream* is a snapshot that the state machine produces during the transfer,
-//! without a file. Two limits apply: `allowance` is the rate limit of all transfers, and `credit` is the share of one transfer on a busy
-//! link.
+//! Two limits apply: `allowance` is the rate limit of all transfers, and `credit` is the share of one transfer on a busy link.
 
 mod streamed;
 
@@ -86,7 +84,7 @@ pub(super) struct UnreadSnapshot {
     size: u64,
     offset: u64,
     hasher: Hasher,
-    /// Whether the file does not match its checksum. This is known after the last piece.
+    /// Whether the file does not match its checksum. This is known after the last chunk.
     is_damaged: bool,
 }
 
@@ -103,13 +101,15 @@ impl UnreadSnapshot {
     fn read(
         &mut self,
         snapshots: &Snapshots<AnyFiles>,
-        name: (GroupId, LogId),
+        group: GroupId,
+        id: LogId,
         max_bytes: u64,
     ) -> io::Result<Option<(Bytes, bool)>> {
         let Some(file) = &self.file else {
-            let (size, file) = snapshots.open_file(name.0, name.1)?;
+            let (size, file) = snapshots.open_file(group, id)?;
             // The file stays open even if a newer snapshot replaces it.
-            (self.size, self.file) = (size, Some(file));
+            self.file = Some(file);
+            self.size = size;
             return Ok(None);
         };
         let length = max_bytes.min(self.size - self.offset) as usize;
@@ -145,8 +145,9 @@ struct OutgoingTransfer {
     done_bytes: u64,
     size_bytes: u64,
     deadline: Duration,
-    /// The offset at the last tick, and the time for which it has stayed.
-    standstill: (u64, Duration),
+    /// `done_bytes` at the last tick, and the time for which it has not changed.
+    last_done_bytes: u64,
+    standstill: Duration,
     /// The bytes that the transfer may still send, while writes wait for the same link.
     credit: Option<i64>,
 }
@@ -157,7 +158,7 @@ pub(super) struct Sending {
     transfers: SortedMap<Link, OutgoingTransfer>,
     bytes_per_second: u64,
     chunk_bytes: u64,
-    /// The number of bytes that the rate limit still allows. It becomes negative by at most one piece for each transfer.
+    /// The number of bytes that the rate limit still allows. It becomes negative by at most one chunk for each transfer.
     allowance: i64,
     pub(super) streams: Streams,
     pub(super) jobs: Vec<TransportJob>,
@@ -243,15 +244,18 @@ impl Sending {
             .waiting
             .front()
             .is_some_and(|it| !stalled.contains(&it.host));
-        let spared = if is_for_other { stalled.len() } else { 0 };
-        (self.transfers.len() - spared < MAX_SENDING).then(|| self.waiting.pop_front())?
+        let uncounted = if is_for_other { stalled.len() } else { 0 };
+        if self.transfers.len() - uncounted >= MAX_SENDING {
+            return None;
+        }
+        self.waiting.pop_front()
     }
 
     /// Returns the receiver of each transfer that stands still. A host whose disk hangs keeps its transfers alive, and would otherwise
     /// keep all other hosts waiting.
     fn stalled_hosts(&self) -> Vec<HostId> {
         let all = self.transfers.values();
-        let stalled = all.filter(|it| it.standstill.1 > TRANSFER_CONFIRM_TIMEOUT);
+        let stalled = all.filter(|it| it.standstill > TRANSFER_CONFIRM_TIMEOUT);
         stalled.map(|it| it.offer.host).collect()
     }
 
@@ -265,7 +269,8 @@ impl Sending {
             done_bytes: 0,
             size_bytes: 0,
             deadline: Duration::MAX,
-            standstill: (0, Duration::ZERO),
+            last_done_bytes: 0,
+            standstill: Duration::ZERO,
             credit: None,
         };
         self.transfers.insert(link, transfer);
@@ -290,10 +295,11 @@ impl Sending {
     /// Starts a job that opens the snapshot file of this link, or reads its next chunk.
     fn read(&mut self, link: Link, mut source: UnreadSnapshot) {
         let offer = self.transfers.get(&link).map(|it| &it.offer);
-        if let Some(name) = offer.and_then(|it| Some((it.key.group, snapshot_id(&it.message)?))) {
-            let (snapshots, max_bytes) = (self.snapshots.clone(), self.chunk_bytes);
+        if let Some((group, id)) = offer.and_then(|it| Some((it.key.group, snapshot_id(&it.message)?))) {
+            let snapshots = self.snapshots.clone();
+            let max_bytes = self.chunk_bytes;
             self.jobs.push(job(move || {
-                let read = source.read(&snapshots, name, max_bytes);
+                let read = source.read(&snapshots, group, id, max_bytes);
                 Some(TransferJobResult::Read(FileChunk { link, source, read }))
             }));
         }
@@ -309,25 +315,20 @@ impl Sending {
         match read {
             Ok(None) => {
                 connections.send(link, transfer.offer.header(source.size).freeze());
-                transfer.stage = match transfer.resumes {
-                    true => SendStage::AwaitsOffset,
-                    false => SendStage::Content,
-                };
-                transfer.extend(connections.now);
+                transfer.stage = if transfer.resumes { SendStage::AwaitsOffset } else { SendStage::Content };
+                transfer.restart_timeout(connections.now);
             }
             // Also a wrong checksum is sent, so that the receiver discards what it has.
-            Ok(Some(chunk)) => transfer.send(link, chunk, connections),
+            Ok(Some((bytes, is_last))) => transfer.send(link, bytes, is_last, connections),
             Err(error) => {
                 use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
                 let is_lost = matches!(error.kind(), NotFound | InvalidData | UnexpectedEof);
-                let error = match is_lost {
-                    true => SendError::Lost(error),
-                    false => SendError::Disk(error),
-                };
+                let error = if is_lost { SendError::Lost(error) } else { SendError::Disk(error) };
                 return self.finish(link, Err(error), connections);
             }
         }
-        (transfer.done_bytes, transfer.size_bytes) = (source.offset, source.size);
+        transfer.done_bytes = source.offset;
+        transfer.size_bytes = source.size;
         transfer.source = Some(source);
         self.continue_all(connections);
     }
@@ -341,7 +342,7 @@ impl Sending {
         else {
             return;
         };
-        transfer.extend(now);
+        transfer.restart_timeout(now);
         if transfer.stage == SendStage::AwaitsOffset {
             // The receiver reports how many bytes it has (8 bytes), and their CRC-32 (4 bytes).
             if buffer.len() < 12 {
@@ -366,9 +367,11 @@ impl Sending {
             let written = answers.iter().filter(|&&it| it == CHUNK_WRITTEN);
             self.streams.confirm(id, written.count());
         }
-        match answers.contains(&1) && transfer.stage == SendStage::AwaitsEnd {
-            true => self.finish(link, Ok(()), connections),
-            false => self.continue_all(connections),
+        let is_durable = answers.contains(&1);
+        if is_durable && transfer.stage == SendStage::AwaitsEnd {
+            self.finish(link, Ok(()), connections);
+        } else {
+            self.continue_all(connections);
         }
     }
 
@@ -376,7 +379,7 @@ impl Sending {
     /// its progress.
     pub(super) fn sent(&mut self, link: Link, connections: &mut Connections) {
         if let Some(transfer) = self.transfers.get_mut(&link).filter(|it| !it.resumes) {
-            transfer.extend(connections.now);
+            transfer.restart_timeout(connections.now);
         }
         self.continue_all(connections);
     }
@@ -413,10 +416,7 @@ impl Sending {
     /// Fails the transfer of a link that has closed early. Blames the own file if its checksum was wrong, and otherwise the connection.
     pub(super) fn ended(&mut self, link: Link, connections: &mut Connections) {
         let source = self.transfers.get(&link).and_then(|it| it.source.as_ref());
-        let error = match source.is_some_and(|it| it.is_damaged) {
-            true => SendError::Lost(damaged()),
-            false => SendError::Connection,
-        };
+        let error = if source.is_some_and(|it| it.is_damaged) { SendError::Lost(damaged()) } else { SendError::Connection };
         self.finish(link, Err(error), connections);
     }
 
@@ -446,12 +446,13 @@ impl Sending {
             if transfer.has_stalled(connections.now) {
                 connections.close(link);
             }
-            transfer.standstill = match transfer.standstill {
-                (offset, time) if offset == transfer.done_bytes => (offset, time + elapsed),
-                _ => (transfer.done_bytes, Duration::ZERO),
-            };
+            if transfer.done_bytes == transfer.last_done_bytes {
+                transfer.standstill += elapsed;
+            } else {
+                transfer.last_done_bytes = transfer.done_bytes;
+                transfer.standstill = Duration::ZERO;
+            }
         }
-        // Also fails the transfers whose state machines hang.
         self.tick_streams(connections);
         let stalled = self.stalled_hosts();
         if !stalled.is_empty() {
@@ -499,7 +500,7 @@ impl Sending {
 
 impl OutgoingTransfer {
     /// Sends a chunk, and charges it to the credit. `Sending::sent` follows when the operating system has accepted it.
-    fn send(&mut self, link: Link, (chunk, is_last): (Bytes, bool), connections: &mut Connections) {
+    fn send(&mut self, link: Link, chunk: Bytes, is_last: bool, connections: &mut Connections) {
         metrics::counter!("almadia_snapshot_bytes_sent").increment(chunk.len() as u64);
         self.credit = self.credit.map(|it| it - chunk.len() as i64);
         connections.send_watched(link, chunk);
@@ -521,10 +522,8 @@ impl OutgoingTransfer {
 
     /// Restarts the timeout of the transfer after progress. A receiver that can resume also acknowledges regularly, so it has another
     /// timeout.
-    fn extend(&mut self, now: Duration) {
-        self.deadline = match self.resumes {
-            true => now + TRANSFER_CONFIRM_TIMEOUT,
-            false => now + TRANSFER_PROGRESS_TIMEOUT,
-        };
+    fn restart_timeout(&mut self, now: Duration) {
+        let timeout = if self.resumes { TRANSFER_CONFIRM_TIMEOUT } else { TRANSFER_PROGRESS_TIMEOUT };
+        self.deadline = now + timeout;
     }
 }

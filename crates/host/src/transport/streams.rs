@@ -1,7 +1,7 @@
 //! The snapshots that are sent while a state machine produces them, without a file.
 //!
-//! The Raft node offers only a placeholder. The state is *captured* when the receiver has accepted a link, so a waiting transfer keeps no
-//! reader open. A reader cannot go back. So a stream keeps each piece until the receiver has written it, and outlasts a broken link.
+//! The Raft node offers only a placeholder. The state is captured when the receiver has accepted a link, so a waiting transfer keeps no
+//! reader open. A reader cannot go back. So a stream keeps each chunk until the receiver has written it, and outlasts a broken link.
 //!
 //! **Invariant:** a receiver continues a file only with the stream that has begun it, at the byte at which the file ends. No two streams of
 //! a directory have the same id. The sender also computes the checksum of all bytes itself.
@@ -9,7 +9,7 @@
 //! | sender | receiver |
 //! |---|---|
 //! | the message, [`UNKNOWN_SIZE`] and the id (8 bytes each) | as for a file: the size and the checksum of its part |
-//! | pieces: a length (4 bytes), and the content | [`CHUNK_WRITTEN`] for each one |
+//! | chunks: a length (4 bytes), and the content | [`CHUNK_WRITTEN`] for each one |
 //! | the length 0, and the checksum (4 bytes each) | as for a file: 1 when the file is durable |
 
 use std::collections::{BTreeSet, VecDeque};
@@ -56,7 +56,7 @@ enum Producer {
 #[derive(Clone)]
 pub(super) struct StreamChunk {
     pub(super) bytes: Bytes,
-    /// 0 for the last piece, which has the checksum.
+    /// 0 for the last chunk, which has the checksum.
     pub(super) content_bytes: u64,
 }
 
@@ -66,7 +66,10 @@ enum Product {
 }
 
 /// The result of a job of the stream with this id.
-pub(super) struct Produced(StreamId, io::Result<(Producer, Product)>);
+pub(super) struct Produced {
+    id: StreamId,
+    result: io::Result<(Producer, Product)>,
+}
 
 struct SnapshotStream {
     group: GroupId,
@@ -75,10 +78,10 @@ struct SnapshotStream {
     least_index: LogIndex,
     producer: Producer,
     head: Option<Box<StreamHead>>,
-    /// The size of the content that the receiver has written, and the pieces after it.
+    /// The size of the content that the receiver has written, and the chunks after it.
     written_bytes: u64,
     chunks: VecDeque<StreamChunk>,
-    /// The number of these pieces that the current link has taken.
+    /// The number of these chunks that the current link has taken.
     sent: usize,
     /// The last time at which a transfer has wanted the stream.
     used: Duration,
@@ -120,7 +123,7 @@ fn read_chunk(
     ))
 }
 
-/// Removes the complete pieces from received bytes. Returns their contents, and the checksum if the stream has ended.
+/// Removes the complete chunks from received bytes. Returns their contents, and the checksum if the stream has ended.
 pub(super) fn take_chunks(buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u32>), Malformed> {
     let mut contents = Vec::new();
     while let Ok(length) = (&buffer[..]).try_get_u32_le() {
@@ -182,10 +185,8 @@ impl Streams {
         message: &Message,
         capture: Capture,
     ) -> (StreamId, bool) {
-        let (to, least_index) = (
-            message.to,
-            snapshot_id(message).map_or(LogIndex::ZERO, |it| it.index),
-        );
+        let to = message.to;
+        let least_index = snapshot_id(message).map_or(LogIndex::ZERO, |id| id.index);
         if let Some((&id, stream)) = self
             .open
             .iter_mut()
@@ -232,8 +233,7 @@ impl Streams {
         let ids = Vec::from_iter(
             self.open
                 .iter()
-                .filter(|it| condition(it.1))
-                .map(|it| *it.0),
+                .filter(|(_, stream)| condition(stream)).map(|(&id, _)| id),
         );
         ids.iter().for_each(|&it| self.close(it));
         !ids.is_empty()
@@ -259,7 +259,7 @@ impl Streams {
         })
     }
 
-    /// Lets a job capture the state or read the next piece, unless the window is full.
+    /// Lets a job capture the state or read the next chunk, unless the window is full.
     fn produce(&mut self, id: StreamId) {
         let Some(stream) = self
             .open
@@ -268,10 +268,8 @@ impl Streams {
         else {
             return;
         };
-        let (done, max_bytes) = (
-            move |result| Some(TransferJobResult::Produced(Produced(id, result))),
-            self.chunk_bytes,
-        );
+        let done = move |result| Some(TransferJobResult::Produced(Produced { id, result }));
+        let max_bytes = self.chunk_bytes;
         match std::mem::replace(&mut stream.producer, Producer::Busy(self.now)) {
             Producer::Uncaptured(capture) => {
                 let begin = |(head, reader)| {
@@ -280,7 +278,7 @@ impl Streams {
                         Product::Head(Box::new(head)),
                     )
                 };
-                // So the state has the entry that has added the receiver.
+                // The capture follows the queued apply jobs, so the state has the entry that has added the receiver.
                 let queue = Queue::Apply(stream.group.0);
                 self.jobs.push(TransportJob {
                     queue,
@@ -298,7 +296,7 @@ impl Streams {
     /// `None` if the stream was closed meanwhile.
     pub(super) fn produced(
         &mut self,
-        Produced(id, result): Produced,
+        Produced { id, result }: Produced,
     ) -> Option<(StreamId, io::Result<bool>)> {
         if let Some((group, _)) = self.closing.remove(&id) {
             self.discard(group, result);
@@ -337,7 +335,7 @@ impl Streams {
         })
     }
 
-    /// Returns the next piece for the link, if there is one. Lets a job read one piece ahead.
+    /// Returns the next chunk for the link, if there is one. Lets a job read one chunk ahead.
     pub(super) fn next_chunk(&mut self, id: StreamId) -> Option<StreamChunk> {
         let stream = self.open.get_mut(&id)?;
         let chunk = stream.chunks.get(stream.sent).cloned();
@@ -360,7 +358,7 @@ impl Streams {
     /// Closes the streams that no transfer has wanted for as long as a receiver keeps its part.
     pub(super) fn tick(&mut self, now: Duration, wanted: &BTreeSet<StreamId>) {
         self.now = now;
-        for (_, stream) in self.open.iter_mut().filter(|it| wanted.contains(it.0)) {
+        for (_, stream) in self.open.iter_mut().filter(|(id, _)| wanted.contains(id)) {
             stream.used = now;
         }
         self.close_if(|it| now - it.used > KEEP_PARTIAL_TIME);

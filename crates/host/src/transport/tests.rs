@@ -53,14 +53,14 @@ impl Pair {
         }
     }
 
-    fn carry_out(&mut self, at: usize, effect: NetAction) {
+    fn carry_out(&mut self, at: usize, action: NetAction) {
         let other = |id| {
             self.connections
                 .iter()
                 .find(|it| it[at] == id)
                 .map(|it| it[1 - at])
         };
-        match effect {
+        match action {
             NetAction::Resolve(name) => {
                 let addresses = Ok(vec![name.parse().unwrap()]);
                 self.ends[at].handle(NetEvent::Resolved(name, addresses));
@@ -92,11 +92,11 @@ impl Pair {
     fn run(&mut self, ticks: usize) {
         for at in [0, 1].repeat(ticks) {
             self.ends[at].tick(MAX_TRANSPORT_TICK, &|_| true);
-            while let Some(report) = self.ends[at].next_event(&mut |_| true) {
-                self.events[at].push(report);
+            while let Some(event) = self.ends[at].next_event(&mut |_| true) {
+                self.events[at].push(event);
             }
-            for effect in Vec::from_iter(self.ends[at].actions()) {
-                self.carry_out(at, effect);
+            for action in Vec::from_iter(self.ends[at].actions()) {
+                self.carry_out(at, action);
             }
             self.ends[at].check_invariants();
         }
@@ -109,8 +109,8 @@ impl Pair {
             .for_each(|it| self.ends[0].send(self.ids[1], it.clone()));
         self.run(8);
         let mut arrived = Vec::new();
-        for report in self.events[1].drain(..) {
-            if let TransportEvent::Frame(from, frame) = report {
+        for event in self.events[1].drain(..) {
+            if let TransportEvent::Frame(from, frame) = event {
                 assert_eq!(from, self.ids[0]);
                 arrived.extend(Some(frame).filter(|it| *it != Frame::Ping));
             }
@@ -176,12 +176,12 @@ fn a_new_directory_stays_blank_if_another_new_one_calls() {
 
 #[test]
 fn a_host_gets_only_the_frames_that_it_knows() {
-    let sign = [Frame::SleepSignal(GroupId(2), SleepSignal::Awake)];
-    for (features, expected) in [(Features::ALL, &sign[..]), (Features::NONE, &[])] {
+    let signal = [Frame::SleepSignal(GroupId(2), SleepSignal::Awake)];
+    for (features, expected) in [(Features::ALL, &signal[..]), (Features::NONE, &[])] {
         let mut pair = Pair::new([1, 1], [Features::ALL, features]);
         pair.ends[1].send(pair.ids[0], Frame::Removed(GroupId(3)));
         assert_eq!(pair.send(&commands()), commands());
-        assert_eq!(pair.send(&sign), expected);
+        assert_eq!(pair.send(&signal), expected);
     }
 }
 

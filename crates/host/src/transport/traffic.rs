@@ -8,7 +8,7 @@ use metrics::{Gauge, Label, counter, gauge, histogram};
 use super::Transport;
 use super::channel::ChannelKind;
 use crate::event_log::LogLine;
-use crate::membership::{Features, HostId};
+use crate::membership::HostId;
 use crate::tuning::LOGGED_DELAY;
 
 /// No metric takes the round trips of a peer that is not a member.
@@ -24,21 +24,18 @@ pub(super) struct Measurements {
 }
 
 impl Transport {
-    /// Counts and logs the failure of a lane, with its probable cause. Call this before the lane forgets the link that has ended.
+    /// Counts and logs the failure of a channel, with its probable cause. Call this before the channel forgets the link that has ended.
     pub(super) fn log_failure(&mut self, to: HostId, kind: ChannelKind) {
         let peer = self.peers.entry(to).or_default();
         peer.measurements.failures += 1;
-        let (channel, broken) = (
-            &peer.channels[kind as usize],
-            LogLine::info("a connection has broken"),
-        );
-        // `has(Features::NONE)` is true if the handshake of the link was complete.
-        let line = match channel.has(Features::NONE) {
-            false => LogLine::debug("a connection cannot be opened"),
-            true if channel.has_stalled(self.connections.now) => {
-                broken.because("the peer no longer acknowledges its bytes")
-            }
-            true => broken.because("it was closed or reset"),
+        let channel = &peer.channels[kind as usize];
+        let broken = LogLine::info("a connection has broken");
+        let line = if !channel.is_open() {
+            LogLine::debug("a connection cannot be opened")
+        } else if channel.has_stalled(self.connections.now) {
+            broken.because("the peer no longer acknowledges its bytes")
+        } else {
+            broken.because("it was closed or reset")
         };
         self.event_log.record(line.host(to));
     }
@@ -50,7 +47,9 @@ impl Transport {
             usual_round_trip,
             ..
         } = &mut self.peers.entry(to).or_default().measurements;
-        round_trips.extend((round_trips.len() < MAX_ROUND_TRIPS).then_some(took));
+        if round_trips.len() < MAX_ROUND_TRIPS {
+            round_trips.push(took);
+        }
         let usual = usual_round_trip.unwrap_or(took);
         *usual_round_trip = Some(took.min((15 * usual + took) / 16));
         if took > 2 * usual + LOGGED_DELAY {

@@ -71,9 +71,10 @@ pub(crate) struct Hello {
     /// The features that other replicas have announced to the sender. A new host may never hear from a lost member.
     #[serde(default)]
     pub(crate) others: Vec<(HostId, Features)>,
-    /// The last recovery that the sender knows, and whether no host has ever sent data to its directory.
+    /// The last recovery that the sender knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fence: Option<HostFence>,
+    /// Whether no host has ever sent data to the directory of the sender.
     #[serde(default)]
     #[serde(rename = "is_blank")]
     pub(crate) has_no_history: bool,
@@ -156,7 +157,7 @@ pub(crate) enum Frame {
     SleepSignal(GroupId, SleepSignal),
     /// A message of `relay`.
     Relay(GroupId, Bytes),
-    /// A message of `checkup`.
+    /// A message of `health`.
     HealthCheck(Bytes),
     /// The clock of the sender, in milliseconds since 1970.
     Clock(u64),
@@ -202,7 +203,8 @@ pub(crate) struct Malformed;
 pub(crate) fn report_undecodable(sort: &str, from: Option<HostId>) {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     metrics::counter!("almadia_undecodable_messages").increment(1);
-    let (count, peer) = (COUNT.fetch_add(1, Relaxed) + 1, from.map(|it| it.0));
+    let count = COUNT.fetch_add(1, Relaxed) + 1;
+    let peer = from.map(|host| host.0);
     if count <= 16 || count.is_power_of_two() {
         tracing::warn!(
             sort,
@@ -243,10 +245,10 @@ pub(crate) fn read_frame(
     }
     buffer.advance(HEADER_BYTES);
     let content = buffer.split_to(length).freeze();
-    match crc32fast::hash(&content) == checksum {
-        true => Ok(Some(content)),
-        false => Err(Malformed),
+    if crc32fast::hash(&content) != checksum {
+        return Err(Malformed);
     }
+    Ok(Some(content))
 }
 
 /// Appends a [`Hello`] or an [`HelloAnswer`] as a frame.
@@ -264,7 +266,7 @@ impl Frame {
             Self::Commands(group, _) => (COMMANDS, group.0),
             Self::Removed(group) => (REMOVED, group.0),
             Self::Candidate(group, ..) => (CANDIDATE, group.0),
-            Self::Alive(life) => (ALIVE, life.last_write),
+            Self::Alive(keepalive) => (ALIVE, keepalive.last_write),
             Self::Ping => (PING, 0),
             Self::AckRequest => (ACK_REQUEST, 0),
             Self::SyncTime(micros) => (SYNC_TIME, micros),
@@ -302,8 +304,8 @@ impl Frame {
                 let json = serde_json::to_vec(&(replica, member)).expect("it is text");
                 out.put_slice(&json);
             }
-            Self::Alive(life) => {
-                let flags = [life.is_disk_full, life.is_ineligible, life.is_behind].map(u8::from);
+            Self::Alive(keepalive) => {
+                let flags = [keepalive.is_disk_full, keepalive.is_ineligible, keepalive.is_behind].map(u8::from);
                 out.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2);
             }
             Self::Needed(_, content)
@@ -453,7 +455,10 @@ pub(crate) fn in_parts<T>(
     let mut items = items.into_iter();
     std::iter::from_fn(move || {
         let (mut part, mut bytes) = (Vec::new(), 0);
-        while let Some(item) = (bytes < max_bytes).then(|| items.next()).flatten() {
+        while bytes < max_bytes {
+            let Some(item) = items.next() else {
+                break;
+            };
             bytes += size(&item) as u64;
             part.push(item);
         }

@@ -87,7 +87,7 @@ pub struct Formation {
     greetings: SortedMap<String, (Greeting, Tick)>,
     /// The addresses at which the same replica has answered as at another one, until it answers there again. Either a host has two
     /// addresses, or it has moved. In the second case, a plan would lack the host that has the old address now.
-    doubtful: BTreeSet<String>,
+    ambiguous: BTreeSet<String>,
     now: Tick,
     /// Whether the host may only join an existing cluster, and not form a new one.
     only_joins: bool,
@@ -106,7 +106,7 @@ impl Formation {
             greeting,
             random,
             greetings: SortedMap::new(),
-            doubtful: BTreeSet::new(),
+            ambiguous: BTreeSet::new(),
             now: Tick::START,
             only_joins: false,
             is_expected: false,
@@ -151,19 +151,19 @@ impl Formation {
         let replica = greeting.identity.replica;
         let greetings = &mut self.greetings;
         let earlier = greetings.insert(address.to_owned(), (greeting, self.now));
-        self.doubtful.remove(address);
+        self.ambiguous.remove(address);
         let all = greetings.iter();
         let same = all.filter(|(_, (other, _))| other.identity.replica == replica);
         if earlier.is_none_or(|(old, _)| old.identity.replica != replica)
             && same.clone().count() > 1
         {
-            self.doubtful.extend(same.map(|it| it.0.clone()));
+            self.ambiguous.extend(same.map(|(address, _)| address.clone()));
         }
     }
 
     /// Returns the addresses that have to answer again before this host plans a cluster.
-    pub(super) const fn doubtful(&self) -> &BTreeSet<String> {
-        &self.doubtful
+    pub(super) const fn ambiguous(&self) -> &BTreeSet<String> {
+        &self.ambiguous
     }
 
     /// Returns the next step of this host, based on the latest greetings.
@@ -175,7 +175,7 @@ impl Formation {
         let identities = self.hosts().map(|(at, host)| (at, &host.identity));
         let others = Vec::from_iter(identities.filter(|(_, host)| host.replica != me));
         let plans = |has_started| {
-            let hosts = others.iter().map(|it| it.1);
+            let hosts = others.iter().map(|&(_, host)| host);
             let hosts = hosts.filter(move |it| it.has_started == has_started);
             hosts.filter_map(|it| it.plan.as_ref())
         };
@@ -205,10 +205,12 @@ impl Formation {
             return self.plan();
         };
         let (stored, gone) = Self::support(&plan, me, &others);
+        let have_all_stored = stored + gone == plan.members.len();
+        planted!(TwoClusters => let have_all_stored = true);
         if !plan.is_majority(plan.members.len() - gone) {
             // The planned cluster can never start.
             self.store(None, false)
-        } else if stored + gone == plan.members.len() || planted!(TwoClusters) {
+        } else if have_all_stored {
             self.store(Some(plan), true)
         } else {
             Next::Wait(self.waiting())
@@ -239,7 +241,7 @@ impl Formation {
         let me = self.greeting.identity.replica;
         let is_first = self.hosts().all(|(_, host)| host.identity.replica >= me);
         let are_empty = self.hosts().all(|(_, host)| host.identity.plan.is_none());
-        if waiting != Waiting::ForOthers || !is_first || !are_empty || !self.doubtful.is_empty() {
+        if waiting != Waiting::ForOthers || !is_first || !are_empty || !self.ambiguous.is_empty() {
             return Next::Wait(waiting);
         }
         let members = self.hosts().map(|(address, host)| {

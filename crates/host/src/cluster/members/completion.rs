@@ -26,7 +26,7 @@ pub(super) struct MemberCall {
     /// The last entry of the first group when it had completed the change. Groups that are created later have the new members.
     completed_at: Option<LogIndex>,
     /// The number of ticks for which this host has been removed, and has had no news of an incomplete group.
-    blind_ticks: u64,
+    ticks_without_news: u64,
     /// The number of election timeouts in a row in which a placed group has needed the removed member.
     needed_periods: u8,
     pub(super) obstacle: Option<Obstacle>,
@@ -40,7 +40,7 @@ impl MemberCall {
             caller,
             reads: SortedMap::new(),
             completed_at: None,
-            blind_ticks: 0,
+            ticks_without_news: 0,
             needed_periods: 0,
             obstacle: None,
         }
@@ -53,13 +53,17 @@ impl MemberCall {
         placed: &dyn PlacedGroups,
     ) -> Option<RoleChange> {
         // The check runs once in an election timeout, and must succeed `NEEDED_PERIODS` times in a row on an up-to-date first group.
-        (groups.now() % ELECTION_TICKS == 0).then_some(())?;
-        let is_current = groups
-            .get(FIRST_GROUP)
-            .is_some_and(RunningGroup::is_current);
-        let back = withdrawal(&self.change, groups.wanted(), placed).filter(|_| is_current);
-        self.needed_periods = back.as_ref().map_or(0, |_| self.needed_periods + 1);
-        back.filter(|_| self.needed_periods >= NEEDED_PERIODS)
+        if groups.now() % ELECTION_TICKS != 0 {
+            return None;
+        }
+        let is_current = groups.get(FIRST_GROUP).is_some_and(RunningGroup::is_current);
+        let back = withdrawal(&self.change, groups.wanted(), placed);
+        if back.is_none() || !is_current {
+            self.needed_periods = 0;
+            return None;
+        }
+        self.needed_periods += 1;
+        if self.needed_periods >= NEEDED_PERIODS { back } else { None }
     }
 
     /// Returns the result of the call once all groups have completed its change, or it has failed. Otherwise records the obstacle, and
@@ -76,44 +80,47 @@ impl MemberCall {
         }
         if self.is_reversed(groups.wanted()) {
             // Another call for the same removal can have taken it back.
-            return Some(Err(match self.is_needed(groups.wanted(), placed) {
-                true => WriteError::TooFewHosts,
-                false => WriteError::Cancelled,
-            }));
+            if self.is_needed(groups.wanted(), placed) {
+                return Some(Err(WriteError::TooFewHosts));
+            }
+            return Some(Err(WriteError::Cancelled));
         }
         // No group can have a replica whose name the cluster has never recorded.
         let mut known = groups.wanted().members.known.values();
         let concerns_groups = self.change.add.is_some()
             || known.any(|it| Some(&it.name) == self.change.remove.as_ref());
-        // These are the groups on all hosts, including those that are closed here, but without the first one.
-        let listed = life_cycle.listed().clone();
-        let others = listed.into_iter().filter(|_| concerns_groups);
-        let (mut closed, mut incomplete, mut has_no_news) = (Vec::new(), Vec::new(), false);
-        for id in [FIRST_GROUP].into_iter().chain(others) {
+        // The list includes the groups that are closed on this host.
+        let mut ids = vec![FIRST_GROUP];
+        if concerns_groups {
+            ids.extend(life_cycle.listed().iter().copied());
+        }
+        let (mut closed, mut incomplete) = (Vec::new(), Vec::new());
+        let mut has_no_news = false;
+        for id in ids {
             let Some(group) = groups.get_mut(id) else {
                 self.reads.remove(&id);
-                closed.extend((!planted!(ClosedIgnored)).then_some(id.0));
+                planted!(ClosedIgnored => continue);
+                closed.push(id.0);
                 continue;
             };
             if !self.is_served_by(group) {
                 has_no_news |=
                     group.leader().is_none() || group.members().members() == [group.replica()];
-                // The group may sleep, so it is queued to be woken.
                 groups.queue_to_wake(id);
                 incomplete.push(id.0);
             }
         }
         // A removed host does not learn that such a group was deleted, or that the other hosts have completed the change.
-        let is_blind = groups.first()?.is_removed() && (!closed.is_empty() || has_no_news);
-        self.blind_ticks = if is_blind { self.blind_ticks + 1 } else { 0 };
-        if self.blind_ticks > NO_NEWS_TICKS {
+        let lacks_news = groups.first()?.is_removed() && (!closed.is_empty() || has_no_news);
+        self.ticks_without_news = if lacks_news { self.ticks_without_news + 1 } else { 0 };
+        if self.ticks_without_news > NO_NEWS_TICKS {
             return Some(Err(WriteError::Stopped));
         }
         self.obstacle = Some(match (closed.is_empty(), incomplete.is_empty()) {
             (true, true) if placed.is_ready_for(&self.change, &groups.wanted().members) => {
                 return Some(Ok(()));
             }
-            // Only placed groups remain. The catalog is the group that records where their replicas are.
+            // Only placed groups remain.
             (true, true) => Obstacle::Groups(vec![CATALOG.0]),
             (false, _) => Obstacle::ClosedGroups(closed),
             (true, false) => Obstacle::Groups(incomplete),
@@ -123,12 +130,11 @@ impl MemberCall {
 
     /// Returns whether this call only removes a member, and placed groups would have too few hosts without it.
     fn is_needed(&self, wanted: &Wanted, placed: &dyn PlacedGroups) -> bool {
-        let name = self.change.remove.as_ref();
-        name.filter(|_| self.change.add.is_none())
-            .is_some_and(|name| {
-                let others = wanted.members.wanted.iter().filter(|it| *it != name);
-                placed.needs(name, &others.filter(|it| wanted.stays(it)).collect())
-            })
+        let (None, Some(name)) = (&self.change.add, &self.change.remove) else {
+            return false;
+        };
+        let others = wanted.staying().filter(|other| *other != name);
+        placed.needs(name, &others.collect())
     }
 
     /// Returns whether a later change has undone this one: the added member is gone or has another role, or the removed one is wanted
@@ -143,14 +149,12 @@ impl MemberCall {
 
     /// Returns whether a group has completed the change, as far as this host knows.
     fn is_complete(&self, group: &RunningGroup) -> bool {
-        let (NamesChange { add, remove }, members) = (&self.change, group.members());
+        let NamesChange { add, remove } = &self.change;
+        let members = group.members();
         if group.is_removed() {
             return remove.is_some() && group.name(group.replica()) == *remove;
         }
-        let replicas = match self.is_learner {
-            true => members.learners(),
-            false => members.incoming(),
-        };
+        let replicas = if self.is_learner { members.learners() } else { members.incoming() };
         let has_name = |id, name| group.name(id).as_ref() == Some(name);
         let is_added = |name| replicas.iter().any(|&id| has_name(id, name));
         let is_other = |id, name: &String| group.name(id).is_some_and(|it| it != *name);
@@ -163,7 +167,7 @@ impl MemberCall {
     fn is_served_by(&mut self, group: &mut RunningGroup) -> bool {
         // The others may still need the vote of this replica, until they too know that its removal is committed.
         let is_confirmed = group.is_member() || group.is_removed();
-        let is_confirmed = is_confirmed || planted!(RemovalUnconfirmed);
+        planted!(RemovalUnconfirmed => let is_confirmed = true);
         let is_complete = self.is_complete(group) && is_confirmed;
         if group.id() != FIRST_GROUP {
             return (group.is_removed() || self.has_read(group)) && is_complete;
@@ -176,7 +180,8 @@ impl MemberCall {
 
     /// Returns whether a read of the group has ended since the change was requested. If there is no such read, begins one.
     fn has_read(&mut self, group: &mut RunningGroup) -> bool {
-        let (id, read) = (group.id(), self.reads.get_mut(&group.id()));
+        let id = group.id();
+        let read = self.reads.get_mut(&id);
         match read.map(|it| it.as_mut().map(Receiver::try_recv)) {
             Some(None | Some(Ok(Ok(_)))) => return self.reads.insert(id, None).is_some(),
             Some(Some(Err(TryRecvError::Empty))) => {}

@@ -24,12 +24,17 @@ impl MemberChanges {
         groups: &mut Groups,
         transport: &Transport,
     ) -> Option<String> {
+        if self.naming == Naming::Correct {
+            return None;
+        }
         // Earlier entries may contain an earlier name.
-        let first = groups
-            .get(FIRST_GROUP)
-            .filter(|it| self.naming != Naming::Correct && it.is_current())?;
-        let (wanted, me) = (groups.wanted(), first.replica());
-        let old = first.name(me).filter(|_| first.takes_part(me))?;
+        let first = groups.get(FIRST_GROUP).filter(|first| first.is_current())?;
+        let me = first.replica();
+        if !first.takes_part(me) {
+            return None;
+        }
+        let old = first.name(me)?;
+        let wanted = groups.wanted();
         let address = transport
             .address(first.member_host())
             .cloned()

@@ -68,32 +68,39 @@ fn of_other_groups(
     life_cycle: &LifeCycle,
     storage: &Storage,
 ) -> Vec<PendingChange> {
-    let (me, voters) = (first.replica(), first.members().incoming());
+    let me = first.replica();
+    let voters = first.members().incoming();
     // The key says whether a replica has to be added or removed. The value lists the groups in which that is still to do.
     let mut differences: SortedMap<(bool, NodeId), Vec<u64>> = SortedMap::new();
     for group in groups
         .with_unsettled_members()
         .filter(|it| !it.is_removed())
     {
-        let own = group.members().incoming();
-        let lacking = voters.iter().filter(|it| !own.contains(it));
-        let surplus = own.iter().filter(|it| !voters.contains(it));
-        let all = lacking
-            .map(|&it| (true, it))
-            .chain(surplus.map(|&it| (false, it)));
+        let mut note = |is_addition, replica| {
+            differences.entry((is_addition, replica)).or_default().push(group.id().0);
+        };
         // A removed host learns of no further changes of the first group.
-        let all = all.filter(|_| !first.is_removed());
-        for key in all.chain(first.is_removed().then_some((false, me))) {
-            differences.entry(key).or_default().push(group.id().0);
+        if first.is_removed() {
+            note(false, me);
+            continue;
+        }
+        let own = group.members().incoming();
+        for &lacking in voters.iter().filter(|id| !own.contains(id)) {
+            note(true, lacking);
+        }
+        for &surplus in own.iter().filter(|id| !voters.contains(id)) {
+            note(false, surplus);
         }
     }
     // Closed groups can delay this host too. A removed host waits for those in which it has entries. Any other host waits for the groups
     // from before its joining in which it has none. `listed` lacks the first group, which `groups` includes.
     let are_all_open = !life_cycle.has_placement() && life_cycle.listed().len() < groups.len();
-    let mut closed: Vec<GroupId> = match first.is_removed() {
-        _ if are_all_open => Vec::new(),
-        true => life_cycle.listed().iter().copied().collect(),
-        false => life_cycle.earlier_groups().iter().copied().collect(),
+    let mut closed: Vec<GroupId> = if are_all_open {
+        Vec::new()
+    } else if first.is_removed() {
+        life_cycle.listed().iter().copied().collect()
+    } else {
+        life_cycle.earlier_groups().iter().copied().collect()
     };
     closed.retain(|&id| !groups.contains(id) && storage.has_entries(id) == first.is_removed());
     let closed = Vec::from_iter(closed.into_iter().map(|it| it.0));
@@ -103,7 +110,7 @@ fn of_other_groups(
     let open = differences.into_iter().rev();
     let all = closed
         .into_iter()
-        .chain(open.map(|it| (it.0, Obstacle::Groups(it.1))));
+        .chain(open.map(|(change, ids)| (change, Obstacle::Groups(ids))));
     let describe =
         |((is_addition, id), obstacle)| Some(pending(&first.name(id)?, is_addition, obstacle));
     all.filter_map(describe).collect()
@@ -116,7 +123,8 @@ fn of_first_group(
     neighbors: &Neighbors,
     placed: &dyn PlacedGroups,
 ) -> Vec<PendingChange> {
-    let (roles, mut all) = (wanted.roles(), Vec::new());
+    let roles = wanted.roles();
+    let mut all = Vec::new();
     let members = first.members().members().into_iter();
     let joined: BTreeSet<String> = members.filter_map(|id| first.name(id)).collect();
     // A draining member was removed, but placed groups may still have replicas on it.
@@ -131,10 +139,7 @@ fn of_first_group(
     let voters: BTreeMap<String, u64> = first.voters().collect();
     let missing = Vec::from_iter(wanted.iter().filter(|it| !voters.contains_key(*it)));
     for &name in &missing {
-        let obstacle = match joined.contains(name) {
-            true => Obstacle::CatchingUp,
-            false => Obstacle::HostMissing,
-        };
+        let obstacle = if joined.contains(name) { Obstacle::CatchingUp } else { Obstacle::HostMissing };
         all.push(pending(name, true, obstacle));
     }
     for name in voters.keys().filter(|it| !wanted.contains(*it)) {

@@ -24,10 +24,10 @@ fn hang(pool: &ThreadPool<Job>, queue: u64) -> Sender<()> {
     end
 }
 
-/// Relieves the pool for this number of milliseconds, or until a job reports.
+/// Lets the pool replace its busy threads for this number of milliseconds, or until a job reports.
 fn next(pool: &ThreadPool<Job>, results: &Receiver<u64>, limit: usize) -> Option<u64> {
     (0..limit).find_map(|_| {
-        pool.relieve();
+        pool.replace_busy_threads();
         sleep(Duration::from_millis(1));
         results.try_recv().ok()
     })
@@ -53,7 +53,7 @@ fn the_jobs_of_each_queue_run_in_order() {
             1 => pool.send(queue, job),
             _ => {
                 pool.send(queue, job);
-                pool.relieve();
+                pool.replace_busy_threads();
                 yield_now();
             }
         }

@@ -49,20 +49,16 @@ impl OwnCertificate {
             now,
             self.provider.signature_verification_algorithms.all,
         )?;
-        // If the certificate covers none of the names, the error is that of the first name.
-        match names
-            .first()
-            .filter(|_| !names.iter().any(|it| self.covers(it)))
-        {
-            Some(name) => self.verify_name(name),
-            None => Ok(()),
+        if names.iter().any(|name| self.covers(name)) {
+            return Ok(());
         }
+        // The certificate covers none of the names, so the error is that of the first one.
+        names.first().map_or(Ok(()), |name| self.verify_name(name))
     }
 
     /// Returns the time of the expiry if it is near. The certificate must be valid now.
     pub(super) fn near_expiry(&self, now: UnixTime) -> Option<humantime::Rfc3339Timestamp> {
         let now = UNIX_EPOCH + Duration::from_secs(now.as_secs());
-        // A certificate needs renewal when less than 14 days and less than a sixth of its lifetime remain.
         let near = self.chain.iter().filter(|it| pem::needs_renewal(it, now));
         let expiries = near.filter_map(pem::expiry).filter(|it| *it >= now);
         // The file can contain certificates that the verification does not need.

@@ -104,34 +104,31 @@ fn tidy(bytes: &[u8]) -> String {
 
 /// Explains why a PEM file has no usable `wanted` item. The text of `error` can quote a private key, so the result does not contain it.
 fn describe(error: &Error, wanted: &str) -> String {
-    match matches!(error, Error::NoItemsFound) {
-        true => format!(
-            "the file contains no {wanted} in the PEM format, whose first line begins with `-----BEGIN`"
-        ),
-        false => {
+    if matches!(error, Error::NoItemsFound) { format!(
+            "the file contains no {wanted} in the PEM format, whose first line begins with `-----BEGIN`")
+            } else {
             format!("the {wanted} is cut or damaged. Copy the file again, with its line breaks")
-        }
-    }
+            }
 }
 
 /// Returns at least one certificate.
 pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(tidy(bytes).as_bytes()).collect();
-    all.and_then(|it| {
-        Some(it)
-            .filter(|it| !it.is_empty())
-            .ok_or(Error::NoItemsFound)
-    })
-    .map_err(|it| describe(&it, "certificate"))
+    match all {
+        Ok(all) if all.is_empty() => Err(describe(&Error::NoItemsFound, "certificate")),
+        Ok(all) => Ok(all),
+        Err(error) => Err(describe(&error, "certificate")),
+    }
 }
 
 /// Returns the first private key in the content of a PEM file.
 pub(super) fn key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let text = tidy(bytes);
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
-        match text.contains("ENCRYPTED") {
-            true => "the key is encrypted. Remove its password with `openssl pkey`".to_owned(),
-            false => describe(&error, "private key"),
+        if text.contains("ENCRYPTED") {
+            "the key is encrypted. Remove its password with `openssl pkey`".to_owned()
+        } else {
+            describe(&error, "private key")
         }
     })
 }

@@ -8,9 +8,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 /// A socket that never raises `SIGPIPE`, which can end the process. rustls writes vectors, and only a plain write suppresses the signal.
-pub(super) struct Quiet(pub(super) TcpStream);
+pub(super) struct NoSigpipe(pub(super) TcpStream);
 
-impl AsyncRead for Quiet {
+impl AsyncRead for NoSigpipe {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -20,7 +20,7 @@ impl AsyncRead for Quiet {
     }
 }
 
-impl AsyncWrite for Quiet {
+impl AsyncWrite for NoSigpipe {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

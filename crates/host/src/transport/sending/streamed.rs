@@ -1,7 +1,6 @@
 //! The transfers whose bytes come from a [stream](crate::transport::streams).
 //!
-//! A stream is a snapshot that the state machine produces during the transfer, without a file. A job first *captures* the state, which
-//! yields its position and a reader. After `SendError::NoStream`, the next attempt uses a file.
+//! A job first captures the state, which yields its position and a reader. After `SendError::NoStream`, the next attempt uses a file.
 
 use std::io;
 
@@ -20,23 +19,20 @@ fn no_stream(reason: &str) -> SendError {
 const HANGS: &str = "the reader of the state machine stands still";
 
 impl Sending {
-    /// Begins a transfer whose receiver has accepted the link. Fails it if the receiver does not support streams (`is_known`), or if the
-    /// reader hangs.
+    /// Begins a transfer whose receiver has accepted the link. Fails it if the receiver does not support streams, or if the reader hangs.
     pub(super) fn begin_stream(
         &mut self,
         id: StreamId,
-        is_known: bool,
+        is_supported: bool,
         connections: &mut Connections,
     ) {
-        match is_known {
-            false => self.fail_stream(
-                id,
-                no_stream("the other host runs an earlier release"),
-                connections,
-            ),
+        if !is_supported {
+            self.fail_stream(id, no_stream("the other host runs an earlier release"), connections);
+        } else if self.streams.hangs(id) {
             // Each further job would take another thread.
-            true if self.streams.hangs(id) => self.fail_stream(id, no_stream(HANGS), connections),
-            true => self.continue_streams(connections),
+            self.fail_stream(id, no_stream(HANGS), connections);
+        } else {
+            self.continue_streams(connections);
         }
     }
 
@@ -83,7 +79,7 @@ impl Sending {
         while !active.is_empty() {
             // All transfers get the same share.
             let has_allowance = self.allowance > 0;
-            active.retain(|&it| self.send_next(it, has_allowance, connections).is_some());
+            active.retain(|&(link, id)| self.send_next(link, id, has_allowance, connections).is_some());
         }
     }
 
@@ -91,31 +87,35 @@ impl Sending {
     /// `has_allowance` says whether the rate limit allows one.
     fn send_next(
         &mut self,
-        (link, id): (Link, StreamId),
+        link: Link,
+        id: StreamId,
         has_allowance: bool,
         connections: &mut Connections,
     ) -> Option<()> {
         let transfer = self.transfers.get_mut(&link)?;
         if transfer.stage == SendStage::Capturing {
             // Until the state is captured, `head` starts that job and returns `None`. The real position then replaces the placeholder.
-            let (head, offer) = (self.streams.head(id)?, &mut transfer.offer);
+            let head = self.streams.head(id)?;
+            let offer = &mut transfer.offer;
             offer.message.body = Body::InstallSnapshot(Box::new(head.snapshot.clone()));
             offer.last_child = head.last_child;
             let mut header = offer.header(UNKNOWN_SIZE);
             header.put_u64_le(id.0);
             connections.send(link, header.freeze());
             transfer.stage = SendStage::AwaitsOffset;
-            transfer.extend(connections.now);
+            transfer.restart_timeout(connections.now);
         }
         let has_room = has_allowance
             && transfer.has_credit()
             && connections.unsent_bytes(link) <= self.chunk_bytes;
-        (transfer.stage == SendStage::Content && has_room).then_some(())?;
+        if transfer.stage != SendStage::Content || !has_room {
+            return None;
+        }
         let chunk = self.streams.next_chunk(id)?;
         self.allowance -= chunk.content_bytes as i64;
         transfer.done_bytes += chunk.content_bytes;
-        // The chunk without content is the last one, and carries the checksum.
-        transfer.send(link, (chunk.bytes, chunk.content_bytes == 0), connections);
+        let is_last = chunk.content_bytes == 0;
+        transfer.send(link, chunk.bytes, is_last, connections);
         Some(())
     }
 
