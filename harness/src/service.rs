@@ -366,10 +366,10 @@ fn run_for_user(seed: u64, sort: Sort, upgrade: Upgrade, code: Code<'_>) -> Tota
         Some(_) => Plan::for_engine(&mut dice),
         None => Plan::for_user(&mut dice, sort, upgrade, matches!(code, Code::Placed(_))),
     };
-    let repetition = format!("pass the seeds {seed}..{}", seed + 1);
+    let how_to_repeat = format!("pass the seeds {seed}..{}", seed + 1);
     run(
         World::new(dice, plan, code),
-        (seed, &repetition),
+        (seed, &how_to_repeat),
         world::run,
     )
     .0
@@ -378,7 +378,7 @@ fn run_for_user(seed: u64, sort: Sort, upgrade: Upgrade, code: Code<'_>) -> Tota
 /// Makes a run. If it fails, adds its events and the way to repeat it to the message.
 fn run(
     mut world: World<'_>,
-    (seed, repetition): (u64, &str),
+    (seed, how_to_repeat): (u64, &str),
     steps: impl FnOnce(&mut World<'_>),
 ) -> (Totals, Pairs) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| steps(&mut world))) {
@@ -388,7 +388,7 @@ fn run(
             .unwrap_or("a check has failed");
         let events = world.cluster.events.join("\n");
         panic!(
-            "{message}\n\nThe events of seed {seed}:\n{events}\n\nTo repeat this run, {repetition}"
+            "{message}\n\nThe events of seed {seed}:\n{events}\n\nTo repeat this run, {how_to_repeat}"
         );
     }
     let mut totals = world.cluster.finish();
@@ -410,10 +410,10 @@ pub fn check_world(seed: u64, selection: &Selection) -> (Totals, Pairs) {
     let mut dice = Dice::new(seed);
     let plan = Plan::draw(&mut dice, selection).or_database(seed);
     bootstrap::check(seed);
-    let repetition = format!("run `{}`", selection.command(seed));
+    let how_to_repeat = format!("run `{}`", selection.command(seed));
     let (mut totals, mut pairs) = run(
         World::new(dice, plan, Code::Own),
-        (seed, &repetition),
+        (seed, &how_to_repeat),
         world::run,
     );
     if seed % 4 == 3 && *selection == Selection::default() {
@@ -435,10 +435,10 @@ pub fn check_world(seed: u64, selection: &Selection) -> (Totals, Pairs) {
 pub fn check_collision(seed: u64) -> (Totals, Pairs) {
     let (mut dice, aim) = (Dice::new(seed), Aim::of(seed));
     let plan = Plan::aimed(&mut dice, aim).or_database(seed);
-    let repetition = format!("run `almadia-harness host --collisions --seeds 1 --from {seed}`");
+    let how_to_repeat = format!("run `almadia-harness host --collisions --seeds 1 --from {seed}`");
     run(
         World::new(dice, plan, Code::Own),
-        (seed, &repetition),
+        (seed, &how_to_repeat),
         |it| world::collide(it, aim),
     )
 }

@@ -1,4 +1,4 @@
-//! The programs that run beside a host for as long as it does: watchers, and runners of effects. Like the clients, they have only a
+//! The clients that run beside a host for as long as it does: watchers, and runners of effects. Like the other clients, they have only a
 //! [`Console`].
 
 use std::cell::RefCell;
@@ -19,10 +19,10 @@ use super::history::{History, Point};
 use super::operator::{Operator, find_placed};
 use super::transactions::Database;
 
-/// The kind of the calls of residents. They need not return.
+/// The kind of the calls of background clients. They need not return.
 pub(crate) const BACKGROUND_CALL: &str = "resident";
 
-/// The residents of one process.
+/// The background clients of one process.
 #[derive(Clone, Default)]
 pub(crate) struct BackgroundClients {
     /// The last answer of each running watch.
@@ -130,7 +130,7 @@ impl BackgroundClients {
     }
 }
 
-/// Starts the residents that do not run. Each member watches half of the groups.
+/// Starts the background clients that do not run. Each member watches half of the groups.
 pub(crate) fn start(operator: &Operator, console: &mut Console<'_, '_>) {
     for &at in &operator.members {
         let Some(application) = console.application(at).filter(|it| !it.is_leaving) else {

@@ -87,7 +87,7 @@ pub(crate) struct CallId {
 
 /// Something that has happened. A `usize` is a machine, and a `u64` is a group.
 pub(crate) enum Record {
-    /// An engine has returned its effects.
+    /// An engine has returned its actions.
     Polled(usize),
     /// An engine has passed committed entries to a job.
     Applying(usize, u64),
@@ -341,7 +341,7 @@ impl Checks {
             Record::RestoreFailed(at, error) => {
                 restores.check_error(view, (causes, replicas), at, &error)
             }
-            Record::MetRestore(name, harm) => assert_eq!(harm, None, "{name} is being restored"),
+            Record::MetRestore(name, damage) => assert_eq!(damage, None, "{name} is being restored"),
             _ => unreachable!("`process` takes the others"),
         }
     }

@@ -63,7 +63,7 @@ impl Clients {
     }
 
     /// Returns the time at which the caller gives up. Most callers wait for as long as it takes.
-    fn time_limit(&mut self, now: Time) -> Time {
+    fn draw_deadline(&mut self, now: Time) -> Time {
         if !(self.has_timeouts && self.dice.chance(200)) {
             return Time::MAX;
         }
@@ -153,7 +153,7 @@ impl Clients {
             }
             Signal::Record(Record::Wrote(call, result, is_reused))
         };
-        let (now, limit) = (console.now(), self.time_limit(console.now()));
+        let (now, limit) = (console.now(), self.draw_deadline(console.now()));
         console.record(Record::Began(call));
         if let Some(found) = find_placed(operator, console, at, group) {
             if limit < Time::MAX {
@@ -239,7 +239,7 @@ impl Clients {
             .dice
             .chance(300)
             .then(|| key(console.next_number(), KEY_TIME, u64::MAX));
-        // A repetition has the same command, so a strict call must never fail.
+        // A retry has the same command, so a strict call must never fail.
         let is_strict = !console.settings().lacks_features();
         let key = key.map(|it| Key {
             is_strict: is_strict && it.name.len() % 2 == 0,
@@ -272,7 +272,7 @@ impl Clients {
         } else {
             u64::MAX
         };
-        let limit = self.time_limit(console.now());
+        let limit = self.draw_deadline(console.now());
         console.record(Record::Began(call));
         if let Some(placed) = find_placed(operator, console, at, group) {
             let question = console.question(at, group, &mut self.dice);

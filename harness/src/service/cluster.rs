@@ -1,7 +1,7 @@
 //! The simulated cluster: machines with disks and clocks, the network between them, and the processes of their hosts.
 //!
 //! The cluster takes the place of the runtime of `almadia-host`. It runs the shipped engine and the shipped handles, carries out their
-//! effects, and runs their jobs at random times. It makes no calls, and breaks nothing by itself except for crashes within jobs.
+//! actions, and runs their jobs at random times. It makes no calls, and breaks nothing by itself except for crashes within jobs.
 //!
 //! * `machine` contains the state of a machine and the settings of a run. `network` and `disk` carry and store bytes.
 //! * `process` starts and ends hosts, and `jobs` drives them. `handle` hides the type of a state machine.
@@ -68,7 +68,7 @@ pub(crate) struct Cluster<'a> {
     /// The milliseconds by which the true time has jumped.
     jumps: Arc<AtomicI64>,
     event_queue: BTreeMap<(Time, u64), ScheduledEvent>,
-    /// The source of the numbers of happenings, runs, directories and writes.
+    /// The source of the numbers of events, runs, directories and writes.
     pub(crate) counter: u64,
     pub(crate) machines: Vec<Machine>,
     pub(crate) network: Network,
@@ -92,7 +92,7 @@ pub(crate) struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// Creates machines, of which those in the list of the climate are about to form a cluster.
+    /// Creates machines, of which those in the list of the configuration are about to form a cluster.
     pub(crate) fn new(dice: Dice, config: ClusterConfig, machines: usize, code: Code<'a>) -> Self {
         let mut cluster = Self {
             code,
@@ -321,10 +321,10 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    pub(crate) fn carry_out(&mut self, process: ProcessId, effect: NetAction) {
+    pub(crate) fn carry_out(&mut self, process: ProcessId, action: NetAction) {
         let is_expired = self.now < self.machines[process.machine].expired_until;
         let expired = is_expired.then(|| "the certificate has expired".to_owned());
-        match effect {
+        match action {
             NetAction::Resolve(address) => {
                 assert!(
                     self.lookups.insert((process, address.clone())),
@@ -373,7 +373,7 @@ impl<'a> Cluster<'a> {
             .map(|it| it.injector.fingerprint.load(Relaxed));
         self.totals.fingerprint = (self.network.fingerprint + disks.sum::<u64>()) % (1 << 32);
         let facts = self.history.lock();
-        (self.totals.timers, self.totals.links) = (facts.duties, facts.links);
+        (self.totals.timers, self.totals.links) = (facts.timers_fired, facts.links);
         (self.totals.answers, self.totals.effects) = (facts.answers, facts.effects.len() as u64);
         self.totals
     }

@@ -61,7 +61,7 @@ pub(crate) enum Fault {
     BlockedPort,
 }
 
-/// The faults that a storm draws, with their weights. Those of the user's code follow in [`Fault::passing`].
+/// The faults that a fault phase draws, with their weights. Those of the user's code follow in [`Fault::passing`].
 const PASSING: [(Fault, u64); 19] = [
     (Fault::Crash, 18),
     (Fault::Outage, 9),
@@ -188,7 +188,7 @@ impl Fault {
         )
     }
 
-    /// Returns whether a storm can draw this fault at any time.
+    /// Returns whether a fault phase can draw this fault at any time.
     pub(crate) const fn is_frequent(self) -> bool {
         !self.is_loss() && !matches!(self, Self::WrongClock | Self::StuckTimer)
     }
@@ -310,7 +310,7 @@ impl Faults {
     }
 
     /// Records that a fault lasts until this time.
-    pub(crate) fn mark(&mut self, fault: Fault, until: Time) {
+    pub(crate) fn record_active(&mut self, fault: Fault, until: Time) {
         self.has_struck |= fault != Fault::LostCluster;
         self.active.push((fault, until));
     }
@@ -407,7 +407,7 @@ impl Faults {
             ),
         });
         if fault.has_effect(&cluster.config) {
-            self.mark(fault, until);
+            self.record_active(fault, until);
         }
         // An old copy could be restarted until it looks new.
         if !cluster.machines[at].is_old_copy {
@@ -621,7 +621,7 @@ impl Faults {
             0 if self.is_enabled(Fault::ClockJump) => {
                 let longest = [SECOND, 30 * SECOND, 600 * SECOND][self.dice.position(3)];
                 cluster.jump(self.dice.below(longest));
-                self.mark(Fault::ClockJump, cluster.now + SECOND / 2);
+                self.record_active(Fault::ClockJump, cluster.now + SECOND / 2);
             }
             // Only one machine ever has a wrong clock, so every majority of several members contains a correct one.
             1 | 2
@@ -633,7 +633,7 @@ impl Faults {
                 cluster.note(format_args!("the clock of a is wrong by {error} ms"));
                 cluster.machines[0].clock_error.store(error, Relaxed);
                 cluster.totals.wrong_clocks += 1;
-                self.mark(Fault::WrongClock, cluster.now + SECOND);
+                self.record_active(Fault::WrongClock, cluster.now + SECOND);
             }
             _ => {}
         }

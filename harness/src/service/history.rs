@@ -43,7 +43,7 @@ pub(crate) struct Facts {
     pub(crate) comparison: Option<(IsSame, bool)>,
     /// The results that the old program of an upgrade has encoded.
     pub(crate) old_results: BTreeSet<Bytes>,
-    /// For services: the descriptions of the commands by their numbers, and the extremes of the stamps.
+    /// For services: the descriptions of the commands by their numbers, and the extremes of the timestamps.
     pub(crate) texts: BTreeMap<u64, String>,
     pub(crate) latest_time: u64,
     pub(crate) lowest_version: Option<u32>,
@@ -53,7 +53,7 @@ pub(crate) struct Facts {
     /// The numbers of the commands of splits.
     pub(crate) splitting: BTreeSet<u64>,
     /// The number of timers that have fired.
-    pub(crate) duties: u64,
+    pub(crate) timers_fired: u64,
     /// The id of the command of each effect that a handler has received.
     pub(crate) effects: BTreeMap<EffectId, u64>,
     /// The number of the answers of all watches.
@@ -148,7 +148,7 @@ pub(crate) struct Order {
     healed: usize,
     /// The length of the longest branch when the cluster has healed after the last of them.
     healed_length: u64,
-    /// The end of a branch that the last recovery has cut, as long as no further command has begun a new one.
+    /// The end of a branch that the last recovery has truncated, as long as no further command has begun a new one.
     dropped_tip: Option<Point>,
     pub(crate) is_service: bool,
     /// Whether the group begins with a copy of another one, and the number of commands in this copy.
@@ -304,7 +304,7 @@ impl Facts {
                     result: result.clone(),
                 },
             ) {
-                Ok(()) => return self.duties += u64::from(number == 0 && result != NOTHING),
+                Ok(()) => return self.timers_fired += u64::from(number == 0 && result != NOTHING),
                 Err(violation) => violation,
             },
         };

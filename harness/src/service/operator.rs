@@ -88,7 +88,7 @@ pub(crate) enum Task {
 }
 
 impl Task {
-    /// Each task with its chance in each step of a storm, in thousandths.
+    /// Each task with its chance in each step of a fault phase, in thousandths.
     pub(crate) const ALL: [(Self, u64); 31] = [
         (Self::CreateGroup, 10),
         (Self::CloseGroup, 10),
@@ -146,7 +146,7 @@ pub(crate) struct Operator {
     pub(crate) rollout: Rollout,
     procedure: Option<Procedure>,
     pub(crate) has_begun_recovery: bool,
-    /// The directories that a recovery has not surveyed. It excludes those that have joined during its call.
+    /// The directories that are missing from the inventory of a recovery. It excludes those that have joined during its call.
     pub(crate) not_in_inventory: BTreeSet<u64>,
     /// Whether closed groups stay closed for their whole time, and failed ones often wait.
     pub(crate) reacts_slowly: bool,

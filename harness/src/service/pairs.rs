@@ -73,7 +73,7 @@ const RARE: [&str; 9] = [
     "restore group",
 ];
 
-/// A fault and an operation that seldom or never meet in a storm, with the sort of all groups.
+/// A fault and an operation that seldom or never meet in a fault phase, with the sort of all groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Aim {
     pub(crate) fault: Fault,
@@ -145,7 +145,7 @@ fn possible() -> impl Iterator<Item = Pair> {
 
 impl Pairs {
     /// Records an overlap in this run.
-    pub(crate) fn mark(&mut self, fault: Fault, operation: &'static str, group: (Home, Sort)) {
+    pub(crate) fn record(&mut self, fault: Fault, operation: &'static str, group: (Home, Sort)) {
         let pair = (fault, operation, group);
         if !self.0.contains_key(&pair) && is_possible(&pair) {
             self.0.insert(pair, 1);

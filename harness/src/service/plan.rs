@@ -122,7 +122,7 @@ pub(crate) struct Plan {
     pub(crate) tasks: BTreeSet<Task>,
     /// Whether the operator takes a healthy status for a sign that placed groups are complete. Otherwise, it also asks for a report.
     pub(crate) trusts_status: bool,
-    /// Whether some calls of the clients have a time limit.
+    /// Whether some calls of the clients have a timeout.
     pub(crate) has_timeouts: bool,
     /// Whether the run has to end with the recovery of the cluster.
     pub(crate) has_recovery: bool,
@@ -139,7 +139,7 @@ pub(crate) struct Plan {
     pub(crate) has_fixed_rate_clients: bool,
     /// The cluster of a scenario about load.
     pub(crate) load_variant: u64,
-    /// Whether links, disks and state machines have a finite speed during the storms.
+    /// Whether links, disks and state machines have a finite speed during the fault phases.
     pub(crate) has_finite_resources: bool,
 }
 
@@ -359,7 +359,7 @@ impl Plan {
         if self.is_placed() && dice.chance(500) {
             let config = &mut self.config;
             (config.has_weights, config.has_sizes) = (true, dice.chance(800));
-            // With the usual period, a storm would end before the first move.
+            // With the usual period, a fault phase would end before the first move.
             config.limits.meter_ticks = [4, 7][dice.position(2)];
         }
     }

@@ -1,34 +1,36 @@
 //! The runs with fixed steps. Each checks one property that holds only without other faults, or a race that random faults seldom
-//! reach.
+//! reach. `crates/host/tests/situations.rs` relies on some of them for situations that only one of many thousand random runs reaches.
 //!
 //! A scenario is a function that drives the world, with the help of `steps`. All checks of the world apply to it. `table.rs` gives
 //! each scenario its name, and a test with this name.
 
 mod balance;
 mod checksums;
-mod checkups;
+mod clocks;
+mod compatibility;
 mod damage;
 mod databases;
-mod deceptions;
-mod following;
+mod disk_space;
 mod groups;
-mod growth;
-mod keys;
-mod large;
+mod health;
+mod idempotency_keys;
+mod large_cluster;
 mod leaders;
 mod load;
-mod measures;
 mod members;
+mod name_reuse;
+mod network_paths;
+mod new_groups;
+mod partitions;
 mod placement;
-mod promises;
-mod rarities;
+mod polling;
 mod readiness;
 mod recoveries;
 mod restores;
+mod returning_hosts;
 mod services;
 mod sleep;
 mod snapshots;
-mod space;
 mod splits;
 mod starts;
 mod steps;
@@ -36,7 +38,8 @@ mod storage;
 mod transport;
 mod unhealthy_hosts;
 mod upgrades;
-mod waiting;
+mod voters;
+mod watches_and_effects;
 
 use super::cluster::{SECOND, SMALL_LOG_BYTES};
 use super::code::{Code, Sort, Upgrade};
@@ -138,7 +141,7 @@ impl Scenario {
                 quiet_world(seed, 3, sort, |plan| plan.config.upgrade = upgrade)
             }
         };
-        let repetition = format!(
+        let how_to_repeat = format!(
             "run `almadia-harness host --scenario {} --seeds 1 --from {seed}`",
             self.name
         );
@@ -148,7 +151,7 @@ impl Scenario {
                 world.heal();
             }
         };
-        run(world, (seed, &repetition), steps).0
+        run(world, (seed, &how_to_repeat), steps).0
     }
 }
 
@@ -160,12 +163,12 @@ impl Scenario {
 #[must_use]
 pub fn check_large_cluster(seed: u64, hosts: usize, groups: usize) -> Totals {
     assert!((6..=200).contains(&hosts), "use 6 to 200 hosts");
-    let (world, repetition) = (
+    let (world, how_to_repeat) = (
         quiet_world(seed, 3, Sort::Memory, |_| {}),
         format!("pass the seed {seed}"),
     );
-    run(world, (seed, &repetition), |world| {
-        large::run_large(world, hosts, groups)
+    run(world, (seed, &how_to_repeat), |world| {
+        large_cluster::run_large(world, hosts, groups)
     })
     .0
 }
@@ -174,18 +177,18 @@ pub fn check_large_cluster(seed: u64, hosts: usize, groups: usize) -> Totals {
 /// leader, or `None` if this does not happen within 1000 ticks. Here, an election timeout has 10 ticks.
 #[must_use]
 pub fn ticks_until_leadership_moves(seed: u64) -> Option<usize> {
-    measures::time_until_leadership_moves(&mut quiet_world(seed, 3, Sort::Memory, |_| {}))
+    leaders::time_until_leadership_moves(&mut quiet_world(seed, 3, Sort::Memory, |_| {}))
 }
 
 /// Makes the disks of all hosts full, and crashes the leader. Returns whether the cluster still answers reads after that.
 #[must_use]
 pub fn reads_with_full_disks(seed: u64) -> bool {
-    measures::reads_with_full_disks(&mut quiet_world(seed, 3, Sort::Memory, |_| {}))
+    disk_space::reads_with_full_disks(&mut quiet_world(seed, 3, Sort::Memory, |_| {}))
 }
 
 /// Replaces a member of a cluster, and then crashes all members of the new membership. Returns whether they still know this
 /// membership after their restart.
 #[must_use]
 pub fn remembers_change_of_members(seed: u64) -> bool {
-    measures::remembers_change(&mut quiet_world(seed, 3, Sort::Memory, |_| {}))
+    members::remembers_change(&mut quiet_world(seed, 3, Sort::Memory, |_| {}))
 }

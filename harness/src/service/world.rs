@@ -1,15 +1,16 @@
 //! The world holds the parts of a run together, and lets the time pass.
 //!
 //! One step lets one thing happen in the cluster. The world then passes the [`Signal`]s of the cluster on: observations go to the
-//! checks, and results of calls to the operator. `random`, `permanent_faults`, `disasters`, `returning_hosts`, `late_hosts`, `names` and `collisions` decide when clients
+//! checks, and results of calls to the operator. `random`, `permanent_faults`, `disasters`, `network_paths`, `returning_hosts`, `late_hosts`, `name_reuse` and `collisions` decide when clients
 //! call, faults begin and the operator gets tasks. `overlaps` counts which of them meet.
 //! `offline_tasks` runs the programs that prepare a directory.
 
 mod collisions;
 mod disasters;
 mod late_hosts;
-mod names;
+mod name_reuse;
 mod offline_tasks;
+mod network_paths;
 mod overlaps;
 mod permanent_faults;
 mod random;
@@ -245,7 +246,7 @@ impl<'a> World<'a> {
     fn wait_for_end(&mut self, failure: &str, remaining: impl Fn(&Self) -> Option<String>) {
         let mut limit = self.now() + HEALING_TIME;
         while let Some(remaining) = remaining(self) {
-            // Under a lasting overload of all hosts, a new replica stays behind. So few clients cause this only with cramped limits.
+            // Under a lasting overload of all hosts, a new replica stays behind. So few clients cause this only with low limits.
             let is_late = self.plan.has_fixed_rate_clients && self.now() + HEALING_TIME / 2 > limit;
             if is_late && checks::is_newcomer_outrun(self.view()) {
                 (self.plan.has_fixed_rate_clients, limit) = (false, self.now() + HEALING_TIME);

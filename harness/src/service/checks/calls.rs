@@ -53,7 +53,7 @@ pub(crate) struct Split {
     pub(crate) is_aborted: bool,
 }
 
-/// Returns whether the result of a service shows that its command was applied, and was not taken for a repetition.
+/// Returns whether the result of a service shows that its command was applied, and was not taken for a duplicate.
 pub(super) fn is_applied(result: &[u8]) -> bool {
     result.first() != Some(&REPEATED)
 }

@@ -17,7 +17,7 @@ use crate::service::operator::has_outside_cause;
 #[derive(Default)]
 pub(super) struct Disasters {
     attempts: BTreeMap<Option<u64>, usize>,
-    surveys: BTreeMap<Option<u64>, InventoryStart>,
+    inventories: BTreeMap<Option<u64>, InventoryStart>,
 }
 
 /// The cluster when a recovery has begun to ask the hosts.
@@ -50,7 +50,7 @@ impl Disasters {
             view.handle(at, FIRST)
                 .is_none_or(|it| matches!(it.status().state, State::Waiting(_)))
         };
-        let survey = InventoryStart {
+        let inventory = InventoryStart {
             time: view.cluster.now,
             is_repeated: causes.is_recovered,
             has_newcomer: view.cluster.running().any(|(at, _)| is_new(at)),
@@ -59,7 +59,7 @@ impl Disasters {
             is_splitting: group.is_some_and(|it| is_splitting(view, it)),
             has_majority: group.is_some_and(|it| has_majority(view, replicas, it)),
         };
-        self.surveys.insert(group, survey);
+        self.inventories.insert(group, inventory);
     }
 
     pub(super) fn note_attempt(&mut self, group: Option<u64>) {
@@ -74,7 +74,7 @@ impl Disasters {
     /// Checks that a host that has stopped `HostBuilder::recover` with its answer can have sent one.
     pub(super) fn check_answer(&self, view: View<'_, '_>, at: usize, host: &str) {
         assert!(
-            host == name(at) || self.surveys[&None].may_answer(view, host),
+            host == name(at) || self.inventories[&None].may_answer(view, host),
             "a recovery takes {host} for running, but it is dead"
         );
     }
@@ -92,7 +92,7 @@ impl Disasters {
     ) {
         let is_listed = |host| view.operator.placed.listed.contains(host);
         // The call can end after the healing.
-        let survey = self.surveys.get(&group);
+        let inventory = self.inventories.get(&group);
         let is_possible = match error {
             RecoveryError::Host(host, reason) => {
                 machine(view, host).is_some_and(|it| is_unhealthy(view, it))
@@ -100,14 +100,14 @@ impl Disasters {
             }
             RecoveryError::DoesNotAnswer(host) => causes.may_be_silent(view, at, host),
             RecoveryError::StillAnswers(host) => {
-                is_listed(host) && survey.is_some_and(|it| it.may_answer(view, host))
+                is_listed(host) && inventory.is_some_and(|it| it.may_answer(view, host))
             }
             RecoveryError::UnknownMember(host) => {
                 let is_known = |it: usize| {
                     it != at && causes.was_member(it) && !view.operator.removed_lately.contains(&it)
                 };
                 // A new directory or an old copy lacks members.
-                let knows_all = survey.is_some_and(|it| !it.is_repeated)
+                let knows_all = inventory.is_some_and(|it| !it.is_repeated)
                     && causes.has_same_directory(view, at)
                     && !view.cluster.machines[at].is_damaged;
                 is_listed(host) && !(knows_all && machine(view, host).is_some_and(is_known))
@@ -117,7 +117,7 @@ impl Disasters {
             RecoveryError::Superseded => self.has_rivals(),
             RecoveryError::OutdatedPlan(reason) => {
                 self.has_rivals()
-                    || survey.is_some_and(|it| {
+                    || inventory.is_some_and(|it| {
                         it.has_newcomer
                             || has_disturbance(view, it.time)
                             || reason.contains("lose more") && it.have_groups_changed(view)
@@ -143,7 +143,7 @@ impl Disasters {
         (at, group): (usize, u64),
         error: &PlacementError,
     ) {
-        let (Some(name), Some(survey)) = (replicas.name(group), self.surveys.get(&Some(group)))
+        let (Some(name), Some(inventory)) = (replicas.name(group), self.inventories.get(&Some(group)))
         else {
             return;
         };
@@ -157,19 +157,19 @@ impl Disasters {
                 causes.may_fail(view)
             }
             PlacementError::Group(_, reason) if reason.contains("split off") => {
-                survey.is_splitting || is_splitting(view, group)
+                inventory.is_splitting || is_splitting(view, group)
             }
             PlacementError::Group(_, reason) if reason.contains("still has a majority") => {
-                survey.has_majority
+                inventory.has_majority
                     || has_majority(view, replicas, group)
                     || view.operator.placed.doomed.contains(name)
             }
             PlacementError::Member(member, reason) if reason.starts_with("still answers") => {
-                view.operator.placed.listed.contains(member) && survey.may_answer(view, member)
+                view.operator.placed.listed.contains(member) && inventory.may_answer(view, member)
             }
             PlacementError::NoMajority => {
-                has_disturbance(view, survey.time.saturating_sub(RECONNECTION_TIME))
-                    || survey.broken.contains(&at)
+                has_disturbance(view, inventory.time.saturating_sub(RECONNECTION_TIME))
+                    || inventory.broken.contains(&at)
                     || !has_cluster_majority(view, causes, at)
             }
             _ => return Attempt::new("recover", at, name).check(view, causes, error),
@@ -182,7 +182,7 @@ impl Disasters {
 }
 
 impl InventoryStart {
-    /// Returns whether a host has run during the survey, or its last messages can have arrived late.
+    /// Returns whether a host has run during the inventory, or its last messages can have arrived late.
     fn may_answer(&self, view: View<'_, '_>, host: &str) -> bool {
         machine(view, host).is_some_and(|at| {
             let machine = &view.cluster.machines[at];

@@ -12,7 +12,7 @@ use crate::service::history::ADVICE;
 /// The default of `max_clock_offset`, and the error that the drift of the clocks adds to the estimates of a leader, in milliseconds.
 pub(crate) const MAX_OFFSET: u64 = 1000 + 1000;
 
-/// Returns whether a new host waits for its data, while the limits are cramped and most hosts have a full log.
+/// Returns whether a new host waits for its data, while the limits are low and most hosts have a full log.
 pub(crate) fn is_newcomer_outrun(view: View<'_, '_>) -> bool {
     let hosts = view.cluster.running();
     let statuses =
@@ -159,27 +159,27 @@ fn of_service(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Opt
     view.operator
         .sort_of(group)
         .filter(|&it| it == Sort::Service)?;
-    let agenda = view.handle(at, group)?.read_stale(Observed::agenda).ok()?;
+    let schedule = view.handle(at, group)?.read_stale(Observed::agenda).ok()?;
     // Until then, each host has the first state of its own program. Hosts of an earlier release store none.
-    if agenda.first_state.is_some() && !view.cluster.config.lacks_features() {
+    if schedule.first_state.is_some() && !view.cluster.config.lacks_features() {
         return Some("the first state is not stored".to_owned());
     }
-    of_schedule(view, &agenda, status.version)
+    of_schedule(view, &schedule, status.version)
 }
 
 /// Returns what the timers, the keys or the version of a replica of a service still lack.
 pub(super) fn of_schedule(
     view: View<'_, '_>,
-    agenda: &ServiceSchedule,
+    schedule: &ServiceSchedule,
     version: Option<u32>,
 ) -> Option<String> {
     let (cluster, members) = (view.cluster, view.operator.members.iter());
     let lowest = members.map(|&it| cluster.program(it).version()).min()?;
     assert!(
-        agenda.passed <= cluster.now / MILLISECOND * 1020 / 1000 + 1,
+        schedule.passed <= cluster.now / MILLISECOND * 1020 / 1000 + 1,
         "keys age faster than the fastest clock runs"
     );
-    if agenda
+    if schedule
         .timer
         .as_ref()
         .is_some_and(|it| it.0 < cluster.true_time() - MAX_OFFSET)

@@ -12,7 +12,7 @@ use crate::service::cluster::{FIRST, SECOND, Time, name};
 
 /// Hosts have to notice each problem within this time. The longest one that they state is five election timeouts.
 const DETECTION_TIME: Time = 10 * SECOND;
-/// A replica can fail at the end of that time, after it has done its duty. The status shows this within this time.
+/// A replica can fail at the end of that time, after it has applied its commands. The status shows this within this time.
 const STATUS_DELAY: Time = SECOND;
 
 #[derive(Default)]
@@ -39,7 +39,7 @@ fn claims_health(view: View<'_, '_>) -> bool {
     let (cluster, placed) = (view.cluster, &view.operator.placed);
     let is_accepted =
         |it: &Finding| matches!(it, Finding::Problem(it) if view.operator.accepts(it));
-    // A sick member has to show a problem of its own, because programs can also read only the status.
+    // An unhealthy member has to show a problem of its own, because programs can also read only the status.
     let is_harmless = |it: &Finding| is_accepted(it) || matches!(it, Finding::SickMember(_));
     let is_healthy = |&at: &usize| {
         view.handle(at, FIRST).is_some_and(|host| {
@@ -65,16 +65,16 @@ impl Health {
             self.claim = None;
             return;
         }
-        let (since, duties) = self
+        let (since, expectations) = self
             .claim
-            .get_or_insert_with(|| (view.cluster.now, duties(view, replicas)));
+            .get_or_insert_with(|| (view.cluster.now, expectations(view, replicas)));
         // The operator knows which groups it has closed or adopted. Such a group can also lack a leader on the other hosts.
         let is_open = |group| {
             let mut members = view.operator.members.iter();
             !view.operator.placed.adopting.contains(&group)
                 && members.all(|&at| view.handle(at, group).is_some())
         };
-        duties.retain(|it| match it.replica {
+        expectations.retain(|it| match it.replica {
             Replica::OnMachine(at) => {
                 view.operator.members.contains(&at)
                     && !view.operator.is_deleting(it.group)
@@ -90,20 +90,20 @@ impl Health {
         if now + STATUS_DELAY < end {
             return;
         }
-        duties.retain_mut(|duty| {
-            let ExpectedProgress { group, count, .. } = *duty;
-            let at = match duty.replica {
+        expectations.retain_mut(|expected| {
+            let ExpectedProgress { group, count, .. } = *expected;
+            let at = match expected.replica {
                 Replica::OnMachine(at) => Some(at),
                 Replica::Placed(id) => replicas.home(view, (group, id)),
             };
             let progress = at.and_then(|at| view.progress(at, group));
             if progress >= Some(count) {
-                duty.fulfilled = Some(now);
+                expected.fulfilled = Some(now);
                 return now < end;
             }
             let cause = || shortfall(view, replicas, view.faults.permanent());
             assert!(
-                now < end || duty.fulfilled.is_some_and(|it| now < it + STATUS_DELAY),
+                now < end || expected.fulfilled.is_some_and(|it| now < it + STATUS_DELAY),
                 "the cluster has called itself healthy for {} s, but a replica of group {group} on {:?} has only {progress:?} of {count} commands{}{}",
                 DETECTION_TIME / SECOND,
                 at.map(name),
@@ -112,14 +112,14 @@ impl Health {
             );
             true
         });
-        if now >= end && duties.is_empty() {
+        if now >= end && expectations.is_empty() {
             self.claim = None;
         }
     }
 }
 
-fn duties(view: View<'_, '_>, replicas: &Replicas) -> Vec<ExpectedProgress> {
-    let duty = |group, replica| ExpectedProgress {
+fn expectations(view: View<'_, '_>, replicas: &Replicas) -> Vec<ExpectedProgress> {
+    let expected = |group, replica| ExpectedProgress {
         group,
         replica,
         count: view.best_progress(group).unwrap_or(0),
@@ -139,7 +139,7 @@ fn duties(view: View<'_, '_>, replicas: &Replicas) -> Vec<ExpectedProgress> {
     });
     on_all
         .chain(placed)
-        .map(|(group, replica)| duty(group, replica))
+        .map(|(group, replica)| expected(group, replica))
         .collect()
 }
 

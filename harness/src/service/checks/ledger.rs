@@ -18,7 +18,7 @@ use super::{CallId, View};
 use crate::service::cluster::{Machine, name};
 use crate::service::operator::CATALOG;
 
-/// The groups by their [eras](AwakeReplica::cluster_and_fence) and their ids. After a recovery of the cluster, a group without any copy begins again.
+/// The groups by their [clusters and fences](AwakeReplica::cluster_and_fence) and their ids. After a recovery of the cluster, a group without any copy begins again.
 #[derive(Default)]
 pub(super) struct Ledger(BTreeMap<([u64; 2], u64), GroupLedger>);
 

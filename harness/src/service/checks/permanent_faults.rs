@@ -48,7 +48,7 @@ fn is_hit(view: View<'_, '_>, hits: &[Hit], at: usize, group: u64) -> bool {
         .map(|it| &it.application);
     // All groups of a host depend on the first one. A host that shuts down waits for a call that hangs.
     let is_leaving = application.is_none_or(|it| it.is_leaving);
-    // Together with other faults, one cut can divide the remaining majority.
+    // Together with other faults, one partial partition can divide the remaining majority.
     let stops =
         |hit: &&Hit| hit.at == at && (hit.fault != Fault::PartialPartition || hits.len() > 1);
     hits.iter()
@@ -62,14 +62,14 @@ fn is_at_partition(view: View<'_, '_>, hits: &[Hit], at: usize, voters: &[usize]
         let mut partitions = hits.iter().filter(|it| it.fault == Fault::PartialPartition);
         partitions.any(|it| [it.at, it.other].contains(&at))
     };
-    // Earlier releases do not notice a cut, and further faults can stop the voters between its ends.
+    // Earlier releases do not notice a partial partition, and further faults can stop the voters between its ends.
     let is_avoided = hits.len() == 1
         && !view.cluster.config.lacks_features()
         && voters.iter().any(|&it| !is_end(it));
     is_end(at) && !is_avoided
 }
 
-/// Returns whether no third host can pass on the calls of a machine at the end of a cut.
+/// Returns whether no third host can pass on the calls of a machine at the end of a partial partition.
 fn is_cut_off(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
     let mut partitions = hits
         .iter()
@@ -81,7 +81,7 @@ fn is_cut_off(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
     })
 }
 
-/// Returns whether a machine reports that it cannot look up groups, because of a cut that an earlier release does not notice.
+/// Returns whether a machine reports that it cannot look up groups, because of a partial partition that an earlier release does not notice.
 fn lacks_catalog(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
     let waits = |it: &Problem| matches!(it, Problem::CallsWait { group: CATALOG, .. });
     view.cluster.config.lacks_features()
@@ -152,7 +152,7 @@ fn of_group_on_all_hosts(view: View<'_, '_>, hits: &[Hit], group: u64) -> Option
 
 fn has_majority(view: View<'_, '_>, hits: &[Hit], group: u64, homes: &[Option<usize>]) -> bool {
     let works = |at: usize| !is_hit(view, hits, at, group);
-    // The two ends of a cut cannot vote together.
+    // The two ends of a partial partition cannot vote together.
     let is_voter = |at| homes.contains(&Some(at)) && works(at);
     let divides =
         |it: &Hit| it.fault == Fault::PartialPartition && is_voter(it.at) && is_voter(it.other);

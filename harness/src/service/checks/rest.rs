@@ -47,8 +47,8 @@ fn of_services(view: View<'_, '_>) -> Option<String> {
         let group = replica.group;
         let is_service = cluster.history.lock().group(group).is_service;
         let schedules = cluster.machines[at].injector.schedules();
-        let agenda = schedules.get(&group).filter(|_| is_service)?;
-        let reason = of_schedule(view, agenda, Some(agenda.version))?;
+        let schedule = schedules.get(&group).filter(|_| is_service)?;
+        let reason = of_schedule(view, schedule, Some(schedule.version))?;
         Some(format!("{reason}: group {group} on {}", name(at)))
     })
 }

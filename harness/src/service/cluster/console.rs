@@ -52,7 +52,7 @@ pub(crate) enum OfflineTask {
     Restore(Vec<u8>),
     /// The first part of `HostBuilder::cluster_restore`.
     RestoreCluster(Rc<BackupFile>),
-    /// Its repetition after a crash.
+    /// Its retry after a crash.
     RepeatRestore(Rc<BackupFile>),
 }
 
@@ -139,7 +139,7 @@ impl<'c, 'a> Console<'c, 'a> {
         &mut self.0.totals
     }
 
-    /// Returns the place at which residents record what they have seen.
+    /// Returns the place at which background clients record what they have seen.
     pub(crate) fn history(&self) -> History {
         self.0.history.clone()
     }
@@ -203,7 +203,7 @@ impl<'c, 'a> Console<'c, 'a> {
         self.0.wake_now(at);
     }
 
-    /// Drops the oldest call with one of these kinds, as a caller with a time limit does. Returns whether there was one.
+    /// Drops the oldest call with one of these kinds, as a caller with a timeout does. Returns whether there was one.
     pub(crate) fn give_up(&mut self, at: usize, kinds: &[&str]) -> bool {
         let Some(running) = &mut self.0.machines[at].running else {
             return false;

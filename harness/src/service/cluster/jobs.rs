@@ -130,7 +130,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Passes the waiting events to an engine, and carries out its effects.
+    /// Passes the waiting events to an engine, and carries out its actions.
     pub(super) fn wake(&mut self, id: ProcessId) {
         let (now, clock, paused_until) = (
             self.now,
@@ -154,9 +154,9 @@ impl Cluster<'_> {
             self.poll_calls(id);
             return self.wake_at(id, end);
         }
-        while let Some(effect) = self.process(id).and_then(|it| it.engine.poll(clock)) {
-            match effect {
-                Action::Net(effect) => self.carry_out(id, effect),
+        while let Some(action) = self.process(id).and_then(|it| it.engine.poll(clock)) {
+            match action {
+                Action::Net(action) => self.carry_out(id, action),
                 Action::Run(job) => self.add_job(id, job),
             }
         }

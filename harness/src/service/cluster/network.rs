@@ -20,7 +20,7 @@ pub(crate) const FOREVER: Time = Time::MAX / 2;
 
 /// The size of the buffers of the system, in bytes. A stream that is closed loses what does not fit into them.
 const BUFFER_BYTES: usize = 8 << 10;
-/// A stream delivers its bytes in pieces of at most this size.
+/// A stream delivers its bytes in chunks of at most this size.
 const CHUNK_BYTES: usize = 4 << 10;
 /// A machine with a wrong MTU loses the packets with more bytes than this.
 const SMALL_BYTES: usize = 1400;

@@ -1,4 +1,4 @@
-//! The defects of the user's code on one machine.
+//! Injects faults into the user's code and into the files of one machine.
 //!
 //! Jobs run on the thread of the simulator, so a call cannot really hang. It marks its job instead. The cluster then holds back
 //! everything that this job reports afterwards, and the later jobs of its queue, until the defect ends.
@@ -100,10 +100,10 @@ pub(crate) struct FaultInjector {
     /// How the program deviates from the others, and the only group in which it does.
     program_bug: Mutex<(ProgramBug, Option<u64>)>,
     /// If set, `verify` compares the snapshots followed by this byte, as data that the state machines have chosen.
-    mark: Mutex<Option<u8>>,
+    verify_suffix: Mutex<Option<u8>>,
     /// The key, the group and the number of commands of each state machine that exists.
     instances: Mutex<Vec<[u64; 3]>>,
-    /// The last agenda of the service of each group.
+    /// The last schedule of the service of each group.
     schedules: Mutex<BTreeMap<u64, ServiceSchedule>>,
     /// The number of its pending effects.
     effects: Mutex<BTreeMap<u64, usize>>,
@@ -135,8 +135,8 @@ impl FaultInjector {
         locked(&self.program_bug)
     }
 
-    pub(crate) fn mark(&self) -> MutexGuard<'_, Option<u8>> {
-        locked(&self.mark)
+    pub(crate) fn verify_suffix(&self) -> MutexGuard<'_, Option<u8>> {
+        locked(&self.verify_suffix)
     }
 
     pub(crate) fn schedules(&self) -> MutexGuard<'_, BTreeMap<u64, ServiceSchedule>> {

@@ -1,7 +1,7 @@
 //! The wrapper around the state machines of all hosts. It reports to the history, and fails when its machine has a defect.
 //!
 //! The wrapper stores its [`Point`] in the history in front of snapshots and positions. It also adds padding to snapshots, so that even
-//! a tiny state needs a transfer in several pieces.
+//! a tiny state needs a transfer in several chunks.
 
 use std::any::Any;
 use std::io::{self, Cursor, Read};
@@ -27,19 +27,19 @@ use crate::storage::Place as _;
 const POINT_BYTES: usize = 16;
 
 /// Returns the bytes with which the command with this number begins. They identify it in a log.
-const fn mark_of(number: u64) -> [u8; 8] {
+const fn prefix_of(number: u64) -> [u8; 8] {
     (number ^ u64::from_le_bytes(*b"\0\0\0write")).to_le_bytes()
 }
 
 /// Returns whether the data of an entry contains the command with this number.
 pub(crate) fn contains_command(data: &[u8], number: u64) -> bool {
-    data.windows(8).any(|it| it == mark_of(number))
+    data.windows(8).any(|it| it == prefix_of(number))
 }
 
 /// Encodes a command: its number, the command of the state machine under test, and padding.
 pub(crate) fn encode(number: u64, command: &[u8], padding: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(12 + command.len() + padding);
-    bytes.put_slice(&mark_of(number));
+    bytes.put_slice(&prefix_of(number));
     bytes.put_u32_le(command.len() as u32);
     bytes.put_slice(command);
     bytes.put_bytes(b'.', padding);
@@ -49,7 +49,7 @@ pub(crate) fn encode(number: u64, command: &[u8], padding: usize) -> Vec<u8> {
 /// The commands that a leader adds by itself have the number 0.
 fn decode<'a>(command: &Command<'a>) -> (u64, Command<'a>) {
     let mut data = command.data;
-    let number = u64::from_le_bytes(mark_of(data.get_u64_le()));
+    let number = u64::from_le_bytes(prefix_of(data.get_u64_le()));
     let length = data.get_u32_le() as usize;
     (number, Command::new(command.index, &data[..length]))
 }
@@ -72,7 +72,7 @@ pub(crate) struct Observed {
     subject: Box<dyn Subject>,
     pub(crate) has_disk: bool,
     pub(crate) point: Point,
-    /// The time in the last stamp.
+    /// The time in the last timestamp.
     time: u64,
     pub(super) group: u64,
     /// The key of this state machine in the list of its [`FaultInjector`].
@@ -352,19 +352,19 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
         self.0.subject.leave_cluster();
     }
 
-    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Timestamp>) -> Result<(), String> {
-        if let Some(Timestamp { time, version, .. }) = stamp {
+    fn prepare(&mut self, command: &Command<'_>, timestamp: Option<Timestamp>) -> Result<(), String> {
+        if let Some(Timestamp { time, version, .. }) = timestamp {
             let mut facts = self.0.history.lock();
             facts.latest_time = facts.latest_time.max(time);
             facts.lowest_version = Some(facts.lowest_version.map_or(version, |it| it.min(version)));
         }
-        self.0.time = stamp.map_or(0, |it| it.time);
+        self.0.time = timestamp.map_or(0, |it| it.time);
         self.0.injector.enter(self.0.group);
-        self.0.subject.prepare(&decode(command).1, stamp)
+        self.0.subject.prepare(&decode(command).1, timestamp)
     }
 
     fn agenda(&self) -> ServiceSchedule {
-        let agenda = self.0.agenda();
+        let schedule = self.0.agenda();
         if let Some(program) = &self.0.program {
             let copy = program.copy(self.0.state());
             self.0
@@ -376,15 +376,15 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
         self.0
             .injector
             .schedules()
-            .insert(self.0.group, agenda.clone());
+            .insert(self.0.group, schedule.clone());
         if let Some(outbox) = outbox_of(self.0.state()) {
             let injector = &self.0.injector;
             injector.effects().insert(self.0.group, outbox.len());
         }
-        let timer = agenda
+        let timer = schedule
             .timer
             .map(|(time, command)| (time, command.map(|it| encode(0, &it, 0).into())));
-        ServiceSchedule { timer, ..agenda }
+        ServiceSchedule { timer, ..schedule }
     }
 
     fn apply_now(&mut self, command: &Command<'_>) -> Option<Bytes> {
@@ -469,10 +469,10 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
     }
 
     fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
-        let Some(mark) = self.0.injector.mark().or(self.0.has_checksums.then_some(0)) else {
+        let Some(verify_suffix) = self.0.injector.verify_suffix().or(self.0.has_checksums.then_some(0)) else {
             return self.0.count_error(self.0.subject.data_to_verify());
         };
-        Ok(Some(Box::new(self.save()?.chain(Cursor::new([mark])))))
+        Ok(Some(Box::new(self.save()?.chain(Cursor::new([verify_suffix])))))
     }
 
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
@@ -562,7 +562,7 @@ impl Read for LateReader {
             return Err(io::ErrorKind::Interrupted.into());
         }
         self.injector.enter(self.group);
-        // Each read takes simulated time, so a reader with tiny pieces would be very slow.
+        // Each read takes simulated time, so a reader with tiny chunks would be very slow.
         let mut limited = self.reader.by_ref().take(buffer.len() as u64);
         let count = |_: &_| _ = self.injector.disk_errors.fetch_add(1, Relaxed);
         let length = limited.read_to_end(&mut self.read).inspect_err(count)?;

@@ -24,7 +24,7 @@ pub(crate) trait Subject: Send + Sync {
     fn restore_stream(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
     fn rules(&self) -> Option<ServiceHooks>;
     fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String>;
-    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Timestamp>) -> Result<(), String>;
+    fn prepare(&mut self, command: &Command<'_>, timestamp: Option<Timestamp>) -> Result<(), String>;
     fn agenda(&self) -> ServiceSchedule;
     fn leave_cluster(&mut self);
     fn wants_streams(&self) -> bool;
@@ -87,8 +87,8 @@ impl<M: Machine> Subject for M {
         Machine::begin_with(self, first_state)
     }
 
-    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Timestamp>) -> Result<(), String> {
-        Machine::prepare(self, command, stamp)
+    fn prepare(&mut self, command: &Command<'_>, timestamp: Option<Timestamp>) -> Result<(), String> {
+        Machine::prepare(self, command, timestamp)
     }
 
     fn agenda(&self) -> ServiceSchedule {

@@ -92,7 +92,7 @@ impl Faults {
             return self.use_old_copy(cluster, at);
         }
         if matches!(loss, Fault::LostDirectory | Fault::LostReplicas) {
-            self.mark(loss, until);
+            self.record_active(loss, until);
             cluster.totals.replaced += 1;
             return cluster.wipe(at);
         }
@@ -107,7 +107,7 @@ impl Faults {
         let Some(file) = any_file(cluster, &mut self.dice, at, extensions) else {
             return;
         };
-        self.mark(loss, until);
+        self.record_active(loss, until);
         cluster.machines[at].is_damaged = true;
         if loss == Fault::MissingFile {
             cluster.note(format_args!("{} loses {file}", name(at)));
@@ -131,7 +131,7 @@ impl Faults {
                 && !it.starts_with("0010000000000000")
         });
         if let Some(file) = files.get(self.dice.position(files.len())) {
-            self.mark(Fault::DamagedSnapshot, cluster.now + 2 * SECOND);
+            self.record_active(Fault::DamagedSnapshot, cluster.now + 2 * SECOND);
             cluster.machines[at].is_damaged = true;
             flip_bit(cluster, &mut self.dice, at, file);
             if self.dice.chance(700) {
@@ -162,7 +162,7 @@ impl Faults {
             .as_ref()
             .is_some_and(|it| it.id.run > taken)
         {
-            self.mark(Fault::OldCopy, cluster.now + 2 * SECOND);
+            self.record_active(Fault::OldCopy, cluster.now + 2 * SECOND);
             put_back(cluster, at, disk);
         }
     }
@@ -174,7 +174,7 @@ impl Faults {
         loss: Fault,
         machines: impl IntoIterator<Item = usize>,
     ) {
-        self.mark(loss, cluster.now + 8 * SECOND);
+        self.record_active(loss, cluster.now + 8 * SECOND);
         for at in machines {
             cluster.note(format_args!("{} is lost", name(at)));
             cluster.end_process(at, false);

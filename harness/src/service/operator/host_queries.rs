@@ -1,4 +1,4 @@
-//! The questions of the operator about a whole host.
+//! The queries of the operator about a whole host.
 
 use std::collections::BTreeMap;
 

@@ -45,7 +45,7 @@ pub(crate) struct Placing {
     recent_calls: BTreeMap<(&'static str, String), usize>,
     /// The number of the deletions of each name that were not refused.
     pub(super) deletions: BTreeMap<String, usize>,
-    /// The time between two reports, if the operator asks for them. While it is not patient, it then also ends a pause of the planner.
+    /// The time between two reports, if the operator asks for them. Unless it reacts slowly, it then also ends a pause of the planner.
     pub(crate) report_period: Option<Time>,
     pub(super) next_report: Time,
     /// The last report, and the time at which its call began.

@@ -233,7 +233,7 @@ impl Operator {
                     group.clone(),
                     is_missing().await.then_some("is missing on a ready host"),
                 ),
-                // This call lasts as long as the restore, so it must leave room for the other visits.
+                // This call lasts as long as the restore, so it must leave room for the other calls.
                 3 if open_calls < 2 && host.ready_all().await.is_ok() => Record::MetRestore(
                     group.clone(),
                     is_missing()

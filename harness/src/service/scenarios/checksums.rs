@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use almadia_host::host_engine::Features;
 use almadia_host::{ChecksumFault, UnreadyGroup, Verification};
+use almadia_host::host_engine::Features;
 
-use super::growth::split_slowly;
+use super::new_groups::split_slowly;
 use super::placement::{begin_with_group, leader_and_followers};
 use super::unhealthy_hosts::hang;
 use super::upgrades::install;
@@ -14,8 +14,8 @@ use crate::service::code::{Defect, FailureMode, Hook, Sort};
 use crate::service::operator::{Listing, compare_all};
 use crate::service::world::World;
 
-fn choose(world: &World<'_>, at: usize, mark: Option<u8>) {
-    *world.cluster.machines[at].injector.mark() = mark;
+fn choose(world: &World<'_>, at: usize, verify_suffix: Option<u8>) {
+    *world.cluster.machines[at].injector.verify_suffix() = verify_suffix;
 }
 
 fn verify_on(world: &mut World<'_>, at: usize, group: u64) -> Verification {

@@ -19,7 +19,7 @@ const PASS: Time = 30 * SECOND;
 enum Damage {
     /// Changes the byte at this offset.
     Change(u64),
-    /// Cuts the file to this size.
+    /// The value is the new size.
     Truncate(u64),
     Remove,
     BadSector,

@@ -2,9 +2,11 @@
 
 use almadia_host::{Divergence, OpenError, Problem, State, WriteError};
 
+use super::placement::{restart, use_group};
 use super::steps::NEXT_COMMAND_PANICS;
 use crate::service::cluster::{Call, FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal};
-use crate::service::code::{Defect, FailureMode, Hook, PANIC};
+use crate::service::code::{Defect, FailureMode, Hook, PANIC, ProgramBug};
+use crate::service::faults::Fault;
 use crate::service::operator::{Group, Operator};
 use crate::service::world::World;
 
@@ -247,4 +249,47 @@ pub(super) fn a_panic_at_a_position_is_reported(world: &mut World<'_>) {
         matches!(world.status(0, group).state, State::Failed(error) if error.contains(PANIC))
     });
     world.next_look = world.cluster.now;
+}
+
+/// Only a cut-off host has asked for the group. For the operator, this looks like a group that the recovery has forgotten.
+pub(super) fn a_deletion_waits_for_a_host_that_opens_its_group(world: &mut World<'_>) {
+    world.wait_until_healthy();
+    world
+        .faults
+        .lose_machines(&mut world.cluster, Fault::LostMajority, 1..3);
+    world.operate(|operator, console| operator.recover(console, [1, 2].into(), false));
+    world.wait_until_healthy();
+    world.cluster.network.isolate(2, FOREVER);
+    world.operator.broken = Some(2);
+    world.pass(3 * SECOND);
+    world.operate(|operator, console| operator.create_group(console, false));
+    let id = world.operator.group_ids()[1];
+    (0..2).for_each(|at| world.set_presence(at, id, Presence::Opening));
+    world.look();
+    world.operator.delete_group(id);
+    world.pass(2 * SECOND);
+    (0..2).for_each(|at| world.set_presence(at, id, Presence::Closed(FOREVER)));
+    world.operator.broken = None;
+    world.heal();
+    assert!(world.operator.deleted.contains_key(&id));
+}
+
+/// The old program pauses in the first group, before the deletion.
+pub(super) fn a_deleted_group_does_not_open_after_a_rollback(world: &mut World<'_>) {
+    world.cluster.config.max_log_bytes = None;
+    let group = world.second_group();
+    (0..20).for_each(|_| use_group(world, 0, FIRST));
+    world.operator.delete_group(group);
+    world.wait_until_healthy();
+    world.checks.hosts.expects_alarms = true;
+    *world.cluster.machines[0].injector.program_bug() = (ProgramBug::Old, Some(FIRST));
+    restart(world, 0);
+    let machine = world.state_machine(0, group);
+    let opened = world.call_on(0, "complete", |it| async move {
+        it.group(group, machine).await.is_ok()
+    });
+    world.pass(5 * SECOND);
+    assert_ne!(opened.take(), Some(true), "a deleted group opens again");
+    world.operate(|_, console| console.correct_program(0));
+    restart(world, 0);
 }

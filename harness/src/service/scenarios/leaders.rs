@@ -1,10 +1,14 @@
 //! The scenarios about leaders, leases and the status.
 
-use almadia_host::host_engine::Features;
-use almadia_host::{Problem, WriteError};
+use std::time::Duration;
 
-use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, name};
+use almadia_host::{Notice, Problem, WriteError};
+use almadia_host::host_engine::Features;
+
+use super::placement::use_group;
+use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, Time, name};
 use crate::service::code::{Defect, FailureMode, Hook};
+use crate::service::operator::Operator;
 use crate::service::world::World;
 
 pub(super) fn broken_leaders_hand_over(world: &mut World<'_>) {
@@ -252,4 +256,59 @@ pub(super) fn a_stuck_host_leads_if_no_other_can(world: &mut World<'_>) {
         15 * SECOND,
         |world| !world.is_calling("write"),
     );
+}
+
+/// Makes the disk of the leader hang during a write. Returns the time until another host leads, in tenths of the election
+/// timeout.
+pub(super) fn time_until_leadership_moves(world: &mut World<'_>) -> Option<usize> {
+    let leader = world.wait_until_healthy();
+    world.cluster.machines[leader].hangs_until = Time::MAX;
+    world.write(leader, FIRST, 0);
+    (0..1000).position(|_| {
+        world.pass(SECOND / 10);
+        world.cluster.leader().is_some_and(|it| it != leader)
+    })
+}
+
+/// A transfer needs a successor with the whole log, and the heartbeats of the leader prevent an election.
+pub(super) fn a_leader_whose_last_entry_reaches_no_successor_steps_down(world: &mut World<'_>) {
+    let leader = world.wait_until_healthy();
+    world.cluster.network.narrow_until[leader] = [FOREVER; 2];
+    world.write(leader, FIRST, 3000);
+    world.pass(SECOND / 10);
+    world.call_on(
+        leader,
+        "hand over",
+        |it| async move { it.hand_over().await },
+    );
+    world.wait_until("a stalled leader stays", 3 * SECOND, |it| {
+        it.cluster.leader() != Some(leader)
+    });
+    world.cluster.network.narrow_until[leader] = [0; 2];
+    use_group(world, (leader + 1) % 3, FIRST);
+}
+
+pub(super) fn a_lease_is_not_used_beside_shorter_timeouts(world: &mut World<'_>) {
+    world.cluster.config.has_leases = true;
+    world.cluster.machines[0].adjust = |it| {
+        it.election_timeout(Duration::from_secs(6))
+            .replace_after(Duration::from_secs(6))
+    };
+    world.wait_until_healthy();
+    world.operate(|_, console| Operator::transfer(console, 0, FIRST, 0));
+    world.wait_for_calls("transfer");
+    use_group(world, 0, FIRST);
+    world.pass(SECOND);
+    use_group(world, 0, FIRST);
+    assert!(
+        world
+            .status(0, FIRST)
+            .notices
+            .iter()
+            .any(|it| matches!(it, Notice::NoLeases { .. }))
+    );
+    world.cluster.network.isolate(0, FOREVER);
+    use_group(world, 1, FIRST);
+    world.read(0, FIRST);
+    world.pass(SECOND);
 }

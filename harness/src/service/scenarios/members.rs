@@ -1,9 +1,9 @@
 //! The scenarios about changes of the members.
 
-use almadia_host::host_engine::Features;
 use almadia_host::{Obstacle, PlacementError, Problem, State, WriteError};
+use almadia_host::host_engine::Features;
 
-use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal, name};
+use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time, name};
 use crate::service::code::{Defect, FailureMode, Hook, Sort};
 use crate::service::world::World;
 
@@ -293,4 +293,41 @@ pub(super) fn a_host_with_the_first_release_learns_of_its_removal(world: &mut Wo
         world.status(2, FIRST).state == State::Removed
     });
     world.cluster.retire(2);
+}
+
+/// Replaces a member, and then crashes and separates all members. Returns whether they still know the change.
+pub(super) fn remembers_change(world: &mut World<'_>) -> bool {
+    world.wait_until_healthy();
+    world.begin_change(Some(3), Some(0));
+    world.wait_until_healthy();
+    world.cluster.network.partition_all(Time::MAX);
+    (1..=3).for_each(|at| world.cluster.crash(at));
+    world.pass(3 * SECOND);
+    (1..=3).all(|at| {
+        let replicas = world
+            .cluster
+            .handle(at, FIRST)
+            .map(|it| it.status().replicas)
+            .unwrap_or_default();
+        replicas.len() == 3 && replicas.values().all(|it| it.is_voter && it.name != "a")
+    })
+}
+
+/// The host of the caller applies both entries at once. After a recovery, this happens without a second caller.
+pub(super) fn a_removal_that_a_later_entry_takes_back_is_cancelled(world: &mut World<'_>) {
+    let leader = world.wait_until_healthy();
+    let follower = (leader + 1) % 3;
+    // The operator would remove this member again.
+    world.next_look = world.now() + 2 * SECOND;
+    let removal = world.call_on(follower, "remove", |it| async move {
+        it.remove_member("ghost".to_owned()).await
+    });
+    world.pass(1);
+    world.cluster.machines[follower].paused_until = world.now() + SECOND / 2;
+    world.pass(SECOND / 10);
+    world.call_on(leader, "add", |it| async move {
+        it.add_member("ghost".to_owned()).await
+    });
+    world.wait_for_calls("remove");
+    assert_eq!(removal.take(), Some(Err(WriteError::Cancelled)));
 }

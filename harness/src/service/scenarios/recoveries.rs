@@ -5,10 +5,7 @@ use std::collections::BTreeSet;
 use almadia_host::{Policy, RecoveryPlan};
 
 use super::damage::snapshot;
-use super::placement::{
-    begin_with_group, begin_with_small_logs, leader_and_followers, recover_placed, set_paused,
-    use_group,
-};
+use super::placement::{begin_with_group, begin_with_small_logs, leader_and_followers, recover_placed, restart, set_paused, use_group};
 use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, Signal, name};
 use crate::service::faults::Fault;
@@ -236,4 +233,46 @@ pub(super) fn a_recovery_reads_a_catalog_that_awaits_its_restore(world: &mut Wor
     assert!(is_known, "the plan uses an outdated catalog: {plan:?}");
     assert_eq!(plan.lost, lost.map(name));
     lost.into_iter().for_each(|at| world.start(at));
+}
+
+/// The recovery continues with a host that knows nothing of the adoption.
+pub(super) fn a_group_whose_adoption_is_lost_continues_on_all_hosts(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 2..=2);
+    world.begin_placement(3);
+    let id = world.second_group();
+    use_group(world, 2, id);
+    world.stop_for_long(2);
+    world.pass(3 * SECOND);
+    world.operate(|operator, console| operator.adopt(console, 0));
+    // The call ends before it returns.
+    let limit = world.now() + 20 * SECOND;
+    while running_replicas(&world.cluster, Some(id)).is_empty() {
+        assert!(world.step(limit), "the adoption does not begin");
+    }
+    restart(world, 0);
+    world.pass(4 * SECOND);
+    world.operate(|operator, console| operator.ask_for_report(console, 1));
+    world.wait_for_calls("report");
+    world
+        .faults
+        .lose_machines(&mut world.cluster, Fault::LostMajority, 0..2);
+    world.start(2);
+    world.operate(|operator, console| operator.recover(console, [0, 1].into(), false));
+    world.heal();
+    use_group(world, 0, id);
+}
+
+pub(super) fn a_plan_names_the_hosts_that_came_back_empty(world: &mut World<'_>) {
+    world.wait_until_healthy();
+    (1..3).for_each(|at| world.cluster.wipe(at));
+    world.pass(8 * SECOND);
+    let reason = world.status(0, FIRST).no_leader.unwrap_or_default();
+    assert!(
+        reason.contains("yes [a]"),
+        "an election shows ids: {reason}"
+    );
+    let plan = world.complete_on(0, |it| async move {
+        it.plan_recovery(vec!["b".to_owned(), "c".to_owned()]).await
+    });
+    assert_eq!(plan.expect("the remaining host runs").lost, ["b", "c"]);
 }

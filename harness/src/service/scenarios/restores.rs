@@ -4,17 +4,15 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use almadia_host::{
-    BackupError, BackupFile, BackupSummary, PlacementError, Policy, Problem, Restored,
-};
+use almadia_host::{BackupError, BackupFile, BackupSummary, PlacementError, Policy, Problem, Restored};
 
-use super::placement::{create_with_data, use_group};
+use super::placement::{begin_with_group, create_with_data, set_paused, use_group};
 use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, PlacedHandle, SECOND, backup_reader};
-use crate::service::code::{COPY, Sort, Wrapped};
+use crate::service::code::{COPY, Defect, FailureMode, Hook, Sort, Wrapped};
 use crate::service::faults::Fault;
-use crate::service::operator::Operator;
-use crate::service::world::World;
+use crate::service::operator::{Group, Operator};
+use crate::service::world::{World, begin_restore};
 
 fn begin(world: &mut World<'_>, hosts: usize, groups: usize) -> Vec<u64> {
     world.prepare_placement(hosts, hosts, 3..=3);
@@ -83,13 +81,13 @@ fn check_restored(world: &mut World<'_>, at: usize, names: &[String]) {
 
 /// Begins a restore on machine 0, which stops soon after it has opened the first new replica.
 fn interrupt(world: &mut World<'_>, file: &Rc<BackupFile>, delay: u64) {
-    begin_restore(world, file);
+    begin_cluster_restore(world, file);
     world.pass(delay);
     world.stop_for_long(0);
 }
 
 /// Returns the place for the result of a restore on machine 0, which has opened its first new replica.
-fn begin_restore(
+fn begin_cluster_restore(
     world: &mut World<'_>,
     file: &Rc<BackupFile>,
 ) -> Rc<Cell<Option<Result<Restored, BackupError>>>> {
@@ -204,7 +202,7 @@ pub(super) fn a_restore_reports_no_group_that_was_deleted_meanwhile(world: &mut 
     let absent = Vec::from_iter(hosts.filter(|&it| it != 0).take(2));
     absent.iter().for_each(|&it| world.stop_for_long(it));
     world.pass(3 * SECOND);
-    let result = begin_restore(world, &file);
+    let result = begin_cluster_restore(world, &file);
     world.pass(5 * SECOND);
     let id = find(world, 0, &names[1])
         .expect("the group is complete")
@@ -223,7 +221,7 @@ pub(super) fn a_restore_reports_no_group_that_was_deleted_meanwhile(world: &mut 
 pub(super) fn a_restore_continues_after_a_recovery(world: &mut World<'_>) {
     begin(world, 3, 3);
     let (file, names) = lose_groups(world);
-    begin_restore(world, &file);
+    begin_cluster_restore(world, &file);
     let (delay, left) = (world.dice.below(SECOND), world.dice.position(3));
     world.pass(delay);
     let lost = BTreeSet::from_iter((0..3).filter(|&it| it != left));
@@ -427,4 +425,80 @@ pub(super) fn a_restore_waits_for_the_hosts_of_a_new_catalog(world: &mut World<'
             "{error:?}"
         );
     }
+}
+
+/// The state machine fails right after the host has stored the backup of its group.
+pub(super) fn a_group_whose_restore_has_failed_late_opens_with_its_backup(world: &mut World<'_>) {
+    world.wait_until_healthy();
+    let id = world.second_group();
+    use_group(world, 0, id);
+    for group in [FIRST, id] {
+        while !world.operator.backups.contains_key(&group) {
+            world.operate(|operator, console| operator.back_up(console, 0, group));
+            world.wait_for_calls("backup");
+        }
+    }
+    assert!(begin_restore(world));
+    // The first call reads the backup, and only hangs for a moment. The second one reads the stored snapshot.
+    for failure_mode in [FailureMode::Hangs, FailureMode::Fails] {
+        let defect = Defect {
+            group: Some(id),
+            is_single: true,
+            ..Defect::new(Hook::Restore, failure_mode, FOREVER)
+        };
+        world
+            .cluster
+            .machines
+            .iter_mut()
+            .for_each(|it| it.add_defect(defect));
+    }
+    world.pass(10 * SECOND);
+    world.heal();
+    let at = world.any_member().expect("a member runs");
+    use_group(world, at, id);
+}
+
+pub(super) fn a_restored_group_applies_new_writes(world: &mut World<'_>) {
+    let (original, id) = (world.second_group(), world.cluster.next_number());
+    use_group(world, 0, original);
+    world.operate(|operator, console| operator.back_up(console, 0, original));
+    world.wait_for_calls("backup");
+    world.cluster.history.lock().group(id).is_copy = true;
+    let (backup, machine) = (
+        world.operator.backups[&original].0.clone(),
+        world.state_machine(0, id),
+    );
+    let restored = world.complete_on(0, |it| async move {
+        it.restore_group(id, backup, machine).await
+    });
+    world
+        .operator
+        .groups
+        .insert(id, Group::new(world.cluster.config.first));
+    world.operate(|_, console| console.signal(Operator::after_opening(0, id, restored)));
+    use_group(world, 0, id);
+}
+
+pub(super) fn a_restored_group_is_found_only_when_it_is_durable(world: &mut World<'_>) {
+    world.cluster.config.snapshot_padding = 40 << 10;
+    let (id, sort) = (begin_with_group(world, 4), world.cluster.config.first);
+    set_paused(world, false);
+    let copy = format!("{COPY} {}", world.cluster.counter + 1);
+    world.operate(|operator, console| operator.copy_placed(console, 0, id));
+    let found = (0..10_000).find_map(|_| {
+        let copy = copy.clone();
+        world.pass(SECOND / 200);
+        match world.complete(
+            1,
+            |it| async move { PlacedHandle::find(&it, &copy, sort).await },
+        ) {
+            Err(PlacementError::NoSuchGroup(_) | PlacementError::Restoring(_)) => None,
+            found => Some(found.expect("the host works").id()),
+        }
+    });
+    let replicas = running_replicas(&world.cluster, Some(found.expect("the restore ends")));
+    assert!(
+        replicas.iter().filter(|it| it.1.last_index > 0).count() > 1,
+        "callers get a group with a single copy"
+    );
 }

@@ -1,13 +1,13 @@
 //! The scenarios about the start of a host, and about wrong settings and directories.
 
-use almadia_host::RecoveryError;
-use std::collections::BTreeMap;
 use std::convert::identity;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use almadia_host::{OpenError, Problem, RecoveryError, State, host_engine};
 use almadia_host::host_engine::formation::{ClusterId, Member, Plan, ReplicaId};
-use almadia_host::{OpenError, Problem, State, host_engine};
 
+use super::steps::wait_for_problem;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name, wrapped};
 use crate::service::world::{Tool, World, recover, restore};
 
@@ -238,4 +238,53 @@ pub(super) fn a_cluster_does_not_form_without_a_host_whose_address_another_one_h
     std::mem::swap(&mut first.socket, &mut second.socket);
     world.start(0);
     world.pass(5 * SECOND);
+}
+
+pub(super) fn a_cluster_that_does_not_form_is_a_problem(world: &mut World<'_>) {
+    world.stop_for_long(2);
+    wait_for_problem(
+        world,
+        0,
+        |it| matches!(it, Problem::NotJoined { reason, .. } if reason.contains("no host answers")),
+    );
+    world.wait_until_healthy();
+    // No call adds this host.
+    world.start(3);
+    wait_for_problem(world, 3, |it| matches!(it, Problem::NotJoined { .. }));
+    world.cluster.retire(3);
+}
+
+/// The three founders list only each other, and lose their directories.
+pub(super) fn empty_founders_notice_the_survivors(world: &mut World<'_>) {
+    world.wait_until_healthy();
+    world.begin_change(Some(3), None);
+    world.wait_until_healthy();
+    // The operator would complain about the second cluster.
+    world.next_look = FOREVER;
+    (0..3).for_each(|at| world.cluster.wipe(at));
+    for at in 0..3 {
+        world.cluster.machines[at].may_form = true;
+        world.start(at);
+        world.pass(3 * SECOND);
+    }
+    wait_for_problem(
+        world,
+        0,
+        |it| matches!(it, Problem::NotJoined { reason, .. } if reason.contains("an existing cluster")),
+    );
+    assert!(
+        (0..3).all(|at| world.status(at, FIRST).cluster.is_none()),
+        "a second cluster has formed"
+    );
+
+    world.cluster.network.isolate(3, FOREVER);
+    world.wait_until(
+        "a silent host prevents a new cluster",
+        20 * SECOND,
+        |world| (0..3).all(|at| world.status(at, FIRST).leader.is_some()),
+    );
+    world.cluster.network.isolate(3, 0);
+    for at in 0..3 {
+        wait_for_problem(world, at, |it| matches!(it, Problem::OtherCluster { .. }));
+    }
 }

@@ -7,9 +7,7 @@ use std::rc::Rc;
 use almadia_host::{OpenError, Placement, PlacementReport, Policy, Problem, Status, Verification};
 
 use crate::service::checks::{check_rest, describe};
-use crate::service::cluster::{
-    FIRST, FOREVER, Handle, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time,
-};
+use crate::service::cluster::{FIRST, FOREVER, Handle, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time};
 use crate::service::code::{Defect, FailureMode, Hook, Observed, Sort};
 use crate::service::operator::Operator;
 use crate::service::world::World;
@@ -244,4 +242,10 @@ impl World<'_> {
     pub(super) fn split_placed(&mut self, at: usize, id: u64) {
         self.operate(|operator, console| operator.split_placed(console, at, id));
     }
+}
+
+pub(super) fn wait_for_problem(world: &mut World<'_>, at: usize, is_it: fn(&Problem) -> bool) {
+    world.wait_until("a problem is not reported", 15 * SECOND, |world| {
+        world.cluster.handle(at, FIRST).is_some() && world.has_problem(at, is_it)
+    });
 }

@@ -360,7 +360,7 @@ pub(super) fn a_query_that_hangs_goes_to_another_replica(world: &mut World<'_>) 
     });
 }
 
-/// The sick host needs more snapshots than a host sends at once.
+/// The unhealthy host needs more snapshots than a host sends at once.
 pub(super) fn transfers_to_a_hanging_disk_delay_no_other_host(world: &mut World<'_>) {
     world.cluster.config.max_log_bytes = Some(SMALL_LOG_BYTES);
     world.prepare_placement(3, 4, 3..=3);
@@ -441,7 +441,7 @@ pub(super) fn verify_does_not_wait_for_a_hanging_replica(world: &mut World<'_>) 
     );
 }
 
-/// The sick host never learns of the new one, and so sends it no keepalives. It still answers the groups that the new one leads.
+/// The unhealthy host never learns of the new one, and so sends it no keepalives. It still answers the groups that the new one leads.
 pub(super) fn a_new_host_notices_one_that_was_already_sick(world: &mut World<'_>) {
     world.prepare_placement(3, 4, 3..=3);
     world.begin_placement(3);

@@ -1,6 +1,6 @@
-//! A *collision* is a short run in which one chosen fault begins in the middle of one chosen operation.
+//! Collisions: short runs in which one chosen fault begins in the middle of one chosen operation.
 //!
-//! A storm seldom hits a short procedure, and destroys data only while the operator has no other work. Collisions cover these pairs.
+//! A fault phase seldom hits a short procedure, and destroys data only while the operator has no other work. Collisions cover these pairs.
 //! The cluster has to heal afterwards, unless the fault has destroyed data while the operator was still repairing an earlier disaster.
 //! All other checks apply also then.
 

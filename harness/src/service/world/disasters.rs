@@ -48,7 +48,7 @@ pub(super) fn cause_one(world: &mut World<'_>) -> bool {
 }
 
 /// Breaks one machine for good. The cluster first has to work around this without help. Then the operator replaces or repairs the host.
-pub(super) fn endure(world: &mut World<'_>, fault: Fault) {
+pub(super) fn suffer_permanent_fault(world: &mut World<'_>, fault: Fault) {
     let groups = all_groups(world);
     let hit = world.faults.aim(&world.cluster, fault, &groups);
     // Otherwise, the first group and the catalog would lose their majority.
@@ -137,7 +137,7 @@ fn let_logs_differ(world: &mut World<'_>, behind: usize, writer: usize) {
     }
 }
 
-/// Lets the operator complete its procedure, at first during a storm.
+/// Lets the operator complete its procedure, at first during a fault phase.
 fn survive(world: &mut World<'_>) {
     if world.dice.chance(500) {
         run_fault_phase(world, 2 * SECOND);
@@ -347,7 +347,7 @@ pub(super) fn inject_program_bug(world: &mut World<'_>, at: usize) {
     ));
     world
         .faults
-        .mark(Fault::Divergence, world.now() + 10 * SECOND);
+        .record_active(Fault::Divergence, world.now() + 10 * SECOND);
     (
         world.checks.hosts.diverged,
         world.operator.corrects_programs,
@@ -385,11 +385,11 @@ pub(crate) fn stick_timers(world: &mut World<'_>) -> bool {
     };
     // The program must change at the same position on all hosts.
     let is_far = |world: &World<'_>, at| {
-        let agenda = world
+        let schedule = world
             .cluster
             .handle(at, FIRST)
             .and_then(|it| it.read_stale(Observed::agenda).ok());
-        agenda
+        schedule
             .and_then(|it| it.timer)
             .is_some_and(|it| it.0 > world.cluster.true_time() + 10_000)
     };
@@ -398,7 +398,7 @@ pub(crate) fn stick_timers(world: &mut World<'_>) -> bool {
         world.pass(SECOND / 3);
     }
     world.cluster.note("the timers of the first group stay due");
-    world.faults.mark(Fault::StuckTimer, Time::MAX);
+    world.faults.record_active(Fault::StuckTimer, Time::MAX);
     world.cluster.machines.iter().for_each(|it| {
         *it.injector.program_bug() = (ProgramBug::StuckTimer(0, u64::MAX), Some(FIRST))
     });

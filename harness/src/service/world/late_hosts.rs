@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::World;
 use super::disasters::draw_majority;
-use super::names::reuse_name;
+use super::name_reuse::reuse_name;
 use super::random::{is_stable, load};
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, Time, name};
@@ -33,7 +33,7 @@ pub(crate) fn delay(world: &mut World<'_>, at: usize, group: u64, duration: Time
     ));
     world
         .faults
-        .mark(Fault::Code(Hook::Apply, FailureMode::Hangs), until);
+        .record_active(Fault::Code(Hook::Apply, FailureMode::Hangs), until);
     world.cluster.machines[at].add_defect(Defect {
         group: Some(group),
         ..Defect::new(Hook::Apply, FailureMode::Hangs, until)

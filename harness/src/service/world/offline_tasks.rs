@@ -46,8 +46,8 @@ impl Environment for Tool<'_, '_> {
             events
                 .into_iter()
                 .for_each(|event| process.handle(now, Event::Net(event)));
-            while let Some(Action::Net(effect)) = process.poll(now) {
-                cluster.carry_out(id, effect);
+            while let Some(Action::Net(action)) = process.poll(now) {
+                cluster.carry_out(id, action);
             }
             if process.is_finished() {
                 cluster.network.close_all(cluster.now, id, false);

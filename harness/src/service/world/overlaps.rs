@@ -64,7 +64,7 @@ impl World<'_> {
         for (kind, group) in self.operations() {
             self.concerned(group)
                 .into_iter()
-                .for_each(|it| pairs.mark(fault, kind, it));
+                .for_each(|it| pairs.record(fault, kind, it));
         }
         pairs
     }
@@ -84,7 +84,7 @@ impl World<'_> {
         }
         for group in self.concerned(group) {
             for fault in self.faults.active(self.cluster.now) {
-                self.pairs.mark(fault, kind, group);
+                self.pairs.record(fault, kind, group);
             }
         }
     }

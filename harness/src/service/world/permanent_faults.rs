@@ -9,7 +9,7 @@ use crate::service::cluster::SECOND;
 use crate::service::faults::{Fault, Hit};
 
 /// Begins one fault after the other, often before the cluster has worked around the last one. No operator helps.
-pub(super) fn endure_all(world: &mut World<'_>, faults: &[Fault]) {
+pub(super) fn suffer_permanent_faults(world: &mut World<'_>, faults: &[Fault]) {
     for (number, &fault) in (1..).zip(faults) {
         if let Some(hit) = aim(world, fault) {
             world.faults.break_for_good(&mut world.cluster, hit);

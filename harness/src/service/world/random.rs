@@ -1,7 +1,7 @@
 //! The stages of a random run.
 //!
 //! 1. The cluster forms, often without faults, and gets its learners and its first groups.
-//! 2. In a *storm*, clients call, faults come and go, and the operator works on its tasks.
+//! 2. In the fault phase, clients call, faults come and go, and the operator works on its tasks.
 //! 3. The operator completes an upgrade or goes back. The faults end, and everything has to heal.
 //! 4. In some runs, machines then get up to three permanent faults, around which the cluster has to work.
 //!    Hosts can also learn late of an adoption or a deletion.
@@ -15,7 +15,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{World, disasters, late_hosts, permanent_faults, readiness, returning_hosts};
+use super::{World, network_paths, disasters, late_hosts, permanent_faults, readiness, returning_hosts};
 use crate::service::checks;
 use crate::service::cluster::{MILLISECOND, SECOND, Time};
 use crate::service::code::Upgrade;
@@ -60,8 +60,8 @@ fn run_stages(world: &mut World<'_>) {
     }
     match world.plan.permanent.clone()[..] {
         [] => {}
-        [fault] => disasters::endure(world, fault),
-        ref faults => permanent_faults::endure_all(world, faults),
+        [fault] => disasters::suffer_permanent_fault(world, fault),
+        ref faults => permanent_faults::suffer_permanent_faults(world, faults),
     }
     if world.plan.ends_with_permanent {
         return;
@@ -79,7 +79,7 @@ fn run_stages(world: &mut World<'_>) {
         lose_in_turn(world);
     }
     if world.plan.has_broken_path {
-        returning_hosts::break_path(world);
+        network_paths::break_path(world);
     }
     if world.plan.has_returning_hosts {
         match world.plan.has_late_hosts {
@@ -166,7 +166,7 @@ pub(super) fn run_fault_phase(world: &mut World<'_>, duration: Time) {
     world.operator.placed.report_period = Some(SECOND);
     world.cluster.crashes_in_jobs = world.faults.is_enabled(Fault::CrashInJob);
     if world.cluster.crashes_in_jobs {
-        world.faults.mark(Fault::CrashInJob, end);
+        world.faults.record_active(Fault::CrashInJob, end);
     }
     if world.plan.has_finite_resources {
         limit_resources(world);
@@ -289,7 +289,7 @@ fn change_members(world: &mut World<'_>, task: Task) {
     if let Some(at) = change.remove.filter(|_| is_lost) {
         world
             .faults
-            .mark(Fault::LostDirectory, world.now() + 2 * SECOND);
+            .record_active(Fault::LostDirectory, world.now() + 2 * SECOND);
         world.cluster.retire(at);
     }
 }
@@ -323,7 +323,7 @@ fn lose_something(world: &mut World<'_>) {
     world.settle();
 }
 
-/// Causes one loss after the other, each with other faults. In a storm, the cluster is seldom whole for long enough.
+/// Causes one loss after the other, each with other faults. In a fault phase, the cluster is seldom whole for long enough.
 fn lose_in_turn(world: &mut World<'_>) {
     for _ in 0..if world.plan.is_placed() { 1 } else { 3 } {
         world.pass(SECOND);

@@ -1,12 +1,12 @@
-//! The parts of a random run with hosts that only seem to work. Each begins with a cluster that has healed.
+//! The parts of a random run in which a recovery takes hosts for lost that later return. Each begins with a cluster that has healed.
 
 use std::collections::BTreeSet;
 
 use almadia_host::{Notice, ReplicaError};
 
 use super::late_hosts::delay;
-use super::random::{all_groups, is_stable, load, run_fault_phase};
-use super::{World, disasters};
+use super::random::{all_groups, is_stable, load};
+use super::World;
 use crate::service::checks::{CallId, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
 use crate::service::code::{Defect, FailureMode, Hook};
@@ -14,31 +14,13 @@ use crate::service::faults::Fault;
 use crate::service::history::Point;
 use crate::service::operator::Task;
 
-/// Gives one machine a wrong MTU or a blocked port: for good, or for a time that ends anywhere in the tests of the hosts.
-pub(super) fn break_path(world: &mut World<'_>) {
-    let fault = [Fault::WrongMtu, Fault::BlockedPort][world.dice.position(2)];
-    // Damage that shows only at the next start would be a second lasting fault.
-    if world.dice.chance(600) && is_stable(world) {
-        return disasters::endure(world, fault);
-    }
-    if let Some(hit) = world.faults.aim(&world.cluster, fault, &[]) {
-        let duration = world.dice.below(12 * SECOND);
-        let until = world.now() + duration + 2 * SECOND;
-        world.faults.inflict(&mut world.cluster, hit, until);
-        load(world, SECOND);
-        world.pass(duration);
-        run_fault_phase(world, 2 * SECOND);
-        world.heal();
-    }
-}
-
 /// Separates some machines from all others, until the faults end. They still reach each other and their clients.
 pub(crate) fn cut_off(world: &mut World<'_>, lost: &BTreeSet<usize>) {
     let names = Vec::from_iter(lost.iter().copied().map(name));
     world
         .cluster
         .note(format_args!("{names:?} reach only each other"));
-    world.faults.mark(Fault::Partition, FOREVER);
+    world.faults.record_active(Fault::Partition, FOREVER);
     world.faults.mark_unreachable(lost.iter().copied(), FOREVER);
     for (from, partitions) in world
         .cluster
@@ -128,7 +110,7 @@ pub(super) fn heal_after_recovery(world: &mut World<'_>) {
     };
     world
         .faults
-        .mark(Fault::Code(Hook::Open, FailureMode::Fails), FOREVER);
+        .record_active(Fault::Code(Hook::Open, FailureMode::Fails), FOREVER);
     world.checks.calls.left_behind.clone_from(&lost);
     for &at in &lost {
         world.cluster.machines[at].add_defect(Defect::new(Hook::Open, FailureMode::Fails, FOREVER));

@@ -2,8 +2,10 @@
 
 use almadia_host::Problem;
 
-use super::placement::{create_with_data, restart, use_group};
-use crate::service::cluster::{FOREVER, MILLISECOND, SECOND, SMALL_LOG_BYTES};
+use super::placement::{begin_with_group, create_with_data, leader_and_followers, restart, use_group};
+use super::unhealthy_hosts::hang;
+use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, SMALL_LOG_BYTES, Time};
+use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::world::World;
 
 const LOG_BYTES: u64 = 4 * SMALL_LOG_BYTES;
@@ -129,4 +131,39 @@ pub(super) fn deleted_groups_keep_no_memory(world: &mut World<'_>) {
         let mut engines = world.cluster.running().map(|it| &it.1.engine);
         engines.all(|it| it.indexed_groups() == it.logged_groups().len())
     });
+}
+
+/// Makes all disks full for good, and crashes the leader. Returns whether a read is answered after the crash.
+pub(super) fn reads_with_full_disks(world: &mut World<'_>) -> bool {
+    let leader = world.wait_until_healthy();
+    (0..5).for_each(|at| world.cluster.machines[at].fill_disk(Time::MAX - SECOND));
+    (0..5).for_each(|at| world.write(at, FIRST, 0));
+    world.pass(5 * SECOND);
+    world.cluster.crash(leader);
+    world.pass(10 * SECOND);
+    // A host notices a full disk when its log file has to grow. It can then stay behind a leader that has not noticed it yet.
+    let is_full = |at| world.has_problem(at, |it| matches!(it, almadia_host::Problem::DiskFull));
+    let end = |at| world.status(at, FIRST).last_entry;
+    let is_behind = |&new: &usize| is_full(leader) && !is_full(new) && end(leader) < end(new);
+    let reader = world.cluster.leader().filter(is_behind).unwrap_or(leader);
+    let before = world.totals().reads;
+    world.read(reader, FIRST);
+    world.pass(5 * SECOND);
+    world.totals().reads > before
+}
+
+/// The group is idle, so the host refuses none of its entries.
+pub(super) fn a_move_to_a_host_with_a_full_log_ends(world: &mut World<'_>) {
+    let config = &mut world.cluster.config;
+    (config.max_log_bytes, config.repair_after) = (Some(SMALL_LOG_BYTES), 40 * SECOND);
+    let id = begin_with_group(world, 5);
+    let [_, follower, _] = leader_and_followers(world, id);
+    let opens_at = world.now() + 15 * SECOND;
+    world.cluster.machines[4].add_defect(Defect::new(Hook::Open, FailureMode::Fails, opens_at));
+    world.move_placed(0, id, follower, 4);
+    world.pass(SECOND);
+    hang(world, 4, Hook::Apply, FIRST);
+    (0..2).for_each(|_| world.fill_log(0, FIRST));
+    world.wait_for_calls("move");
+    use_group(world, 0, id);
 }

@@ -1,4 +1,4 @@
-//! The scenarios about the time and the memory for which services keep keys.
+//! The scenarios about the time and the memory for which services keep idempotency keys.
 
 use std::sync::atomic::Ordering::Relaxed;
 
