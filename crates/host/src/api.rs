@@ -1,17 +1,21 @@
 //! The handles: what users call.
 //!
-//! `builder` collects the settings, and starts the engine and its runtime. `founding` and `recovery` add the other ways to start.
-//! `replicated`, `service`, `writing`, `waiting` and `groups` pass the calls of one group to the engine, and wait for their results.
-//! `placement` and `placed` do the same for placed groups, with the steps in `client`.
-//! `local` reads a placed replica on this host, and `fenced` has the calls of a program that evaluates its writes on the leader.
-//! `watch` follows the answer to a question, and `effects` runs the handlers of a service.
+//! A handle makes no Raft decisions. It runs on the caller's task, and reaches the engine in two ways. It sends requests to the mailbox of the engine, each with a channel for the result. And it reads the status that the engine has published, which needs no round trip. All handles share one [`Host`], which stops the engine when the last of them is dropped.
 //!
-//! [`Admin`] has the work of an operator. `health`, `readiness`, `host_checks` and `checksums` judge a running host, and `inspection` a stopped one.
-//! `members`, `recovery`, `cluster_backup`, `restore` and `cluster_restore` run the procedures, with the files in `backup` and `backup_file`.
-//! `shortcuts` offers some of these calls on the handle of a group. `counters` registers the metrics.
+//! A write:
 //!
-//! A *placed* group is a shard with replicas on a few hosts. Every other group, including the first one, has a replica on each host.
-//! The *catalog* is the internal group that lists the placed groups. The *engine* runs the Raft nodes, and handles send requests to it.
+//! 1. `WritePath::write` (`writing.rs`) reserves memory for the command. This is the backpressure on callers.
+//! 2. `Host::ask` queues the command. The engine proposes it, and retries it under each new leader.
+//! 3. The caller gets the result when the command is applied. A timeout ends only the wait, so the command may still be applied.
+//!
+//! A linearizable read:
+//!
+//! 1. `Replicated::await_read_index` asks the engine, which answers when the local replica has applied all acknowledged writes.
+//! 2. The closure then runs on the caller's thread, under the lock of the state machine.
+//!
+//! A placed group may have no replica here. So [`Placed`] sends its writes and queries through the router to the leader, and only `local.rs` reads the replica on this host.
+//!
+//! The calls of [`Placement`] and [`Admin`] are procedures of several steps, which `client.rs` provides: bring the local copy of the catalog up to date, submit a change, and wait until the catalog shows its effect. Their progress is in the replicated state, so an interrupted call can be retried on any host. They count time in ticks of the engine, so that the simulator can run them.
 
 mod admin;
 mod backup;
@@ -92,7 +96,7 @@ pub struct Host {
     engine: Address,
     published: Arc<Published>,
     kinds: Kinds,
-    /// The turns of the calls that create placed groups.
+    /// Limits the concurrent calls that create placed groups.
     creations: Semaphore,
     bounds: Mutex<Bounds>,
     /// Whether the first group has a state machine of the user.
@@ -110,7 +114,9 @@ pub struct Host {
 /// | restarts and upgrades | [`can_stop`](Self::can_stop), [`shutdown`](Self::shutdown), [`hold_version`](Self::hold_version) |
 /// | disasters | [`backup`](Self::backup), [`restore`](Self::restore), [`plan_recovery`](Self::plan_recovery) |
 #[derive(Clone, Debug)]
-pub struct Admin(client::Client);
+pub struct Admin {
+    client: client::Client,
+}
 
 impl Host {
     /// Creates the shared handle of an engine, and the mailbox through which the engine receives its calls.
@@ -130,7 +136,7 @@ impl Host {
     }
 
     /// Stores the thread of the runtime, which `drop` joins.
-    fn runs_on(&self, thread: JoinHandle<()>) {
+    fn set_thread(&self, thread: JoinHandle<()>) {
         *self.thread.lock() = Some(thread);
     }
 
@@ -158,7 +164,7 @@ impl Host {
     /// Returns whether the application has data only in placed groups. The first group then has no state machine of the user, and the
     /// published list of the other groups on all hosts contains at most the catalog.
     fn has_only_placed_groups(&self) -> bool {
-        !self.has_first_state && self.published.groups.lock().iter().all(|&it| it == CATALOG)
+        !self.has_first_state && self.published.groups.lock().iter().all(|&id| id == CATALOG)
     }
 }
 
@@ -174,14 +180,11 @@ impl fmt::Debug for Host {
 /// Stops the host when it is dropped. Waits until all threads of the host have ended, so that its directory can be opened again.
 impl Drop for Host {
     fn drop(&mut self) {
-        // `false` stops the engine without a transfer of leadership.
-        self.send(CallerRequest::Stop(false));
+        let hands_over = false;
+        self.send(CallerRequest::Stop(hands_over));
         // A state machine can own the last handle. A thread of the host must not wait for its own end.
-        let other = self
-            .thread
-            .get_mut()
-            .take()
-            .filter(|_| !crate::runtime::is_host_thread());
-        drop(other.map(JoinHandle::join));
+        if let Some(thread) = self.thread.get_mut().take() && !crate::runtime::is_host_thread() {
+            drop(thread.join());
+        }
     }
 }

@@ -110,7 +110,9 @@ impl Clock {
         let Some(late) = now.checked_duration_since(self.next) else {
             return 0;
         };
-        if !self.counts_missed || planted!(PausedLease) {
+        let counts_missed = self.counts_missed;
+        planted!(PausedLease => let counts_missed = false);
+        if !counts_missed {
             self.next += self.tick;
             if self.next <= now {
                 self.next = now + self.tick;

@@ -19,7 +19,7 @@ use crate::log::LogError;
 /// The maximum size of a command that [`Replicated::write`](crate::Replicated::write) accepts, in bytes.
 pub const MAX_WRITE_BYTES: usize = 16 << 20;
 
-/// The maximum size of the key of a call, in bytes.
+/// The maximum size of an idempotency key, in bytes.
 pub(crate) const MAX_KEY_BYTES: usize = 1024;
 
 /// The error message of a host that stops because its directory is an old copy.
@@ -237,7 +237,7 @@ pub enum WriteError {
         "the command may have been applied: this replica was paused before it had the result. Use another host"
     )]
     HasPaused,
-    /// The [time limit](crate::Replicated::with_timeout) of the call has passed.
+    /// The [timeout](crate::Replicated::with_timeout) of the call has passed.
     #[error(
         "the command may have been applied: the time limit has passed. `status` shows what the call waits for"
     )]
@@ -300,7 +300,7 @@ pub enum CallError {
     /// The command cannot be encoded, or does not come back completely when it is decoded.
     #[error("not applied: the command cannot be encoded and decoded again: {0}")]
     Command(String),
-    /// The key is empty, or has more than 1,024 bytes.
+    /// The idempotency key is empty, or has more than 1,024 bytes.
     #[error("not applied: the key must have 1 to {MAX_KEY_BYTES} bytes")]
     Key,
     /// The command [needs](crate::Service::needs_version) this version, but the group has a lower one.
@@ -312,7 +312,7 @@ pub enum CallError {
     /// An earlier [strict call](crate::Replicated::call_once_strict) had the same key and another command.
     #[error("not applied: an earlier call had this key and another command. Use a new key")]
     OtherCommand,
-    /// A call with a key has come so late that the group may have forgotten another attempt with this key. This attempt has no effect.
+    /// A call with an idempotency key has come so late that the group may have forgotten another attempt with this key. This attempt has no effect.
     #[error(
         "an earlier call may have been applied: the group may have forgotten its key. Read the state to find out, or raise `keep_keys` and `max_key_bytes`"
     )]
@@ -399,7 +399,7 @@ impl ReadError {
         matches!(self.cause, Cause::DiskFull)
     }
 
-    /// Returns whether the [time limit](crate::Replicated::with_timeout) of the call has passed.
+    /// Returns whether the [timeout](crate::Replicated::with_timeout) of the call has passed.
     #[must_use]
     pub const fn is_timed_out(&self) -> bool {
         matches!(self.cause, Cause::TimedOut)
@@ -441,10 +441,7 @@ pub struct TlsError {
 impl TlsError {
     /// Errors reach logs and other hosts, so this hides a key that was given as a path.
     pub(crate) fn new(path: &Path, reason: String) -> Self {
-        let path = match is_key(&path.to_string_lossy()) {
-            true => "(a key in place of the path of its file)".into(),
-            false => path.to_path_buf(),
-        };
+        let path = if is_key(&path.to_string_lossy()) { "(a key in place of the path of its file)".into() } else { path.to_path_buf() };
         Self { path, reason }
     }
 }

@@ -170,7 +170,9 @@ impl EventLog {
             count: 0,
         });
         // The summary names a group only if all its lines concern that group.
-        tally.summary.group.take_if(|it| Some(*it) != line.group);
+        if tally.summary.group != line.group {
+            tally.summary.group = None;
+        }
         tally.count += 1;
         tally.count <= LINES_PER_PERIOD
     }
@@ -185,10 +187,10 @@ impl EventLog {
             && now.is_none_or(|it| it >= *state.period_end.get_or_insert(it + PERIOD))
         {
             state.period_end = None;
-            let crowded = mem::take(&mut state.tallies)
+            let suppressed = mem::take(&mut state.tallies)
                 .into_values()
                 .filter(|it| it.count > LINES_PER_PERIOD);
-            state.pending.extend(crowded.map(|it| PendingLine {
+            state.pending.extend(suppressed.map(|it| PendingLine {
                 line: it.summary,
                 details: None,
                 more: Some(it.count - LINES_PER_PERIOD),
@@ -245,7 +247,8 @@ mod tests {
 
     #[test]
     fn ten_thousand_groups_get_three_lines_and_one_summary() {
-        let (event_log, start) = (EventLog::default(), Instant::now());
+        let event_log = EventLog::default();
+        let start = Instant::now();
         for id in (100..10_100).map(GroupId).chain([CATALOG]) {
             event_log.record(LogLine::info("elected").group(id));
         }

@@ -30,13 +30,13 @@ pub struct Limits {
     pub kept_bytes: u64,
     /// The size of the steps in which a snapshot is made durable.
     pub step_bytes: u64,
-    /// A state with a larger snapshot is *large*: a service writes it as a stream, and its replicas take turns.
+    /// A state with a larger snapshot counts as large: a service writes it as a stream, and its replicas save it one after another.
     pub large_state_bytes: u64,
     /// The number of bytes that one job of the check of the stored files reads.
     pub scrub_bytes: u64,
     /// A paced replica gains at least this number of bytes on its leader in a tick.
     pub gain_bytes: u64,
-    /// The size of all frames that wait in one lane. Further frames with users' data are dropped.
+    /// The size of all frames that wait in one channel. Further frames with users' data are dropped.
     pub queued_bytes: u64,
     /// The smallest window of a link. The other windows of flow control are multiples of it.
     pub window_bytes: u64,
@@ -104,6 +104,13 @@ impl Divergence {
     }
 }
 
+/// How long each group keeps idempotency keys, and how much memory they may use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeySettings {
+    pub(crate) lifetime: Duration,
+    pub(crate) max_bytes: u64,
+}
+
 /// The settings that [`HostBuilder`](crate::HostBuilder) collects.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -119,7 +126,7 @@ pub struct Settings {
     pub(crate) only_joins: bool,
     pub(crate) election_timeout: Duration,
     pub(crate) replace_after: Duration,
-    /// The limit of the log in bytes. The sizes of log files, messages and pieces of snapshots follow it.
+    /// The limit of the log in bytes. The sizes of log files, messages and chunks of snapshots follow it.
     pub max_log_bytes: u64,
     /// Whether the limit grows with the snapshots, because the user has set none.
     pub may_log_grow: bool,
@@ -137,15 +144,14 @@ pub struct Settings {
     pub has_tls: bool,
     pub(crate) divergence: Option<Divergence>,
     pub(crate) max_clock_offset: Duration,
-    /// The time for which the keys of calls are kept, and their memory in bytes.
-    pub(crate) key_limits: (Duration, u64),
+    pub(crate) key_limits: KeySettings,
     /// No version of a service rises above this one.
     pub(crate) held_version: u32,
     /// The release that has to be able to read all stored data.
     pub(crate) compatible_with: Option<String>,
     /// Returns a number that differs between builds of the program, even with the same version. It can block.
     pub(crate) build: fn() -> u64,
-    /// The clock for the stamps of services.
+    /// The clock for the timestamps of services.
     pub clock: WallClock,
     /// The features that the host announces and uses.
     pub features: Features,
@@ -190,7 +196,7 @@ impl Settings {
             has_tls: false,
             divergence: None,
             max_clock_offset: Duration::from_secs(1),
-            key_limits: (Self::KEY_TIME, 64 << 20),
+            key_limits: KeySettings { lifetime: Self::KEY_TIME, max_bytes: 64 << 20 },
             held_version: u32::MAX,
             compatible_with: None,
             build: || 0,

@@ -77,11 +77,12 @@ pub struct Status {
     pub max_log_bytes: u64,
     /// The [version](crate::Service::VERSION) of the group. `None` unless its state machine is a [`Service`](crate::Service).
     pub version: Option<u32>,
-    /// The version at which this host [holds](crate::HostBuilder::hold_version) all services, if it does.
+    /// The version at which this host [pins](crate::HostBuilder::hold_version) all services, if it does.
+    #[doc(alias = "pinned_version")]
     pub held_version: Option<u32>,
     /// The setting [`compatible_with`](crate::HostBuilder::compatible_with) of this host.
     pub compatible_with: Option<String>,
-    /// Whether the cluster has begun the stored formats of this release, so that no host can go back to an earlier one.
+    /// Whether the cluster has begun the stored formats of this release, so that no host can be downgraded to an earlier one.
     pub has_ended_upgrade: bool,
     /// The current version of each kind of placed services that this host knows, by the name of the kind.
     pub kind_versions: BTreeMap<String, u32>,
@@ -127,7 +128,9 @@ pub struct Verification {
 
 impl fmt::Display for Verification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (same, different, unknown) = (&self.same, &self.different, &self.unknown);
+        let same = &self.same;
+        let different = &self.different;
+        let unknown = &self.unknown;
         write!(
             f,
             "same on {same:?}, different on {different:?}, not compared on {unknown:?}"
@@ -201,6 +204,7 @@ pub struct ReplicaStatus {
     pub is_reachable: bool,
     /// Whether another host answers, but reports that its disk is full or does not work, or that it has handed over its groups. Its own
     /// status names the cause. Always false for the replica of this host.
+    #[doc(alias = "unhealthy")]
     pub is_sick: bool,
     /// The index of the last entry that the replica is known to have stored. `None` if this host is not the leader, because only
     /// the leader knows this.

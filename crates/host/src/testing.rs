@@ -37,10 +37,7 @@ impl StateMachine for Probe {
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
-        match self.0.load(Ordering::Relaxed) {
-            true => Err(io::Error::other("no snapshot")),
-            false => Ok(Box::new(io::empty())),
-        }
+        if self.0.load(Ordering::Relaxed) { Err(io::Error::other("no snapshot")) } else { Ok(Box::new(io::empty())) }
     }
 
     fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
@@ -71,7 +68,8 @@ pub(crate) fn run<R>(jobs: impl IntoIterator<Item = TypedJob<R>>) -> Vec<R> {
 /// Opens the directory of a host that forms a cluster with only itself.
 pub(crate) fn directory(folder: &TempDir, seed: u64) -> (Settings, HostDirectory) {
     let mut settings = Settings::new(folder.path().into());
-    (settings.seed, settings.max_log_bytes) = (seed, 1 << 20);
+    settings.seed = seed;
+    settings.max_log_bytes = 1 << 20;
     settings.limits.kept_bytes = 1 << 20;
     let files = AnyFiles::new(Directory::open(folder.path()).unwrap());
     let directory = start::open(&settings, files).unwrap();
@@ -92,7 +90,8 @@ pub(crate) struct Parts {
 
 impl Parts {
     pub(crate) fn new(folder: &TempDir) -> Self {
-        let ((settings, directory), now) = (directory(folder, 1), Instant::now());
+        let (settings, directory) = directory(folder, 1);
+        let now = Instant::now();
         let transport = Transport::new(&settings, &directory);
         let storage = Storage::new(
             directory.log,
@@ -107,10 +106,8 @@ impl Parts {
             settings.clock.clone(),
             now,
         ));
-        let (settings, first) = (
-            Arc::new(settings),
-            Arc::new(SharedReplica::new(Probe::default())),
-        );
+        let settings = Arc::new(settings);
+        let first = Arc::new(SharedReplica::new(Probe::default()));
         let mut life_cycle = LifeCycle::new(settings.clone(), published.clone(), first, &storage);
         life_cycle.begin();
         Self {
@@ -130,8 +127,8 @@ impl Parts {
         group: GroupId,
         machine: Probe,
     ) -> Receiver<Result<Opened, OpenError>> {
-        let ((caller, result), replica) =
-            (oneshot::channel(), Arc::new(SharedReplica::new(machine)));
+        let (caller, result) = oneshot::channel();
+        let replica = Arc::new(SharedReplica::new(machine));
         let request = OpenRequest {
             group,
             replica,
@@ -145,15 +142,13 @@ impl Parts {
 
     /// Advances the clocks of the groups and of their life cycle.
     pub(crate) fn tick(&mut self) {
-        let (
-            hosts,
-            Self {
+        let hosts = &Liveness::default();
+        let Self {
                 groups,
                 storage,
                 transport,
                 ..
-            },
-        ) = (&Liveness::default(), &mut *self);
+            } = &mut *self;
         for id in groups.begin_tick(HostHealth::Good, false, transport) {
             if let Some(ticked) = groups.tick(id, (1, true), hosts, storage, transport) {
                 groups.end_tick(id, &ticked, hosts);
@@ -198,7 +193,8 @@ impl Parts {
         while let Some(id) = groups.next_touched() {
             groups.run_ready_loop(id, u64::MAX, &Liveness::default(), storage, transport);
         }
-        let (applied, lived) = (run(groups.jobs.drain(..)), run(life_cycle.jobs.drain(..)));
+        let applied = run(groups.jobs.drain(..));
+        let lived = run(life_cycle.jobs.drain(..));
         let reports = run(storage.jobs(Default::default));
         let has_worked = applied.len() + lived.len() + reports.len() > 0;
         applied

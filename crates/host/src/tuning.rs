@@ -74,7 +74,7 @@ pub(crate) const SCRUB_PASS_STEPS: u64 = 64;
 /// A file counts as damaged after this number of failed reads, with an election timeout between them.
 pub(crate) const SCRUB_ATTEMPTS: u8 = 3;
 
-/// The number of ticks between two looks at the damaged files.
+/// The number of ticks between two checks of the damaged files.
 pub(crate) const SCRUB_REVIEW_TICKS: u64 = 10;
 
 /// The number of ticks before cleaning tries again to copy the entries of a damaged file.
@@ -96,11 +96,11 @@ pub(crate) const TRANSFER_BACKOFF: Duration = Duration::from_millis(500);
 /// The maximum number of addresses that a new host remembers of the hosts that connect to it.
 pub(crate) const MAX_CALLERS: usize = 16;
 
-/// A link on which nothing arrives for this time is closed. The first time applies to senders that test their idle lanes.
+/// A link on which nothing arrives for this time is closed. The first time applies to senders that test their idle channels.
 pub(crate) const INBOUND_SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const UNTESTED_SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The time limit for connecting to one address and for the handshake.
+/// The timeout for connecting to one address and for the handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The network is asked to report its progress after this number of bytes.
@@ -118,16 +118,16 @@ pub(crate) const MAX_OTHERS: usize = 256;
 /// The time between two confirmations of the receiver.
 pub(crate) const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A lane counts as dead if its bytes are not confirmed within this time.
+/// A channel counts as dead if its bytes are not confirmed within this time.
 pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A host of the first release confirms nothing. Its lane is replaced if nothing arrives from it for this time.
+/// A host of the first release confirms nothing. Its channel is replaced if nothing arrives from it for this time.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A lane to a host of the first release is replaced after this time, because it may be dead without any sign.
+/// A channel to a host of the first release is replaced after this time, because it may be dead without any sign.
 pub(crate) const UNCONFIRMED_LIFETIME: Duration = Duration::from_secs(10);
 
-/// A lane without frames is tested after this time.
+/// A channel without frames is tested after this time.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The test of a path sends this number of bytes at once, which is more than a jumbo frame carries.
@@ -136,14 +136,14 @@ pub(crate) const PADDING_BYTES: usize = 10 << 10;
 /// A call from a host of another cluster counts for this time. Such a host calls its members at least once in a second.
 pub(crate) const FOREIGN_HOST_TIME: Duration = Duration::from_secs(5);
 
-/// A lane without frames is closed after this time.
+/// A channel without frames is closed after this time.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The shortest and the longest time between a failure and the next attempt to connect.
 pub(crate) const MIN_BACKOFF: Duration = Duration::from_millis(100);
 pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// A larger note contains results or a piece of a state, and must not delay heartbeats.
+/// A larger note contains results or a chunk of a state, and must not delay heartbeats.
 pub(crate) const MAX_CONTROL_BYTES: usize = 2048;
 
 /// The minimum time between the end of a lookup and the next lookup of the same name.
@@ -161,15 +161,15 @@ pub(crate) const TRANSFER_CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
 /// A transfer fails after this time without progress. It is long, because the receiver has to write to its disk.
 pub(crate) const TRANSFER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum size of a piece of a snapshot on a connection, in bytes.
+/// The maximum size of a chunk of a snapshot on a connection, in bytes.
 pub(crate) const MAX_CHUNK_BYTES: u64 = 256 << 10;
 
-/// Even on a full link, a transfer sends a piece within this number of ticks.
+/// Even on a full link, a transfer sends a chunk within this number of ticks.
 pub(crate) const MAX_CHUNK_TICKS: u64 = 3 * ELECTION_TICKS;
-/// The number of pieces of a stream that the sender keeps until the receiver has written them.
+/// The number of chunks of a stream that the sender keeps until the receiver has written them.
 pub(crate) const STREAM_WINDOW: usize = 32;
 
-/// A file replaces a stream whose state machine produces no piece for this time.
+/// A file replaces a stream whose state machine produces no chunk for this time.
 pub(crate) const STREAM_HANG_TIME: Duration = Duration::from_secs(8);
 
 /// Before its start, a host asks the same address for its greeting again after this time.
@@ -188,7 +188,7 @@ pub(crate) const LONG_JOB_PERIOD: Duration = Duration::from_millis(40);
 pub(crate) const MAX_HANGING_CALLS: usize = 64;
 
 /// A state machine in memory gets as many entries at once as it applies in about this time. Readers and callers then do not wait
-/// for a whole backlog. A state machine on a disk gets all entries, because each transaction has a fixed cost.
+/// for all unapplied entries. A state machine on a disk gets all entries, because each transaction has a fixed cost.
 pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
 
 /// For each such time that a task has taken, one more task has to be faster before a job runs inline. A single late task
@@ -226,7 +226,7 @@ pub(crate) const OVERDUE_TICKS: u64 = 10 * ELECTION_TICKS;
 /// The number of commands for overdue timers that a leader adds at once.
 pub(crate) const MAX_TIMERS: u64 = 64;
 
-/// An upgrade counts as taken back when no host has run the newer program for this number of ticks.
+/// An upgrade counts as rolled back when no host has run the newer program for this number of ticks.
 pub(crate) const ROLLBACK_TICKS: u64 = 600 * ELECTION_TICKS;
 
 /// The limit of the entries that services keep beside the log, as a multiple of the limit of the log.
@@ -249,7 +249,7 @@ pub(crate) const BUSY_TRIAL_PAUSE_FACTOR: f64 = 1000.0;
 /// After this number of ticks, the next job begins even if the last one has not ended.
 pub(crate) const LOST_TRIAL_TICKS: u64 = 600 * ELECTION_TICKS;
 
-/// A question is repeated after this number of ticks without an answer.
+/// A request for the items of a peer is retried after this number of ticks without an answer.
 pub(crate) const FETCH_RETRY_TICKS: u64 = 20;
 
 // Groups
@@ -288,13 +288,13 @@ pub(crate) const MAX_SAVE_WAIT_TICKS: u64 = 120 * ELECTION_TICKS;
 /// During a save, the room of the log has to last for at least this number of further ticks.
 pub(crate) const THROTTLE_TICKS: u64 = ELECTION_TICKS;
 
-/// The shortest time between two starts of collected tasks.
+/// The shortest time between two starts of postponed tasks.
 pub(crate) const APPLY_PERIOD: Duration = Duration::from_millis(16);
 
 /// A replica that must not lead repeats this to its leader after this number of ticks.
 pub(crate) const DECLINE_TICKS: u64 = 10;
 
-/// A turn ends after this number of ticks, so that groups without a majority do not hold up the others.
+/// A woken group stops counting against the limit of concurrent wakes after this number of ticks, so that groups without a majority do not block the others.
 pub(crate) const TURN_TICKS: u64 = 10;
 
 /// The weight of an opening that reads or writes a state. All others have the weight 1, and share threads.
@@ -353,7 +353,7 @@ pub(crate) const ASK_TICKS: u32 = 6;
 /// After this number of such ticks, it asks all hosts. It may know no leader or a former one, and may be unable to campaign.
 pub(crate) const SEARCH_TICKS: u32 = ELECTION_TICKS as u32;
 
-/// For this number of ticks, the signs of a new leader can be from before its election. Its entries use another connection.
+/// For this number of ticks, the sleep signals of a new leader can be from before its election. Its entries use another connection.
 pub(crate) const OVERTAKEN_TICKS: u64 = 4;
 
 /// How often a chosen successor asks for votes again instead of supporting a rival. It may be unable to win.
@@ -371,7 +371,7 @@ pub(crate) const LOADING_TICKS: u64 = 30 * ELECTION_TICKS;
 /// A follower counts as stalled while the refusals of its entries follow each other within this number of ticks.
 pub(crate) const REFUSAL_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// The longest pause before a sick follower gets the same entries again, in ticks. The second one applies if it certainly drops them.
+/// The longest pause before an unhealthy follower gets the same entries again, in ticks. The second one applies if it certainly drops them.
 pub(crate) const MAX_RESEND_TICKS: u64 = REFUSAL_TICKS - ELECTION_TICKS;
 pub(crate) const FUTILE_RESEND_TICKS: u64 = 30 * ELECTION_TICKS;
 
@@ -435,7 +435,7 @@ pub(crate) const SILENCE_TICKS: u64 = 7;
 
 // Placement
 
-/// The number of ticks between two looks at the hosts, and between two plans for a small catalog.
+/// The number of ticks between two checks of the hosts, and between two plans for a small catalog.
 pub(crate) const PLAN_TICKS: u64 = 2;
 
 /// Balancing waits for this number of ticks after a host has come or gone, because further ones often follow.
@@ -444,14 +444,14 @@ pub(crate) const BALANCE_DELAY_TICKS: u64 = 2 * ELECTION_TICKS;
 /// The number of groups without a majority that a status names. The same for groups that lack replicas.
 pub(crate) const MAX_NAMED: usize = 16;
 
-/// A host is unfit after more than this number of restarts in a row, until it has run for this number of ticks.
+/// A host is ineligible after more than this number of restarts in a row, until it has run for this number of ticks.
 pub(crate) const MAX_RESTARTS: u32 = 3;
 pub(crate) const STABLE_RUN_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// The pause before a group returns to a host doubles with each failure there, up to this number of times.
+/// The backoff before a group returns to a host doubles with each failure there, up to this number of times.
 pub(crate) const MAX_BACKOFF_DOUBLINGS: u32 = 4;
 
-/// A survey waits for this number of ticks for the size of one state.
+/// A status report waits for this number of ticks for the size of one state.
 pub(crate) const MEASURE_TICKS: u64 = ELECTION_TICKS / 2;
 
 /// The number of ticks between two measurements of the free space.
@@ -511,13 +511,13 @@ pub(crate) const MAX_SEARCH_PAUSE: u64 = ELECTION_TICKS;
 /// The calls for a silent host go through the same other host for this number of ticks.
 pub(crate) const RELAY_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// A replica forgets a calling host or a copy after this number of ticks without a call. This is longer than the patience of a route.
+/// A replica forgets a calling host or a copy after this number of ticks without a call. This is longer than the timeout of a route.
 pub(crate) const CLIENT_IDLE_TICKS: u64 = 30 * ELECTION_TICKS;
 
-/// A route renews the questions that a leader holds after this number of ticks. This wakes no group.
+/// A route renews its long polls after this number of ticks. This wakes no group.
 pub(crate) const RENEWAL_TICKS: u64 = 120 * ELECTION_TICKS;
 
-/// A roll call waits for this number of ticks for the answers of all hosts.
+/// A scatter-gather waits for this number of ticks for the answers of all hosts.
 pub(crate) const SCATTER_GATHER_TICKS: u64 = 2 * ELECTION_TICKS;
 
 /// Within this time, the leader of the catalog asks the hosts of a retirement, and commits its end.
@@ -529,12 +529,12 @@ pub(crate) const STARTS_TICKS: u64 = 3 * ELECTION_TICKS;
 /// If a position has more bytes of results for one host, that host is asked to release them.
 pub(crate) const KEPT_RESULT_BYTES: usize = 4 << 10;
 
-// The checkup
+// Health checks
 
-/// The number of ticks between two probes for a silent host, and between two looks at the voters.
+/// The number of ticks between two probes for a silent host, and between two checks of the voters.
 pub(crate) const PROBE_TICKS: u64 = 10;
 
-/// A cut is forgotten after this number of ticks without a sign of it.
+/// A partial partition is forgotten after this number of ticks without a sign of it.
 pub(crate) const PARTITION_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// A removal is taken back when a group has needed its member for this number of election timeouts in a row.
@@ -576,12 +576,12 @@ pub(crate) const SPARE_LINK_TIME: Duration = Duration::from_secs(4);
 /// A request fails if it has waited for the log, or for a group that is being opened, for this number of ticks.
 pub(crate) const REQUEST_TICKS: u64 = 10 * ELECTION_TICKS;
 
-/// A replica reports a problem if it has waited for the end of a recovery for this number of ticks.
+/// A replica reports a problem if a recovery has kept it frozen for this number of ticks.
 pub(crate) const RECOVERY_FREEZE_TICKS: u64 = 5 * ELECTION_TICKS;
 
 // Backups of the cluster
 
-/// Writes wait at most for this time, and until the next tick, while a backup chooses its cut.
+/// Writes wait at most for this time, and until the next tick, while a backup chooses its consistent cut.
 pub(crate) const MAX_WRITE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The number of groups in one request.
@@ -590,7 +590,7 @@ pub(crate) const BACKUP_BATCH: usize = 1024;
 /// After this number of bytes, a backup fetches the new entries of the groups that it has copied. A log is usually four times as large.
 pub(crate) const BACKUP_CATCH_UP_BYTES: u64 = 64 << 20;
 
-/// The pause before the next attempt, and the number of cuts that may fail.
+/// The pause before the next attempt, and the number of consistent cuts that may fail.
 pub(crate) const BACKUP_RETRY_TICKS: u64 = 4;
 pub(crate) const MAX_CONSISTENT_CUTS: usize = 50;
 

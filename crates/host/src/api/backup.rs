@@ -71,13 +71,15 @@ impl NewBackup {
                 .suffix(".incomplete")
                 .permissions(old.clone().unwrap_or(Permissions::from_mode(0o660)))
                 .tempfile_in(target.parent().unwrap_or(&target))?;
-            // The umask has applied to them. Some file systems have no permissions.
-            drop(old.map(|it| file.as_file().set_permissions(it)));
+            if let Some(permissions) = old {
+                // The umask may have removed some of them. An error is ignored, because some file systems have no permissions.
+                drop(file.as_file().set_permissions(permissions));
+            }
             Ok(Self { file, target })
         };
         target_of(path.as_ref())
             .and_then(create)
-            .map_err(|it| named(path.as_ref(), &it))
+            .map_err(|it| with_path(path.as_ref(), &it))
     }
 
     /// Returns the file, which can be written and read.
@@ -109,8 +111,7 @@ impl BackupSummary {
         if !path.is_file() {
             return Ok(());
         }
-        // `protection_of` describes the old content if it is protected.
-        match self.protection_of(File::open(path).map_err(|it| named(path, &it))?)? {
+        match self.protection_of(File::open(path).map_err(|it| with_path(path, &it))?)? {
             Some(content) => Err(BackupError::Protected(format!(
                 "{} has {content}",
                 path.display()
@@ -121,14 +122,14 @@ impl BackupSummary {
 }
 
 /// Adds the path to the message of an error.
-pub(super) fn named(path: &Path, error: &io::Error) -> io::Error {
+pub(super) fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 /// Writes the backup of one group: `content`, followed by its checksum. The file replaces `path` only when it is complete.
 pub(super) fn write(content: &mut dyn Read, path: &Path) -> io::Result<()> {
     let mut new = NewBackup::create(path)?;
-    write_checked(content, |piece| new.file().write_all(piece))?;
+    write_checked(content, |chunk| new.file().write_all(chunk))?;
     new.complete()
 }
 
@@ -140,10 +141,7 @@ pub(super) fn reader(path: &Path) -> Backup {
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let opened = opened.and_then(|(size, file)| {
             let mut file = BufReader::new(file);
-            match file.fill_buf()?.starts_with(MAGIC) {
-                true => Err(io::Error::other(WHOLE_CLUSTER)),
-                false => Ok((size, file)),
-            }
+            if file.fill_buf()?.starts_with(MAGIC) { Err(io::Error::other(WHOLE_CLUSTER)) } else { Ok((size, file)) }
         });
         let (size, file) = opened.map_err(|error| OpenError::Directory { path, error })?;
         let content = size.saturating_sub(Checked::<File>::CHECKSUM_BYTES);

@@ -24,13 +24,16 @@ pub struct BackupFile {
 }
 
 /// A reader with a position of its own. The file stays the same, even if a later backup takes its name.
-struct SharedFileReader(Arc<File>, u64);
+struct SharedFileReader {
+    file: Arc<File>,
+    offset: u64,
+}
 
 impl Read for SharedFileReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0
-            .read_at(buffer, self.1)
-            .inspect(|&it| self.1 += it as u64)
+        let length = self.file.read_at(buffer, self.offset)?;
+        self.offset += length as u64;
+        Ok(length)
     }
 }
 
@@ -39,7 +42,7 @@ impl Seek for SharedFileReader {
         let SeekFrom::Start(offset) = to else {
             return Err(io::ErrorKind::Unsupported.into());
         };
-        self.1 = offset;
+        self.offset = offset;
         Ok(offset)
     }
 }
@@ -65,13 +68,13 @@ impl BackupFile {
     ///
     /// # Errors
     ///
-    /// If the file cannot be read, is cut, or is damaged.
+    /// If the file cannot be read, is truncated, or is damaged.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, BackupError> {
         let path = path.as_ref();
         if path == Path::new("-") && !path.exists() {
             return Self::store(io::stdin().lock());
         }
-        let named = |it| backup::named(path, &it);
+        let named = |it| backup::with_path(path, &it);
         let file = File::open(path).map_err(named)?;
         match file.metadata().map_err(named)? {
             found if found.is_dir() => Err(named(io::ErrorKind::IsADirectory.into()).into()),
@@ -87,14 +90,14 @@ impl BackupFile {
     ///
     /// # Errors
     ///
-    /// If the stream cannot be read or stored, is cut, or is damaged.
+    /// If the stream cannot be read or stored, is truncated, or is damaged.
     pub fn store(mut stream: impl Read) -> Result<Self, BackupError> {
         let mut first = Vec::new();
         stream
             .by_ref()
             .take(MAGIC.len() as u64)
             .read_to_end(&mut first)?;
-        // Other data may never end.
+        // A stream that is not a backup may never end, so only its first bytes are copied.
         let rest = stream.take(if first == MAGIC { u64::MAX } else { 0 });
         let stored = tempfile::tempfile()
             .and_then(|mut it| io::copy(&mut first.chain(rest), &mut it).map(|_| it));
@@ -121,7 +124,7 @@ impl BackupFile {
     /// Checks the whole backup in `file`, and keeps the file open for reading its groups.
     fn scan(file: File) -> Result<Self, BackupError> {
         let file = Arc::new(file);
-        Archive::new(move || Ok(Box::new(SharedFileReader(Arc::clone(&file), 0)))).map(Self::from)
+        Archive::new(move || Ok(Box::new(SharedFileReader { file: Arc::clone(&file), offset: 0 }))).map(Self::from)
     }
 
     /// Writes the backup into a stream. With the [id](crate::GroupBackup::id) of a group, writes a partial backup with only this group.
@@ -153,15 +156,16 @@ impl BackupFile {
     ///
     /// If the backup has no such group, if a file cannot be read or written, or if `path` is the backup itself.
     pub fn extract(&self, id: u64, path: impl AsRef<Path>) -> Result<(), BackupError> {
-        let (path, own) = (path.as_ref(), self.path.canonicalize().ok());
+        let path = path.as_ref();
+        let own = self.path.canonicalize().ok();
         if path.canonicalize().is_ok_and(|it| Some(it) == own) {
             let error = io::Error::new(
                 io::ErrorKind::InvalidInput,
                 "it is the backup itself. Choose another file",
             );
-            return Err(backup::named(path, &error).into());
+            return Err(backup::with_path(path, &error).into());
         }
-        // An inert group runs no timers and no effects. The summary has this flag, so `with_inert_flag` writes it into the extracted content.
+        // Only the summary has this flag, and the extracted file has no summary.
         let is_inert = self
             .summary()
             .groups
@@ -180,8 +184,8 @@ impl BackupFile {
     ///
     /// If the backup has no such group, if the file cannot be read, or if the state machine refuses the data.
     pub fn load<M: Machine>(&self, id: u64, machine: M) -> Result<M, BackupError> {
-        // `Replica` wraps the state machine, and decodes the backup for it. `while_opening` turns a panic into an error.
-        let (content, mut replica) = (self.archive.content(GroupId(id))?, Replica::new(machine));
+        let content = self.archive.content(GroupId(id))?;
+        let mut replica = Replica::new(machine);
         while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
         Ok(replica.into_machine())
     }
@@ -215,7 +219,6 @@ pub fn check_backup<S: Service>(
 
 /// Restores the backup of one group into a temporary service, and returns the stored values that this program would drop or change.
 fn check<S: Service>(backup: Backup, first_state: S) -> Result<Vec<LostValue>, BackupError> {
-    // `Served` adapts a service to a state machine. `while_opening` and `guarded` turn its panics into errors.
     let mut replica = Replica::new(Served::new(first_state));
     while_opening(|| replica.restore_backup(backup()?).map_err(OpenError::State))?;
     Ok(guarded(|| replica.machine().lost_values())?)

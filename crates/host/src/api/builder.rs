@@ -38,7 +38,7 @@ pub struct HostBuilder {
     is_insecure: bool,
     has_incomplete_tls: bool,
     /// Whether a `Config` lists addresses that are all empty.
-    has_blank_list: bool,
+    has_only_empty_addresses: bool,
     kinds: Kinds,
 }
 
@@ -52,7 +52,7 @@ impl Host {
             is_insecure: false,
             kinds: Kinds::default(),
             has_incomplete_tls: false,
-            has_blank_list: false,
+            has_only_empty_addresses: false,
         }
     }
 }
@@ -78,7 +78,7 @@ impl HostBuilder {
     /// Without a list, this host forms a cluster with only itself, unless [`join`](Self::join) is set.
     pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.settings.cluster = addresses.into_iter().map(Into::into).collect();
-        self.has_blank_list = false;
+        self.has_only_empty_addresses = false;
         self
     }
 
@@ -204,15 +204,16 @@ impl HostBuilder {
         self
     }
 
-    /// Sets how long a group keeps the key of a [`call_once`](Replicated::call_once) of this host. Default: 10 minutes.
+    /// Sets how long a group keeps the idempotency key of a [`call_once`](Replicated::call_once) of this host. Default: 10 minutes.
     ///
     /// The monotonic clock of the leader measures this time, so a wrong wall clock has no effect. A change of the leader can prolong it.
     ///
     /// Choose far more time than a call takes, because a slower call can end with
     /// [`KeyForgotten`](crate::CallError::KeyForgotten). The time is rounded down to milliseconds.
     /// With zero, `call_once` never has this error, but a retry can be applied again at once.
+    #[doc(alias = "idempotency_key_ttl")]
     pub const fn keep_keys(mut self, time: Duration) -> Self {
-        self.settings.key_limits.0 = time;
+        self.settings.key_limits.lifetime = time;
         self
     }
 
@@ -222,28 +223,30 @@ impl HostBuilder {
     /// the metric `almadia_keys_dropped_early` counts them. The other half is for the replies. A key whose reply was dropped still prevents
     /// a second application.
     pub fn max_key_bytes(mut self, bytes: u64) -> Self {
-        self.settings.key_limits.1 = bytes.max(4 << 10);
+        self.settings.key_limits.max_bytes = bytes.max(4 << 10);
         self
     }
 
-    /// Keeps the stored data of the cluster readable for an earlier release of this crate, so that you can upgrade all hosts and still go
-    /// back. The names are `0.1.3` and `0.1.2`, or their commits `220a3bf7` and `c0cd8d3b`. Set it on every host: it counts only while such a host is a member.
+    /// Keeps the stored data of the cluster readable for an earlier release of this crate, so that you can upgrade all hosts and still
+    /// downgrade. The names are `0.1.3` and `0.1.2`, or their commits `220a3bf7` and `c0cd8d3b`. Set it on every host: it counts only while such a host is a member.
     /// To end the upgrade, restart the hosts without it.
     ///
     /// Without the setting, the upgrade ends as soon as all members run this release. The cluster then admits no earlier one, and the
     /// setting causes [`Problem::UpgradeEnded`](crate::Problem::UpgradeEnded). Until then, only the call of
     /// [`delete`](crate::Placement::delete) waits for a deleted group, and other users of its name do not. With `0.1.2`, replicas also
     /// cannot refuse a [call](Replicated::call_once) that has waited for longer than its key is kept.
+    #[doc(alias = "downgrade")]
     pub fn compatible_with(mut self, release: impl AsRef<str>) -> Self {
         self.settings.compatible_with = Some(release.as_ref().trim().to_lowercase());
         self
     }
 
     /// Keeps the [versions](crate::Service::VERSION) of all services from rising above this one, so that you can try a new program on
-    /// all hosts and still go back. The setting of one host is enough, if that host has the group or the kind. To let the versions rise,
+    /// all hosts and still roll back. The setting of one host is enough, if that host has the group or the kind. To let the versions rise,
     /// start this host without it. [`Replicated::hold_version`] does the same without a restart.
     ///
     /// Meanwhile, the hosts keep the entries that the old program would need. See [`Notice::KeepsEntries`](crate::Notice::KeepsEntries).
+    #[doc(alias = "pin_version")]
     pub const fn hold_version(mut self, version: u32) -> Self {
         self.settings.held_version = version;
         self
@@ -347,6 +350,7 @@ impl HostBuilder {
     /// The host reads the files again every two seconds, so renewed certificates need no restart. It keeps a working
     /// certificate while other hosts would refuse the new one. [`Problem::Certificates`](crate::Problem::Certificates) reports this, a
     /// current certificate that they would refuse, and one with less than 14 days and less than a sixth of its lifetime left.
+    #[doc(alias = "ca", alias = "mtls")]
     pub fn tls(
         self,
         certificate: impl Into<PathBuf>,
@@ -367,8 +371,8 @@ impl HostBuilder {
     }
 
     /// Notes that a `Config` lists only empty addresses. `settings` then refuses a host that listens, unless it only joins.
-    pub(super) fn with_blank_list(mut self) -> Self {
-        self.has_blank_list = true;
+    pub(super) fn with_only_empty_addresses(mut self) -> Self {
+        self.has_only_empty_addresses = true;
         self
     }
 
@@ -416,17 +420,15 @@ impl HostBuilder {
             }
             None => None,
         };
-        if self.has_blank_list && listening.is_some() && !self.settings.only_joins {
+        if self.has_only_empty_addresses && listening.is_some() && !self.settings.only_joins {
             return Err(OpenError::BlankAddresses);
         }
         let is_safe = self.is_insecure || self.tls.is_some();
-        if let Some(address) = listening.filter(|it| !it.ip().is_loopback() && !is_safe) {
+        if let Some(address) = listening && !address.ip().is_loopback() && !is_safe {
             return Err(OpenError::Insecure(address));
         }
-        let release = self.settings.compatible_with.clone();
-        // `formats_of` knows only the releases that `compatible_with` supports.
-        if let Some(name) = release.filter(|it| Features::formats_of(it).is_none()) {
-            return Err(OpenError::UnknownRelease(name));
+        if let Some(release) = &self.settings.compatible_with && Features::formats_of(release).is_none() {
+            return Err(OpenError::UnknownRelease(release.clone()));
         }
         let timeout = self.settings.election_timeout;
         let is_in_range = (MIN_TIMEOUT..=MAX_TIMEOUT).contains(&timeout);
@@ -457,17 +459,16 @@ impl HostBuilder {
             listening: socket.and_then(|it| it.local_addr().ok()),
             ..self.settings.clone()
         };
-        // The possible addresses are those at which other hosts may reach this one. They depend on the address of the socket.
         let open = |files| Tls::open(files, &settings.possible_addresses());
         Ok(Blocking(self.tls.as_ref().map(open).transpose()?))
     }
 
     /// Checks all settings, and only then creates and locks the directory.
     pub(super) fn prepare(&self) -> Result<(Settings, AnyFiles, Blocking, Lock), OpenError> {
-        let (mut settings, environment) = (self.settings()?, self.environment()?);
+        let mut settings = self.settings()?;
+        let environment = self.environment()?;
         // Polling is a busy wait for the next event, so it needs a second processor.
         settings.may_poll &= std::thread::available_parallelism().is_ok_and(|it| it.get() > 1);
-        // This function returns a number that identifies the running executable. Only upgrades need it.
         settings.build = runtime::build::identity();
         let path = &settings.directory;
         let failed = |error| OpenError::Directory {
@@ -507,12 +508,11 @@ impl HostBuilder {
         (first, first_type): (Arc<dyn AnyReplica>, TypeId),
     ) -> Result<Host, OpenError> {
         let mut engine = launch::engine(settings, directory, first, Instant::now())?;
-        // The kinds are the registered state machines, with which the engine opens the replicas of placed groups.
         engine.set_kinds(self.kinds);
         let (host, mailbox) = Host::of_engine(&engine, first_type);
         let listener = self.listener.transpose().map_err(OpenError::Listen)?;
         let thread = runtime::start((engine, mailbox), listener, environment.0, lock);
-        host.runs_on(thread.map_err(OpenError::Threads)?);
+        host.set_thread(thread.map_err(OpenError::Threads)?);
         Ok(host)
     }
 }

@@ -1,7 +1,4 @@
 //! The comparison of one group by the checksums of its replicas.
-//!
-//! A *placed* group has replicas on a few hosts, and the *catalog* lists it by its id and its name. Other groups run on each host.
-//! `ask_health` sends a request to the engine, and `self.0.watch` runs a closure there. `sleep` counts ticks of the engine.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -31,7 +28,7 @@ impl Admin {
     /// [`ChecksumReport::collect`](crate::ChecksumReport::collect) judges the results of all groups.
     ///
     /// Unlike [`verify`](crate::Replicated::verify), this gives up on a group that answers no read for five election timeouts. So the
-    /// [time limit](Self::with_timeout) can be as long as your largest group needs.
+    /// [timeout](Self::with_timeout) can be as long as your largest group needs.
     ///
     /// # Errors
     ///
@@ -43,13 +40,9 @@ impl Admin {
     ) -> Result<BTreeMap<String, Result<u32, String>>, UnreadyGroup> {
         let mut group_name = None;
         let call = async {
-            let name = self.0.watch(move |it| {
-                Some(
-                    it.view
-                        .catalog
-                        .get(GroupId(group))
-                        .map(|it| it.description.name.clone()),
-                )
+            let name = self.client.inspect(move |context| {
+                let record = context.view.catalog.get(GroupId(group))?;
+                Some(record.description.name.clone())
             });
             group_name = name.await.map_err(|it| it.to_string())?;
             self.compare_if_possible(match &group_name {
@@ -58,7 +51,7 @@ impl Admin {
             })
             .await
         };
-        let found = within(self.0.timeout, pin!(call), LATE.to_owned()).await;
+        let found = within(self.client.timeout, pin!(call), LATE.to_owned()).await;
         found.map(by_member).map_err(|reason| UnreadyGroup {
             group,
             group_name,
@@ -73,20 +66,17 @@ impl Admin {
         let obstacle = self.ask_health(HealthRequest::MayCompareChecksums).await;
         obstacle.map_err(|_| "this host has stopped")??;
         let found = race(self.compare(group), async {
-            Err(self.failure_of(group).await)
+            Err(self.wait_for_read_failure(group).await)
         })
         .await?;
-        match found.checksums.is_empty() && found.is_confirmed() {
-            true => Err("its state machine has no data to verify".to_owned()),
-            false => Ok(found),
-        }
+        if found.checksums.is_empty() && found.is_confirmed() { Err("its state machine has no data to verify".to_owned()) } else { Ok(found) }
     }
 
     /// Probes a group with reads, and returns the reason only when one fails.
     /// Callers race it against a comparison, which would otherwise wait forever for a group that does not work.
-    pub(super) async fn failure_of(&self, group: ComparedGroup<'_>) -> String {
+    pub(super) async fn wait_for_read_failure(&self, group: ComparedGroup<'_>) -> String {
         loop {
-            self.sleep(ELECTION_TICKS).await;
+            self.sleep_ticks(ELECTION_TICKS).await;
             if let Err(reason) = self.wait_for_read(group).await {
                 return reason;
             }
@@ -97,12 +87,13 @@ impl Admin {
     async fn compare(&self, group: ComparedGroup<'_>) -> Result<Verification, String> {
         match group {
             ComparedGroup::Placed(id, name) => {
-                self.0.verify(id, name).await.map_err(|it| it.to_string())
+                self.client.verify(id, name).await.map_err(|it| it.to_string())
             }
             ComparedGroup::Local(id) => {
-                let found = self.ask_health(|it| HealthRequest::Verify(id, it)).await;
+                let found = self.ask_health(|caller| HealthRequest::Verify(id, caller)).await;
                 let found = found.map_err(|_| "it does not exist, or does not run on this host")?;
-                let (mut found, status) = (found.map_err(|it| it.to_string())?, self.status());
+                let mut found = found.map_err(|it| it.to_string())?;
+                let status = self.status();
                 let own = status.replicas.get(&status.replica);
                 found.same.extend(own.map(|it| it.name.clone()));
                 Ok(found)
@@ -114,15 +105,15 @@ impl Admin {
     async fn wait_for_read(&self, group: ComparedGroup<'_>) -> Result<(), String> {
         match group {
             ComparedGroup::Placed(id, name) => {
-                let patience = async {
-                    self.sleep(VERIFY_TIMEOUT_TICKS).await;
+                let timeout = async {
+                    self.sleep_ticks(VERIFY_TIMEOUT_TICKS).await;
                     Err("this host reaches no leader with a majority".to_owned())
                 };
-                // The leader answers `Ready` after a majority has confirmed it. `long_poll_leader` cancels the request if the timer wins.
-                let read = self.0.long_poll_leader(id, name, ReadRequest::Ready);
+                // If the timeout wins, the long poll cancels the request, which would otherwise stay with the leader.
+                let read = self.client.long_poll_leader(id, name, ReadRequest::Ready);
                 race(
                     async { read.await.map(drop).map_err(|it| it.to_string()) },
-                    patience,
+                    timeout,
                 )
                 .await
             }

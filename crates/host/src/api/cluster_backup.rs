@@ -52,9 +52,10 @@ impl Admin {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "consistent_cut")]
     pub fn backup<'a>(&self) -> ClusterBackup<'a> {
         ClusterBackup {
-            client: self.0.clone(),
+            client: self.client.clone(),
             overwrites: false,
             is_partial: false,
             progress: Box::new(drop),
@@ -96,7 +97,8 @@ impl<'a> ClusterBackup<'a> {
     /// If `path` is no regular file, such as a device or a pipe, or if it is [protected](BackupSummary::may_replace).
     /// Also the errors of [`write_to`](Self::write_to).
     pub fn save(self, path: impl AsRef<Path>) -> Result<BackupSummary, BackupError> {
-        let (mut file, overwrites) = (NewBackup::create(&path)?, self.overwrites);
+        let mut file = NewBackup::create(&path)?;
+        let overwrites = self.overwrites;
         let summary = self.write_to(BufWriter::new(file.file()))?;
         if !overwrites {
             summary.may_replace(path)?;
@@ -139,27 +141,20 @@ impl Lister for Client {
             timer.pause(ELECTION_TICKS).await;
             false
         };
-        let mut is_current = race(async { self.read_first_group().await.is_ok() }, late).await;
+        let mut is_current = race(async { self.sync_first_group().await.is_ok() }, late).await;
         let has_placement = self.is_enabled().await.ok()?;
-        is_current &= !has_placement || self.try_read().await.ok()?;
+        is_current &= !has_placement || self.try_sync_catalog().await.ok()?;
         let listed = self.host.published.groups.lock().clone();
-        // `listing` returns the placed groups, and those in a split. `unrestored` names the groups that a restore has yet to complete.
-        let mut listing = self
-            .watch(|it| Some((it.view.catalog.listing(), it.view.catalog.unrestored())))
-            .await
-            .map(|((groups, splitting), restoring)| Listing {
-                restoring,
-                groups,
-                splitting,
-                is_current,
-                has_placement,
-                unix_millis: self.host.published.unix_millis(),
-            })
-            .ok()?;
+        let from_catalog = self.inspect(|context| {
+            let catalog = &context.view.catalog;
+            (catalog.listing(), catalog.unrestored())
+        });
+        let ((groups, splitting), restoring) = from_catalog.await.ok()?;
+        let mut listing = Listing { restoring, groups, splitting, is_current, has_placement, unix_millis: self.host.published.unix_millis() };
         // The groups on all hosts have no description. The catalog is not saved, because the summary describes the placed groups.
         for id in listed
             .into_iter()
-            .filter(|&it| !has_placement || it != CATALOG)
+            .filter(|&id| !has_placement || id != CATALOG)
             .chain([FIRST_GROUP])
         {
             listing.groups.entry(id).or_default();

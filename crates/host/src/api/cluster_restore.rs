@@ -1,7 +1,6 @@
 //! The call that starts a new cluster with the backup of a whole one.
 //!
-//! The first group and the other groups on all hosts are written into the directory before the host starts. The *placed* groups (shards)
-//! follow when the members have joined. The *catalog* is the group that lists them, and reserves their names until they are complete.
+//! The first group and the other groups on all hosts are written into the directory before the host starts. The placed groups follow when the members have joined. The catalog reserves their names until they are complete.
 //!
 //! The directory records the stage: `Begun`, `Reserved` once the catalog has the names, and `Shared` once other hosts can need this one.
 //! Before `Shared`, the host refuses an ordinary start with an unfinished restore.
@@ -122,6 +121,10 @@ impl<'a> ClusterRestore<'a> {
     }
 }
 
+fn count_voters(members: &[(String, bool)]) -> usize {
+    members.iter().filter(|(_, is_learner)| !is_learner).count()
+}
+
 impl Admin {
     /// Adds the members, and restores the placed groups. This is not part of the API.
     ///
@@ -135,15 +138,17 @@ impl Admin {
         members: &[(String, bool)],
         mut progress: OnProgress<'_>,
     ) -> Result<(), BackupError> {
-        let (client, job, summary) = (&self.0, RestoreJob::new(backup), backup.summary());
+        let client = &self.client;
+        let job = RestoreJob::new(backup);
+        let summary = backup.summary();
         if summary.has_placement {
             client.enable().await.map_err(failed)?;
-            client.read().await.map_err(failed)?;
-            // No host may join before the catalog has the names. A repetition must not bring back a restore that was given up.
+            client.sync_catalog().await.map_err(failed)?;
+            // No host may join before the catalog has the names. A retry must not bring back a restore that was given up.
             let stage = client.host.ask(CallerRequest::RestoreStage).await;
             if stage.map_err(|_| BackupError::Stopped)? == RestoreStage::Begun {
                 job.reserve(client, ReservationPurpose::Cluster).await?;
-                self.reach(RestoreStage::Reserved).await?;
+                self.persist_stage(RestoreStage::Reserved).await?;
             }
         }
         let members = Mutex::new(members.to_vec());
@@ -175,14 +180,14 @@ impl Admin {
             );
         }
         // The directory names the backup until its restore is complete.
-        self.store(|it| it.restoring = None)
+        self.update_metadata(|it| it.restoring = None)
             .await
             .ok_or(BackupError::Stopped)
     }
 
     /// Stores that the restore has at least this stage.
-    async fn reach(&self, stage: RestoreStage) -> Result<(), BackupError> {
-        let stored = self.store(move |it| it.restore_stage = it.restore_stage.max(stage));
+    async fn persist_stage(&self, stage: RestoreStage) -> Result<(), BackupError> {
+        let stored = self.update_metadata(move |it| it.restore_stage = it.restore_stage.max(stage));
         stored.await.ok_or(BackupError::Stopped)
     }
 
@@ -193,9 +198,9 @@ impl Admin {
         mut progress: OnProgress<'_>,
     ) -> Result<(), BackupError> {
         // The empty sets mean that no group is skipped. `lost_groups` waits before it reports a group, so the loop does not spin.
-        job.fill(&self.0, &BTreeSet::new(), &mut progress).await?;
+        job.fill(&self.client, &BTreeSet::new(), &mut progress).await?;
         // An error would stop this host, which the other groups may need.
-        while let [first, ..] = &job.lost_groups(&self.0, BTreeSet::new()).await?[..] {
+        while let [first, ..] = &job.lost_groups(&self.client, BTreeSet::new()).await?[..] {
             tracing::warn!(
                 "the restore waits for the group {first:?}, which has lost its majority. Start its hosts, or recover it"
             );
@@ -207,13 +212,10 @@ impl Admin {
     /// `wait_for_members`. The additions also wait for the groups on all hosts, which the user can open only after the restore.
     async fn add_all(&self, members: &Mutex<Vec<(String, bool)>>) -> Result<(), BackupError> {
         let add = async |(name, is_learner): &(String, bool)| {
-            let added = match is_learner {
-                true => self.add_learner(name).await,
-                false => self.add_member(name).await,
-            };
+            let added = if *is_learner { self.add_learner(name).await } else { self.add_member(name).await };
             // An operator has removed a wrong name.
             if added == Err(WriteError::Cancelled) {
-                members.lock().retain(|it| it.0 != *name);
+                members.lock().retain(|(other, _)| other != name);
                 return Ok(());
             }
             added.map_err(|error| BackupError::Restore(format!("{name} cannot be added: {error}")))
@@ -230,34 +232,38 @@ impl Admin {
         members: &Mutex<Vec<(String, bool)>>,
         has_placement: bool,
     ) -> Result<(), BackupError> {
-        let mut patience = RESTORE_TIMEOUT_TICKS;
-        let mut is_private = has_placement;
+        let mut remaining_ticks = RESTORE_TIMEOUT_TICKS;
+        let mut is_only_host = has_placement;
         for waited in 1_u64.. {
-            let (status, all) = (self.status(), members.lock().clone());
-            if is_private && (status.replicas.len() > 1 || all.is_empty()) {
-                is_private = false;
-                self.reach(RestoreStage::Shared).await?;
+            let status = self.status();
+            let all = members.lock().clone();
+            if is_only_host && (status.replicas.len() > 1 || all.is_empty()) {
+                is_only_host = false;
+                self.persist_stage(RestoreStage::Shared).await?;
             }
-            let (count, voters) = (all.len(), all.iter().filter(|it| !it.1).count());
+            let count = all.len();
+            let voters = count_voters(&all);
             // The closure runs in the engine, and answers at the next tick, so each iteration takes a tick. With placement, a member must
             // also work, and must have reported its kinds of state machines.
-            let absent = self.0.watch(move |outlook| {
+            let absent = self.client.wait_until(move |context| {
                 let is_absent = |(name, is_learner): &&(String, bool)| {
                     let mut replicas = status.replicas.values();
                     !replicas.any(|it| it.name == *name && (it.is_voter || *is_learner))
-                        || has_placement && !outlook.view.has_joined(name)
+                        || has_placement && !context.view.has_joined(name)
                 };
-                (outlook.waited > 0).then(|| Vec::from_iter(all.iter().filter(is_absent).cloned()))
+                (context.waited > 0).then(|| Vec::from_iter(all.iter().filter(is_absent).cloned()))
             });
             let absent = absent.await.map_err(failed)?;
             // This host is not in `count` and `voters`, so half of the others are enough.
             let has_majority =
-                2 * absent.len() <= count && 2 * absent.iter().filter(|it| !it.1).count() <= voters;
-            patience -= u64::from(has_majority);
-            let names = Vec::from_iter(absent.iter().map(|it| &it.0));
+                2 * absent.len() <= count && 2 * count_voters(&absent) <= voters;
+            if has_majority {
+                remaining_ticks -= 1;
+            }
+            let names = Vec::from_iter(absent.iter().map(|(name, _)| name));
             if names.is_empty() {
                 break;
-            } else if patience == 0 {
+            } else if remaining_ticks == 0 {
                 tracing::warn!(
                     "the restore continues without the hosts {names:?}. Start them with `join`, or remove these members"
                 );

@@ -87,6 +87,7 @@ pub struct Config {
     /// The second file of [`HostBuilder::tls`].
     pub tls_key: Option<PathBuf>,
     /// The third file of [`HostBuilder::tls`].
+    #[doc(alias = "ca")]
     pub tls_authority: Option<PathBuf>,
     /// See [`HostBuilder::insecure`].
     #[serde(default)]
@@ -138,10 +139,7 @@ fn size<'a, D: Deserializer<'a>>(from: D) -> Result<Option<u64>, D::Error> {
         }
 
         fn visit_some<D: Deserializer<'a>>(self, from: D) -> Result<Self::Value, D::Error> {
-            match from.is_human_readable() {
-                true => from.deserialize_any(self),
-                false => from.deserialize_u64(self),
-            }
+            if from.is_human_readable() { from.deserialize_any(self) } else { from.deserialize_u64(self) }
         }
 
         fn visit_u64<E>(self, bytes: u64) -> Result<Self::Value, E> {
@@ -164,10 +162,11 @@ fn size<'a, D: Deserializer<'a>>(from: D) -> Result<Option<u64>, D::Error> {
 
 /// Deserializes a path, and refuses an empty one, which often comes from a variable that is not set.
 fn directory<'a, D: Deserializer<'a>>(from: D) -> Result<PathBuf, D::Error> {
-    let path = Some(PathBuf::deserialize(from)?).filter(|it| !it.as_os_str().is_empty());
-    path.ok_or_else(|| {
-        D::Error::custom("the directory is empty. For the current directory, write \".\"")
-    })
+    let path = PathBuf::deserialize(from)?;
+    if path.as_os_str().is_empty() {
+        return Err(D::Error::custom("the directory is empty. For the current directory, write \".\""));
+    }
+    Ok(path)
 }
 
 impl HostBuilder {
@@ -200,10 +199,10 @@ impl Host {
         };
         // In the environment, a list is one text with commas.
         let cluster = config.cluster.iter().map(|it| it.trim());
-        let is_blank = !config.cluster.is_empty() && cluster.clone().all(str::is_empty);
+        let are_all_empty = !config.cluster.is_empty() && cluster.clone().all(str::is_empty);
         builder
             .cluster(cluster.filter(|it| !it.is_empty()))
-            .with_flag(is_blank, HostBuilder::with_blank_list)
+            .with_flag(are_all_empty, HostBuilder::with_only_empty_addresses)
             .with(config.name, HostBuilder::name)
             .with(config.listen.as_deref().map(str::trim), HostBuilder::listen)
             .with(

@@ -1,8 +1,6 @@
-//! The runner of effects. It reads the states that have changed, and calls the handler when the `EffectSchedule` says so.
+//! The runner of effects. It lists the pending effects of each group whose state has changed, and calls the handler when the `EffectSchedule` allows it. It then writes the command that the handler returns, which removes the effect.
 //!
-//! An *effect* is work outside the cluster that the state of a group lists as pending. The leader runs a handler for it, and writes the
-//! command that the handler returns. A *source* is the local replica of a group, and the *inbox* collects the sources that have changed.
-//! The *window* is the number of pending effects that one list reads. It grows with the retried effects, so that they block no later ones.
+//! One list reads only a window of the pending effects. The window grows with the retried effects, so that they block no later ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
@@ -21,24 +19,24 @@ use super::client::Client;
 use super::placement::Placement;
 use super::replicated::Replicated;
 use super::timeout::race;
-use super::writing::WritePath;
+use super::writing::{GuardedCommand, OnOverload, WritePath};
 use crate::error::CallError;
 use crate::event_log::LogLine;
 use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
 use crate::machine::{Machine, SharedReplica, guarded};
-use crate::membership::FIRST_GROUP;
 use crate::placement::{EffectSource, Inbox, PlacementError, PlacementRequest};
 use crate::service::effects::schedule::{EffectLimits, EffectSchedule, MAX_WINDOW};
 use crate::service::{EffectId, Effects, Served, Work, decode_reply, encode_call};
 
-/// The length to which a log message cuts the error of a handler.
+/// The length to which a log message truncates the error of a handler.
 const MAX_LOGGED_CHARS: usize = 500;
 
 /// Carries out the [effects](Effects) of the groups that this host leads. Run one on each host that can have a replica.
 ///
 /// [`Placement::effects`] and [`Replicated::effects`] return it.
 #[must_use = "nothing happens before `run` is awaited or spawned"]
+#[doc(alias = "outbox")]
 pub struct EffectRunner<M> {
     client: Client,
     groups: EffectSources,
@@ -54,7 +52,7 @@ enum EffectSources {
 
 /// How a runner sees its state machines. This is not part of the API.
 pub trait EffectHandler<M: Machine> {
-    /// The description of one piece of work.
+    /// The description of one effect.
     type Effect;
 
     /// Returns the first pending effects.
@@ -80,12 +78,13 @@ where
 
     fn list(&self, machine: &Served<S>, count: usize) -> BTreeSet<EffectId> {
         let first = machine.pending_effects().take(count);
-        first.map(|it| *it.0).collect()
+        first.map(|(id, _)| *id).collect()
     }
 
     fn find(&self, machine: &Served<S>, count: usize, id: EffectId) -> Option<S::Effect> {
         let mut first = machine.pending_effects().take(count);
-        first.find(|it| *it.0 == id).map(|it| it.1.clone())
+        let (_, effect) = first.find(|(pending, _)| **pending == id)?;
+        Some(effect.clone())
     }
 
     /// Calls the user's handler, and encodes its command as a call without an idempotency key.
@@ -107,7 +106,7 @@ where
 impl Placement {
     /// Returns a runner for the effects of all groups of a kind.
     pub fn effects<M: Machine>(&self, kind: impl Into<String>) -> EffectRunner<M> {
-        EffectRunner::new(&self.0, EffectSources::OfKind(kind.into()))
+        EffectRunner::new(&self.client, EffectSources::OfKind(kind.into()))
     }
 }
 
@@ -115,7 +114,7 @@ impl<M: Machine> Replicated<M> {
     /// Returns a runner for the effects of this group.
     pub fn effects(&self) -> EffectRunner<M> {
         let source = EffectSource {
-            id: self.target.map_or(FIRST_GROUP, |it| it.group),
+            id: self.group_id(),
             name: None,
             replica: Arc::clone(&self.replica) as _,
             status: Arc::clone(&self.status),
@@ -138,7 +137,7 @@ impl<M> fmt::Debug for EffectRunner<M> {
 impl<S: Effects> EffectRunner<Served<S>> {
     /// Passes each pending effect to `handler`, and applies the command that it returns. That command has to remove the effect from the state.
     ///
-    /// After an error, a panic or the [time limit](Self::time_limit), the effect gets another attempt. The pause before it begins at 100 ms,
+    /// After an error, a panic or the [timeout](Self::time_limit), the effect gets another attempt. The pause before it begins at 100 ms,
     /// and doubles. To give up, return a command.
     ///
     /// **An effect can be carried out several times**, even at once on two hosts, and its command can be applied several times. So pass
@@ -162,10 +161,17 @@ impl<S: Effects> EffectRunner<Served<S>> {
 
 enum RunnerEvent {
     Changed(BTreeMap<GroupId, EffectSource>),
-    /// With the window of the list.
-    Listed(EffectSource, BTreeSet<EffectId>, usize),
-    /// With a source, the attempt has not found its effect.
-    Ended(GroupId, EffectId, Option<EffectSource>),
+    Listed {
+        source: EffectSource,
+        pending: BTreeSet<EffectId>,
+        window: usize,
+    },
+    Ended {
+        group: GroupId,
+        id: EffectId,
+        /// The group, if its last list is outdated: the attempt has not found its effect, or this host no longer leads.
+        outdated: Option<EffectSource>,
+    },
     Ticked,
 }
 
@@ -184,7 +190,9 @@ async fn read_if_leading<M: Machine, R>(
 ) -> Option<R> {
     let replica = Arc::clone(&source.replica).into_any();
     let replica = replica.downcast::<SharedReplica<M>>().ok()?;
-    source.status.lock().is_leader.then_some(())?;
+    if !source.status.lock().is_leader {
+        return None;
+    }
     let result = replica.read_async(|it| guarded(|| Ok(read(it)))).await?;
     let group = source.id;
     result
@@ -215,17 +223,20 @@ impl<M: Machine> EffectRunner<M> {
 
     /// Limits the number of attempts that run at the same time, in all groups together and in each one. Default: 256 and 16. Minimum: 1.
     pub fn concurrency(mut self, total: usize, per_group: usize) -> Self {
-        (self.limits.total, self.limits.per_group) = (total.max(1), per_group.max(1));
+        self.limits.total = total.max(1);
+        self.limits.per_group = per_group.max(1);
         self
     }
 
     /// Limits the pause between two attempts for an effect. Default: 1 minute. Minimum: 1 ms.
+    #[doc(alias = "max_backoff")]
     pub fn max_pause(mut self, pause: Duration) -> Self {
         self.limits.max_pause = pause.max(Duration::from_millis(1));
         self
     }
 
     /// Sets the time after which the runner drops an attempt. Default: 1 minute.
+    #[doc(alias = "timeout")]
     pub const fn time_limit(mut self, limit: Duration) -> Self {
         self.time_limit = limit;
         self
@@ -243,7 +254,8 @@ impl<M: Machine> EffectRunner<M> {
     /// The same errors as [`run`](Self::run).
     #[doc(hidden)]
     pub async fn run_errands(self, handler: impl EffectHandler<M>) -> Result<(), PlacementError> {
-        let (host, inbox) = (&self.client.host, Arc::<Inbox>::default());
+        let host = &self.client.host;
+        let inbox = Arc::<Inbox>::default();
         if let EffectSources::OfKind(kind) = &self.groups {
             host.kinds.check::<M>(kind)?;
             // From now on, the engine puts the changed groups of this kind into the inbox.
@@ -274,38 +286,36 @@ impl<M: Machine> EffectRunner<M> {
     /// Runs the main loop: lists the pending effects of each changed group, and starts the attempts that the schedule allows.
     /// Never returns.
     async fn work(&self, inbox: &Inbox, handler: &impl EffectHandler<M>) {
-        let (mut lists, mut attempts) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut lists = FuturesUnordered::new();
+        let mut attempts = FuturesUnordered::new();
         let mut schedule = EffectSchedule::<EffectSource>::new(self.limits);
         // The groups whose effects are being listed. Those with a source have changed again meanwhile.
         let mut listing = BTreeMap::<GroupId, Option<EffectSource>>::new();
         loop {
-            let (ticked, now) = (self.client.host.published.ticked.notified(), self.now());
+            let ticked = self.client.host.published.ticked.notified();
+            let now = self.now();
             while let Some((source, id, number)) = schedule.begin(now) {
-                attempts.push(self.attempt(source.clone(), (id, number), handler));
+                attempts.push(self.attempt(source.clone(), id, number, handler));
             }
             // A tick matters only while an effect waits for the end of its backoff.
             let has_backoffs = schedule.has_backoffs();
             let ticked = async {
-                match has_backoffs {
-                    true => ticked.map(|()| RunnerEvent::Ticked).await,
-                    false => pending().await,
-                }
+                if has_backoffs { ticked.map(|()| RunnerEvent::Ticked).await } else { pending().await }
             };
             let ended = race(next_of(&mut attempts), next_of(&mut lists));
             let mut changed = Vec::new();
             match race(ended, race(inbox.take().map(RunnerEvent::Changed), ticked)).await {
                 RunnerEvent::Changed(sources) => changed.extend(sources.into_values()),
-                RunnerEvent::Listed(source, pending, window) => {
-                    // A group that has changed during its list needs another one. `found` queues new effects, and drops removed ones.
+                RunnerEvent::Listed { source, pending, window } => {
+                    // A group that has changed during its list needs another one.
                     changed.extend(listing.remove(&source.id).flatten());
                     schedule.found(source.id, source, &pending, window);
                 }
-                RunnerEvent::Ended(group, id, doubted) => {
-                    // The effect gets a backoff, and stays until a list lacks it. The group is listed again if the attempt has not found
-                    // its effect (`doubted`), or if its last list was full and its window has grown since (`source_to_list_again`).
+                RunnerEvent::Ended { group, id, outdated } => {
+                    // The effect gets a backoff, and stays until a list lacks it. The group is also listed again if its last list was full and its window has grown since.
                     schedule.end(group, id, self.now());
-                    let doubted = doubted.or_else(|| schedule.source_to_list_again(group).cloned());
-                    changed.extend(doubted.filter(|it| !listing.contains_key(&it.id)));
+                    let outdated = outdated.or_else(|| schedule.source_to_list_again(group).cloned());
+                    changed.extend(outdated.filter(|it| !listing.contains_key(&it.id)));
                 }
                 RunnerEvent::Ticked => {}
             }
@@ -328,37 +338,37 @@ impl<M: Machine> EffectRunner<M> {
         handler: &impl EffectHandler<M>,
     ) -> RunnerEvent {
         let pending = read_if_leading(&source, |it| handler.list(it, window)).await;
-        RunnerEvent::Listed(source, pending.unwrap_or_default(), window)
+        RunnerEvent::Listed { source, pending: pending.unwrap_or_default(), window }
     }
 
     /// Makes one attempt at an effect, within the timeout, and records its outcome. A panic of the handler counts as a failure.
     /// Logs only the attempts 1, 2, 4, 8 and so on.
-    /// The event carries `source` only if the effect is gone or this host no longer leads, so that the group is listed again.
     async fn attempt(
         &self,
         source: EffectSource,
-        (id, attempt): (EffectId, u32),
+        id: EffectId,
+        attempt: u32,
         handler: &impl EffectHandler<M>,
     ) -> RunnerEvent {
-        let (group, start) = (source.id, self.now());
+        let group = source.id;
+        let start = self.now();
         let late = async {
             while self.now() - start < self.time_limit {
                 self.client.host.published.ticked.notified().await;
             }
             Some(Err("the time limit has passed".to_owned()))
         };
-        let carried_out = AssertUnwindSafe(self.carry_out(&source, (id, attempt), handler));
+        let carried_out = AssertUnwindSafe(self.carry_out(&source, id, attempt, handler));
         let panicked = |_| Some(Err("the handler has panicked".to_owned()));
         let carried_out = carried_out.catch_unwind();
         match race(carried_out.map(|it| it.unwrap_or_else(panicked)), late).await {
-            None => return RunnerEvent::Ended(group, id, Some(source)),
+            None => return RunnerEvent::Ended { group, id, outdated: Some(source) },
             Some(Ok(())) => counter!("almadia_effects", "outcome" => "ok").increment(1),
             Some(Err(error)) => {
                 counter!("almadia_effects", "outcome" => "failed").increment(1);
                 // The error can quote a command, so a caller could fill the log of the program.
                 let error = String::from_iter(error.chars().take(MAX_LOGGED_CHARS));
                 let name = source.name.as_deref();
-                // `admits` is the rate limit of the log. It counts suppressed lines for a summary with the given text.
                 if attempt.is_power_of_two()
                     && self
                         .client
@@ -371,7 +381,7 @@ impl<M: Machine> EffectRunner<M> {
                 }
             }
         }
-        RunnerEvent::Ended(group, id, None)
+        RunnerEvent::Ended { group, id, outdated: None }
     }
 
     /// Runs the handler for one effect, and writes the command that it returns to the group.
@@ -379,7 +389,8 @@ impl<M: Machine> EffectRunner<M> {
     async fn carry_out(
         &self,
         source: &EffectSource,
-        (id, attempt): (EffectId, u32),
+        id: EffectId,
+        attempt: u32,
         handler: &impl EffectHandler<M>,
     ) -> Option<Result<(), String>> {
         let effect = read_if_leading(source, |it| handler.find(it, MAX_WINDOW, id)).await??;
@@ -395,8 +406,8 @@ impl<M: Machine> EffectRunner<M> {
         };
         let applied = async {
             let command = handler.handle(work).await?;
-            // The write has no timeout of its own and no fence, and waits under overload.
-            let result = writes.write((&self.client.host, None), (command, None), true, |_| ());
+            // The timeout of the attempt also limits its write.
+            let result = writes.write(&self.client.host, None, GuardedCommand::plain(command), OnOverload::Wait, |_| ());
             let result = result.await.map_err(|it| it.to_string())?;
             handler.refusal(&result).map_or(Ok(()), Err)
         };

@@ -1,17 +1,17 @@
 //! Reads on the leader, and the writes that depend on them. `machine/fence.rs` has the rule that the replicas apply.
 //!
-//! A *period* is the term of the last applied entry, together with a number that rises when a split of the group begins or ends.
-//! It is *frozen* while a split is in progress. The *catalog* has a record for each placed group.
+//! A fence names the term of the last applied entry, and a number that rises when a split of the group begins or ends.
 
 use std::pin::pin;
 
 use bytes::Bytes;
 
 use super::Host;
-use super::local::try_read;
+use super::local::read_if_current;
 use super::placed::Placed;
 use super::replicated::Replicated;
 use super::stopwatch::measure_read;
+use super::writing::{GuardedCommand, OnOverload};
 use crate::error::{CallError, ReadError, WriteError};
 use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
@@ -22,7 +22,7 @@ use crate::service::{Served, Service, decode_reply, encode_call};
 
 /// The condition for a write that was computed from a read on the leader: since that read, the group has had no other leader and no split.
 ///
-/// An ordinary write is repeated under the next leader, where it could overwrite a newer value. A fenced write is refused instead.
+/// An ordinary write is retried under the next leader, where it could overwrite a newer value. A fenced write is refused instead.
 /// Prefer [`Placed::execute`], which works on any host, and manages the fences and the locks for you.
 ///
 /// A fence does not order the writes under one leader, with or without a fence. Lock your keys in this process from the read until the write
@@ -49,6 +49,7 @@ use crate::service::{Served, Service, decode_reply, encode_call};
 /// }
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[doc(alias = "fencing_token")]
 pub struct Fence {
     cluster: Option<u64>,
     group: GroupId,
@@ -74,8 +75,10 @@ impl Fence {
     /// Returns the part of the fence that the replicas check, or `Fenced` if the fence is from another cluster or group.
     /// The replicas cannot check these two, because a restore applies the same entries elsewhere.
     fn period_in(self, host: &Host, group: GroupId) -> Result<Period, WriteError> {
-        let is_own = self == Self::new(host, group, self.period);
-        is_own.then_some(self.period).ok_or(WriteError::Fenced)
+        if self != Self::new(host, group, self.period) {
+            return Err(WriteError::Fenced);
+        }
+        Ok(self.period)
     }
 }
 
@@ -89,7 +92,7 @@ impl<M: Machine> Replicated<M> {
     }
 
     /// Returns the id of the group of this handle. Only the handle of the first group has no `target`.
-    fn group_id(&self) -> GroupId {
+    pub(super) fn group_id(&self) -> GroupId {
         self.target.map_or(FIRST_GROUP, |it| it.group)
     }
 
@@ -102,48 +105,46 @@ impl<M: Machine> Replicated<M> {
         &self,
         read: impl FnOnce(&M) -> R,
     ) -> Result<(R, Fence), ReadError> {
-        let (group, mut read) = (
-            self.group_id(),
-            Some(|it: &Replica<M>| (read(it.machine()), it.period())),
-        );
+        let group = self.group_id();
+        let mut read = Some(|it: &Replica<M>| (read(it.machine()), it.period()));
         let attempts = async {
             loop {
-                let (ticked, term) = (self.host.published.ticked.notified(), self.leading_term()?);
-                // After this wait, the state has all acknowledged writes. `try_read` returns `None` unless the state is complete and
-                // from `term`. The loop then retries at the next tick.
-                self.confirm(false).await?;
+                let ticked = self.host.published.ticked.notified();
+                let term = self.leading_term()?;
+                // After this wait, the state has all acknowledged writes. It can still be incomplete or from another term, so the loop retries at the next tick.
+                let needs_majority = false;
+                self.await_read_index(needs_majority).await?;
                 let result = self
                     .replica
-                    .read_whole(|it| try_read(it, (group, Some(term)), &mut read));
+                    .read_whole(|it| read_if_current(it, group, Some(term), &mut read));
                 if let Some((result, period)) = result.await.ok_or_else(|| self.unreadable())? {
                     return Ok((result, Fence::new(&self.host, group, period)));
                 }
                 ticked.await;
             }
         };
-        measure_read(self.in_time(pin!(attempts), ReadError::TIMED_OUT)).await
+        measure_read(self.within_timeout(pin!(attempts), ReadError::TIMED_OUT)).await
     }
 
     /// Returns the current term if this host leads the group. Otherwise the error names the leader, if it is known.
     fn leading_term(&self) -> Result<u64, ReadError> {
         let status = self.status.lock();
-        match status.is_leader {
-            true => Ok(status.term),
-            false if status.state.has_ended() => Err(ReadError::STOPPED),
-            false => {
-                // In a group on all hosts, the id of a replica is that of its host.
-                let leader = status.leader.id();
-                drop(status);
-                Err(ReadError::not_leader(leader.and_then(|it| {
-                    self.host.published.hosts.lock().name(it.member_host())
-                })))
-            }
+        if status.is_leader {
+            return Ok(status.term);
         }
+        if status.state.has_ended() {
+            return Err(ReadError::STOPPED);
+        }
+        let leader = status.leader.id();
+        drop(status);
+        // In a group on all hosts, the id of a replica is that of its host.
+        let name = leader.and_then(|id| self.host.published.hosts.lock().name(id.member_host()));
+        Err(ReadError::not_leader(name))
     }
 
     /// Like [`write`](Self::write), but the replicas apply the command only if its [`Fence`] is still valid.
     ///
-    /// After the first fenced write, no host of the cluster can go back to a release without them.
+    /// After the first fenced write, no host of the cluster can be downgraded to a release without them.
     ///
     /// # Errors
     ///
@@ -159,19 +160,14 @@ impl<M: Machine> Replicated<M> {
                 "a `Service` takes no bytes: use `call_fenced`"
             )
         };
-        self.write_behind(fence, command.into()).await
+        self.write_with_fence(fence, command.into()).await
     }
 
     /// Writes a command that the replicas apply only if the group has had no other leader since the read that returned `fence`.
-    async fn write_behind(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
-        let write = (
-            command,
-            Some(Guard::Fence(fence.period_in(&self.host, self.group_id())?)),
-        );
-        // `true` lets the write wait under overload. The closure could inspect the raw result, which is not needed here.
-        self.writes
-            .write((&self.host, self.timeout), write, true, |_| ())
-            .await
+    async fn write_with_fence(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
+        let period = fence.period_in(&self.host, self.group_id())?;
+        let write = GuardedCommand { command, guard: Some(Guard::Fence(period)) };
+        self.writes.write(&self.host, self.timeout, write, OnOverload::Wait, |_| ()).await
     }
 }
 
@@ -185,9 +181,9 @@ impl<M: Machine + Placeable> Placed<M> {
         &self,
         read: impl FnOnce(&M) -> R,
     ) -> Result<(R, Fence), ReadError> {
-        // `true` allows the read only on the leader.
+        let must_lead = true;
         let (result, period) = self
-            .read_replica(true, |it| (read(it.machine()), it.period()))
+            .read_replica(must_lead, |it| (read(it.machine()), it.period()))
             .await?;
         Ok((result, Fence::new(&self.client.host, self.id, period)))
     }
@@ -208,12 +204,12 @@ impl<M: Machine + Placeable> Placed<M> {
                 "a `Service` takes no bytes: use `call_fenced`"
             )
         };
-        self.write_behind(fence, command.into()).await
+        self.write_with_fence(fence, command.into()).await
     }
 
     /// Writes a command that the replicas apply only if the group has had no other leader and no split since the read that returned
     /// `fence`.
-    async fn write_behind(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
+    async fn write_with_fence(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
         let period = fence.period_in(&self.client.host, self.id)?;
         self.write_bytes(command, Some(Guard::Fence(period))).await
     }
@@ -237,32 +233,33 @@ impl<M: Machine + Placeable> Placed<M> {
                 "a `Service` takes no bytes: use `split_service`"
             )
         };
-        let (client, commands) = (&self.client, [own.into(), new.into()]);
+        let client = &self.client;
+        let commands = [own.into(), new.into()];
         let split = async {
             loop {
-                // The catalog accepts the split only at this epoch. `attempt` returns `None` if the order must be built again.
+                // The catalog accepts the split only at this epoch, so each retry checks the fence again.
                 let order = self.split_order(
                     name,
                     commands.clone(),
-                    Some(self.epoch_behind(fence).await?),
+                    Some(self.epoch_for_split(fence).await?),
                 );
                 if let Some(id) = client
-                    .attempt(|it| PlacementRequest::Order(order, it))
+                    .try_submit(|caller| PlacementRequest::Order(order, caller))
                     .await?
                 {
                     return self.await_split(GroupId(id), name).await;
                 }
             }
         };
-        client.in_time(split).await
+        client.within_timeout(split).await
     }
 
     /// Checks that `fence` is still valid, and returns the epoch (the version) of the group's catalog record, on which a split can
     /// depend. It first waits until no move, split or restore is in progress: the log then has all splits, so a new read sees them.
     /// Each later split raises the epoch.
-    async fn epoch_behind(&self, fence: Fence) -> Result<u64, PlacementError> {
+    async fn epoch_for_split(&self, fence: Fence) -> Result<u64, PlacementError> {
         let id = self.id;
-        let epoch = self.client.watch(move |it| match it.view.catalog.get(id) {
+        let epoch = self.client.wait_until(move |context| match context.view.catalog.get(id) {
             Some(record) => record.is_at_rest().then_some(Some(record.epoch)),
             None => Some(None),
         });
@@ -292,7 +289,7 @@ impl<S: Service> Replicated<Served<S>> {
     ) -> Result<S::Reply, CallError> {
         let encoded = encode_call::<S>(&command, None)?;
         drop(command);
-        decode_reply::<S>(&self.write_behind(fence, encoded).await?)
+        decode_reply::<S>(&self.write_with_fence(fence, encoded).await?)
     }
 }
 
@@ -309,6 +306,6 @@ impl<S: Service + Placeable> Placed<Served<S>> {
     ) -> Result<S::Reply, CallError> {
         let encoded = encode_call::<S>(&command, None)?;
         drop(command);
-        decode_reply::<S>(&self.write_behind(fence, encoded).await?)
+        decode_reply::<S>(&self.write_with_fence(fence, encoded).await?)
     }
 }

@@ -1,7 +1,4 @@
-//! How to start a cluster whose hosts already have the same data.
-//!
-//! Owns the migration of a service to this crate from another program. That program has already replicated the same state to all
-//! hosts.
+//! How to start a cluster whose hosts already have the same data, because another program has replicated it. This migrates a service to this crate.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +39,7 @@ impl HostBuilder {
     /// # Errors
     ///
     /// The same errors as [`open`](Self::open), and [`OpenError::Identity`] if `members` does not contain `replica`.
+    #[doc(alias = "bootstrap", alias = "migrate")]
     pub fn found<M: Machine>(
         self,
         cluster: u64,
@@ -50,7 +48,8 @@ impl HostBuilder {
         machine: M,
     ) -> Result<Replicated<M>, OpenError> {
         let members = members.iter().map(|it| {
-            let (name, address) = (it.name.clone(), it.address.clone());
+            let name = it.name.clone();
+            let address = it.address.clone();
             (HostId(it.replica), Member { name, address })
         });
         let plan = Plan {

@@ -16,14 +16,17 @@ use crate::membership::CATALOG;
 use crate::runtime::block_on;
 
 /// Waits for a group that is being opened. If the caller gives up after the group has opened, closes the group again.
-struct Awaited<'a>(&'a Host, Receiver<Result<Opened, OpenError>>);
+struct CloseOnDrop<'a> {
+    host: &'a Host,
+    result: Receiver<Result<Opened, OpenError>>,
+}
 
-impl Drop for Awaited<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         // After this, no answer can arrive unnoticed. `Abandon` closes only this run of the group, and its result is not awaited.
-        self.1.close();
-        if let Ok(Ok((key, ..))) = self.1.try_recv() {
-            self.0.ask(|caller| CallerRequest::Abandon(key, caller));
+        self.result.close();
+        if let Ok(Ok((key, ..))) = self.result.try_recv() {
+            self.host.ask(|caller| CallerRequest::Abandon(key, caller));
         }
     }
 }
@@ -122,7 +125,8 @@ impl<M: Machine> Replicated<M> {
         machine: N,
         beginning: StateSource,
     ) -> Result<Replicated<N>, OpenError> {
-        let (group, replica) = (GroupId(id), Arc::new(SharedReplica::new(machine)));
+        let group = GroupId(id);
+        let replica = Arc::new(SharedReplica::new(machine));
         let open = |caller| {
             CallerRequest::Open(Box::new(OpenRequest {
                 group,
@@ -131,9 +135,9 @@ impl<M: Machine> Replicated<M> {
                 caller,
             }))
         };
-        let mut awaited = Awaited(&self.host, self.host.ask(open));
+        let mut guard = CloseOnDrop { host: &self.host, result: self.host.ask(open) };
         // `key` identifies this run of the group. `room` is the semaphore that limits the memory of its unfinished writes.
-        let (key, status, room) = (&mut awaited.1).await.unwrap_or(Err(OpenError::Stopped))?;
+        let (key, status, room) = (&mut guard.result).await.unwrap_or(Err(OpenError::Stopped))?;
         let host = Arc::clone(&self.host);
         Ok(Replicated::new(host, Some(key), status, room, replica))
     }
@@ -150,7 +154,7 @@ impl<M: Machine> Replicated<M> {
     /// If the id is that of the first group, or if this host stops.
     pub async fn close_group(&self, id: u64) -> Result<(), WriteError> {
         self.host
-            .request(|it| CallerRequest::Close(GroupId(id), it))
+            .request(|caller| CallerRequest::Close(GroupId(id), caller))
             .await
     }
 
@@ -165,7 +169,7 @@ impl<M: Machine> Replicated<M> {
     /// If there never was such a group, if a member runs a release that cannot delete groups, or if this host stops.
     pub async fn delete_group(&self, id: u64) -> Result<(), WriteError> {
         self.host
-            .request(|it| CallerRequest::Delete(GroupId(id), it))
+            .request(|caller| CallerRequest::Delete(GroupId(id), caller))
             .await
     }
 

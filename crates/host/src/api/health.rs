@@ -33,6 +33,7 @@ pub enum Finding {
     /// A problem from the status.
     Problem(Problem),
     /// The member with this name answers, but stores nothing or is about to stop.
+    #[doc(alias = "unhealthy")]
     SickMember(String),
     /// A change of the members is not complete, so some groups tolerate fewer failures.
     PendingChange(PendingChange),
@@ -49,16 +50,13 @@ impl Admin {
     #[doc(hidden)]
     #[must_use]
     pub fn health_with(&self, status: Status) -> Health {
-        let own = match status.state == State::Running {
-            true => self.is_stuck(&status).then_some(Finding::Stuck),
-            false => Some(Finding::NotRunning(status.state)),
-        };
-        let sick = status.replicas.into_values().filter(|it| it.is_sick);
+        let own = if status.state == State::Running { self.is_stuck(&status).then_some(Finding::Stuck) } else { Some(Finding::NotRunning(status.state)) };
+        let unhealthy = status.replicas.into_values().filter(|it| it.is_sick);
         let findings = own
             .into_iter()
             .chain(status.no_leader.map(Finding::NoLeader))
             .chain(status.problems.into_iter().map(Finding::Problem))
-            .chain(sick.map(|it| Finding::SickMember(it.name)))
+            .chain(unhealthy.map(|it| Finding::SickMember(it.name)))
             .chain(
                 status
                     .pending_changes
@@ -72,6 +70,7 @@ impl Admin {
 
     /// Returns false if only a restart can help this host, because it has stopped or is stuck. Use this for a liveness probe.
     #[must_use]
+    #[doc(alias = "liveness")]
     pub fn is_alive(&self) -> bool {
         let status = self.status();
         !status.state.has_ended() && !self.is_stuck(&status)
@@ -80,7 +79,7 @@ impl Admin {
     /// Returns whether the engine has not updated the status for `STALE_TIME`.
     /// A simulated host has neither a thread nor the real clock, so it never counts as stuck.
     fn is_stuck(&self, status: &Status) -> bool {
-        self.0.host.thread.lock().is_some() && status.updated.elapsed() > STALE_TIME
+        self.client.host.thread.lock().is_some() && status.updated.elapsed() > STALE_TIME
     }
 }
 

@@ -1,7 +1,6 @@
-//! The calls that answer the questions of an operator about a whole host.
+//! The checks of a whole host: whether it can stop, whether all its groups are ready, and whether their replicas agree.
 //!
-//! A group is *ready* on this host if its replica completes a linearizable read (a *probe read*), or sleeps without a known fault.
-//! The *catalog* is the group that lists the placed groups. `Further` stands for all groups except the first one and the catalog.
+//! A group is ready on this host if its replica completes a linearizable read, or sleeps without a known fault.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::pending;
@@ -42,20 +41,20 @@ async fn complete_reads(waiting: &mut VecDeque<Inspected>) {
 }
 
 impl Admin {
-    /// Sends a request to the checkup, which is the part of the engine that answers operators. Returns the receiver of the answer.
+    /// Sends a request to the health checks of the engine. Returns the receiver of the answer.
     pub(super) fn ask_health<T>(
         &self,
         request: impl FnOnce(Sender<T>) -> HealthRequest,
     ) -> Receiver<T> {
         let request = |caller| CallerRequest::HealthCheck(Box::new(request(caller)));
-        self.0.host.ask(request)
+        self.client.host.ask(request)
     }
 
     /// Asks the engine for the groups in `scope`. A result can carry a running probe read, whose success shows that its group is ready.
     /// Only the scope `List` includes the groups that are known to be ready.
     async fn inspect(&self, scope: InspectionScope) -> Result<Vec<Inspected>, WriteError> {
         let found = self
-            .ask_health(|it| HealthRequest::Inspect(scope, it))
+            .ask_health(|caller| HealthRequest::Inspect(scope, caller))
             .await;
         found.map_err(|_| WriteError::Stopped)
     }
@@ -75,13 +74,11 @@ impl Admin {
         members: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<StopCheck, WriteError> {
         let members: BTreeSet<String> = members.into_iter().map(Into::into).collect();
-        // In a roll call, each host reports its working replicas. `judge` then counts the majorities without `members`.
-        let roll = self
-            .0
+        let replicas = self.client
             .host
-            .request(|it| CallerRequest::HealthCheck(Box::new(HealthRequest::CollectReplicas(it))));
-        let roll = within(self.0.timeout, pin!(roll), WriteError::TimedOut).await;
-        roll?.judge(&members)
+            .request(|caller| CallerRequest::HealthCheck(Box::new(HealthRequest::CollectReplicas(caller))));
+        let replicas = within(self.client.timeout, pin!(replicas), WriteError::TimedOut).await;
+        replicas?.judge(&members)
     }
 
     /// Waits until all groups of this host are [ready](crate::Replicated::ready): the first group, all [groups on all hosts](crate::Replicated::groups), the
@@ -92,20 +89,17 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// If the time limit passes, or this host stops. The error lists the groups that were not ready, with the reasons.
+    /// If the timeout passes, or this host stops. The error lists the groups that were not ready, with the reasons.
     pub async fn ready_all(&self) -> Result<(), NotReady> {
         let mut waiting = VecDeque::new();
         let wait = self.wait_for_all(&mut waiting, u64::MAX);
-        let result = within(self.0.timeout, pin!(wait), WriteError::TimedOut).await;
+        let result = within(self.client.timeout, pin!(wait), WriteError::TimedOut).await;
         // The engine has named no group, so the first group carries the reason.
-        if let (Err(error), true) = (result, waiting.is_empty()) {
+        if let Err(error) = result && waiting.is_empty() {
             waiting.push_back(Inspected {
                 id: FIRST_GROUP,
                 name: None,
-                reason: match error == WriteError::TimedOut {
-                    true => "this host has not answered in time".into(),
-                    false => "this host has stopped".into(),
-                },
+                reason: if error == WriteError::TimedOut { "this host has not answered in time".into() } else { "this host has stopped".into() },
                 read: None,
             });
         }
@@ -136,8 +130,9 @@ impl Admin {
         waiting: &mut VecDeque<Inspected>,
         ticks: u64,
     ) -> Result<(), WriteError> {
-        let published = &self.0.host.published;
-        let (mut ticked, mut waited) = (published.ticked.notified(), 0);
+        let published = &self.client.host.published;
+        let mut ticked = published.ticked.notified();
+        let mut waited = 0;
         *waiting = self.inspect(scope).await?.into();
         loop {
             let before = waiting.len();
@@ -145,26 +140,28 @@ impl Admin {
             if waiting.is_empty() {
                 return Ok(());
             }
-            // The groups take turns, so that each tick costs the engine little.
+            // Each tick inspects only one batch, which then goes to the end of the queue. This limits the work of the engine.
             let count = waiting.len().min(MAX_INSPECTED);
             // Returns whether the read has succeeded. A failed read is cleared, so that its group counts as stuck below.
-            let is_read = |it: &mut Inspected| {
+            let has_succeeded = |it: &mut Inspected| {
                 let result = it.read.as_mut().map(Receiver::try_recv);
-                it.read.take_if(|_| !is_pending(result.as_ref()));
+                if !is_pending(result.as_ref()) {
+                    it.read = None;
+                }
                 matches!(result, Some(Ok(Ok(_))))
             };
-            let mut turn = Vec::from_iter(waiting.drain(..count));
-            turn.retain_mut(|it| !is_read(it));
-            let stuck = turn.iter().filter(|it| it.read.is_none());
+            let mut batch = Vec::from_iter(waiting.drain(..count));
+            batch.retain_mut(|it| !has_succeeded(it));
+            let stuck = batch.iter().filter(|it| it.read.is_none());
             let stuck = Vec::from_iter(stuck.map(|it| it.id));
-            let kept = turn.len();
-            waiting.extend(turn);
+            let kept = batch.len();
+            waiting.extend(batch);
             ticked = published.ticked.notified();
             // This inspection renews the reasons and the reads of the stuck groups. Their old entries stay in `waiting` until it returns,
             // because a timeout can drop this future.
             let again = self.inspect(InspectionScope::Only(stuck)).await?;
-            let turn = waiting.split_off(waiting.len() - kept).into_iter();
-            waiting.extend(turn.filter(|it| it.read.is_some()).chain(again));
+            let batch = waiting.split_off(waiting.len() - kept).into_iter();
+            waiting.extend(batch.filter(|it| it.read.is_some()).chain(again));
             waited = if waiting.len() < before {
                 0
             } else {
@@ -181,15 +178,17 @@ impl Admin {
     /// Like [`verify`](crate::Replicated::verify), but for all groups of this host, including the placed ones that have a voter here. To cover all
     /// placed groups, call this on each host.
     ///
-    /// The call compares up to 32 groups at a time, and logs its progress. The [time limit](Self::with_timeout) applies to each group.
+    /// The call compares up to 32 groups at a time, and logs its progress. The [timeout](Self::with_timeout) applies to each group.
     /// The result also lists each group that does not work here. It leaves out the working groups whose replicas are
     /// [not compared](crate::HostBuilder::on_divergence).
     ///
     /// # Errors
     ///
     /// If this host compares no group or stops, or if a member runs a release without `verify`.
+    #[doc(alias = "consistency_check")]
     pub async fn verify_all(&self) -> Result<HostVerification, WriteError> {
-        let (mut unready, mut found) = (VecDeque::new(), HostVerification::default());
+        let mut unready = VecDeque::new();
+        let mut found = HostVerification::default();
         if self.wait_for_all(&mut unready, VERIFY_TIMEOUT_TICKS).await == Err(WriteError::Stopped) {
             return Err(WriteError::Stopped);
         }
@@ -201,11 +200,13 @@ impl Admin {
         if failed.contains(&FIRST_GROUP) || failed.contains(&CATALOG) {
             groups.clear();
         }
-        let (count, mut rest, mut running) = (groups.len(), groups.into_iter(), VecDeque::new());
+        let count = groups.len();
+        let mut rest = groups.into_iter();
+        let mut running = VecDeque::new();
         for done in 0.. {
             let next = rest.by_ref().take(MAX_VERIFYING - running.len());
             running.extend(next.map(|group| {
-                let verified = self.ask_health(|it| HealthRequest::Verify(group.id, it));
+                let verified = self.ask_health(|caller| HealthRequest::Verify(group.id, caller));
                 (group, verified)
             }));
             let Some((group, verified)) = running.pop_front() else {
@@ -214,17 +215,14 @@ impl Admin {
             if done % 1000 == 999 {
                 tracing::info!(done, count, "this host is verifying its groups");
             }
-            self.conclude(group, verified, &mut found).await?;
+            self.collect_verification(group, verified, &mut found).await?;
         }
-        match found == HostVerification::default() {
-            true => Err(WriteError::NotCompared),
-            false => Ok(found),
-        }
+        if found == HostVerification::default() { Err(WriteError::NotCompared) } else { Ok(found) }
     }
 
     /// Waits for the comparison of one group, and adds it to `found` as compared or as not ready.
     /// Skips a group that is not compared or has left this host. Fails only if the host has stopped or the cluster needs an upgrade.
-    async fn conclude(
+    async fn collect_verification(
         &self,
         mut group: Inspected,
         verified: PendingVerification,
@@ -232,12 +230,12 @@ impl Admin {
     ) -> Result<(), WriteError> {
         let id = group.id;
         let verified = async { verified.await.unwrap_or(Err(WriteError::Stopped)) };
-        // `failure_of` returns only if the group stops answering reads. The comparison would then never end.
+        // The comparison would never end if the group stopped answering reads.
         let call = race(verified, async {
-            self.failure_of(ComparedGroup::Local(id)).await;
+            self.wait_for_read_failure(ComparedGroup::Local(id)).await;
             Err(WriteError::TimedOut)
         });
-        match within(self.0.timeout, pin!(call), WriteError::TimedOut).await {
+        match within(self.client.timeout, pin!(call), WriteError::TimedOut).await {
             Ok(result) => found.compared.push(GroupVerification {
                 group: id.0,
                 group_name: group.name,

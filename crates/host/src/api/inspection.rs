@@ -1,4 +1,4 @@
-//! The look into the directory of a stopped host.
+//! The inspection of the directory of a stopped host.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
@@ -66,10 +66,10 @@ pub fn inspect_directory(path: impl AsRef<Path>) -> Result<DirectorySummary, Ope
     let snapshots = Snapshots::open(files.clone()).map_err(failed)?;
     let log = Log::open(files, Options::default())?;
     let empty = || io::Error::other("it contains no log. Pass the `directory` of a host");
-    // `metadata` is the record that the host stores about itself. The log keeps it under the id 0, which is not a Raft group.
     let metadata = read_host_metadata(&log).map_err(failed)?;
     let (metadata, is_outdated) = metadata.ok_or_else(|| failed(empty()))?;
-    let groups = log.groups().into_iter().filter(|it| it.0 > 0);
+    // The log keeps the metadata of the host under the id 0, which is not a Raft group.
+    let groups = log.groups().into_iter().filter(|id| id.0 > 0);
     Ok(DirectorySummary {
         replica: metadata.identity.replica.0,
         cluster: metadata.identity.plan.map(|it| it.cluster.0),
@@ -82,16 +82,16 @@ pub fn inspect_directory(path: impl AsRef<Path>) -> Result<DirectorySummary, Ope
 
 /// Summarizes the stored replica of one group. Reads its snapshot to detect damage.
 fn describe(log: &GroupLog<AnyFiles>, snapshots: &Snapshots<AnyFiles>) -> StoredGroup {
-    // Only a placed replica has a mark: a record in the log with the name and the kind of its group.
-    let (mark, snapshot) = (read_replica_metadata(log), snapshot_id(log));
+    // Only a placed replica has metadata.
+    let metadata = read_replica_metadata(log);
+    let snapshot = snapshot_id(log);
     let damage = snapshot.and_then(|it| snapshots.check(log.id(), it).and_then(|it| it).err());
     let damage = damage.map(|error| format!("its snapshot cannot be read: {error}"));
-    // The log records it if the results of this replica have differed from those of the others.
     let diverged = read_diverged(log).map(|it| format!("it has diverged at entry {}", it.0));
     StoredGroup {
         id: log.id().0,
-        name: mark.as_ref().map(|it| it.name.clone()),
-        kind: mark.map(|it| it.kind),
+        name: metadata.as_ref().map(|it| it.name.clone()),
+        kind: metadata.map(|it| it.kind),
         term: log.hard_state().current_term.0,
         committed: log.hard_state().commit_index.0,
         last_entry: log.last_index().0,
@@ -116,7 +116,9 @@ impl fmt::Display for DirectorySummary {
                 None if it.id == CATALOG.0 => f.write_str("\nthe catalog"),
                 None => write!(f, "\ngroup {}", it.id),
             }?;
-            let (term, last, committed) = (it.term, it.last_entry, it.committed);
+            let term = it.term;
+            let last = it.last_entry;
+            let committed = it.committed;
             write!(
                 f,
                 ": term {term}, {last} entries, {committed} known to be committed"

@@ -1,7 +1,6 @@
-//! The steps of a call with a key, for both sorts of groups. `service/bounds.rs` makes their decisions.
+//! The steps of a call with an idempotency key, for both sorts of groups. `service/bounds.rs` makes their decisions.
 //!
-//! A group keeps idempotency keys only for some time. A *bound* is a reading of the group's clock that is not later than the first attempt
-//! of a call. A host learns this clock only from refusals, so a first call can be refused for an outdated bound.
+//! A group keeps these keys only for some time. So a call carries a lower bound for the time of its first attempt, on the clock of the group. A host learns this clock only from refusals, so a first call can be refused for an outdated bound.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,11 +27,10 @@ impl Host {
             hosts.name(hosts.replica).is_none()
         };
         if !self.published.has_bounds.load(Relaxed) && is_new() {
-            // After an error, the write fails too.
-            drop(
-                self.ask(|reader| CallerRequest::Read(None, true, reader))
-                    .await,
-            );
+            let first_group = None;
+            let needs_majority = true;
+            // An error can be ignored, because the write then fails too.
+            drop(self.ask(|reader| CallerRequest::Read(first_group, needs_majority, reader)).await);
         }
         self.published.has_bounds.load(Relaxed)
     }
@@ -41,8 +39,11 @@ impl Host {
     /// Retries if only an outdated bound has caused a refusal. `earlier` is the time of the first attempt if the caller is retrying.
     pub(super) async fn call_with_key<S: Service, F: Future<Output = Result<Bytes, WriteError>>>(
         &self,
-        (group, timeout): (GroupId, Option<Duration>),
-        (command, key, earlier): (S::Command, Key, Option<Instant>),
+        group: GroupId,
+        timeout: Option<Duration>,
+        command: S::Command,
+        key: Key,
+        earlier: Option<Instant>,
         write: impl Fn(Bytes) -> F,
     ) -> Result<S::Reply, CallError> {
         let call = encode_call::<S>(&command, Some(&key))?;
@@ -57,16 +58,15 @@ impl Host {
                 let result = write(call).await?;
                 // The replicas have not looked for the key, so this refusal says nothing about the earlier attempt.
                 // `REFUSED` means that the command needs a later version of the service.
-                let is_open = earlier.is_some() && result.first() == Some(&REFUSED);
-                return if is_open {
+                let is_unknown = earlier.is_some() && result.first() == Some(&REFUSED);
+                return if is_unknown {
                     Err(WriteError::ResultLost)
                 } else {
                     Ok(result)
                 };
             }
-            // Each repetition follows a result, and is admitted like a new write. They end when the keys of the time `first` are gone.
+            // Each retry follows a result, and is admitted like a new write. They end when the keys of the time `first` are gone.
             loop {
-                // `add_to` computes the bound from the last known reading. `needs_retry` stores the new one from a refusal.
                 let bounded = self.bounds.lock().add_to(&call, group.0, first);
                 let result = write(bounded).await?;
                 if !self

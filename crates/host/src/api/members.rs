@@ -1,4 +1,4 @@
-//! The calls that change the members, that hold an upgrade, and that stop a host.
+//! The calls that change the members, that pin the version during an upgrade, and that stop a host.
 
 use super::Admin;
 use super::timeout::race;
@@ -32,9 +32,9 @@ impl Admin {
     /// # Errors
     ///
     /// The same errors as [`add_member`](Self::add_member). Also if the member already votes, or if a member runs a release without
-    /// learners. After this call, no host can go back to such a release.
+    /// learners. After this call, no host can be downgraded to such a release.
     pub async fn add_learner(&self, name: impl Into<String>) -> Result<(), WriteError> {
-        self.change_role(name.into(), true, true).await
+        self.change_role(RoleChange { name: name.into(), is_learner: true, is_new: true }).await
     }
 
     /// Gives a [learner](Self::add_learner) a vote. Returns when it votes in all [groups](crate::Replicated::groups).
@@ -43,7 +43,7 @@ impl Admin {
     ///
     /// If there is no such member, if a later call reverses the change, or if this host stops.
     pub async fn promote_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
-        self.change_role(name.into(), false, false).await
+        self.change_role(RoleChange { name: name.into(), is_learner: false, is_new: false }).await
     }
 
     /// Makes a member a [learner](Self::add_learner). Returns when no [group](crate::Replicated::groups) needs its vote.
@@ -53,7 +53,7 @@ impl Admin {
     /// The same errors as [`promote_member`](Self::promote_member). Also if it is the last voter, or if a member runs a release without
     /// learners.
     pub async fn demote_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
-        self.change_role(name.into(), true, false).await
+        self.change_role(RoleChange { name: name.into(), is_learner: true, is_new: false }).await
     }
 
     /// Lets the cluster keep this number of voters by itself, spread over its [zones](crate::HostBuilder::zone). All other members become
@@ -66,44 +66,35 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// If the number is 0, if this host stops, or if a member runs a release without this call. After this call, no host can go back to
+    /// If the number is 0, if this host stops, or if a member runs a release without this call. After this call, no host can be downgraded to
     /// such a release.
     pub async fn keep_voters(&self, count: impl Into<Option<usize>>) -> Result<(), WriteError> {
         let count = count.into();
-        self.0
+        self.client
             .host
-            .request(|it| CallerRequest::KeepVoters(count, it))
+            .request(|caller| CallerRequest::KeepVoters(count, caller))
             .await
     }
 
     /// Like [`HostBuilder::hold_version`](crate::HostBuilder::hold_version), but this host stores the version in its directory. So call this
-    /// before an upgrade. `None` lets the versions rise, unless the settings or another host hold them.
+    /// before an upgrade. `None` lets the versions rise, unless the settings or another host pin them.
     ///
     /// # Errors
     ///
     /// If this host stops.
+    #[doc(alias = "pin_version")]
     pub async fn hold_version(&self, version: impl Into<Option<u32>>) -> Result<(), WriteError> {
         let version = version.into();
-        self.store(move |it| it.held_version = version)
+        self.update_metadata(move |it| it.held_version = version)
             .await
             .ok_or(WriteError::Stopped)
     }
 
     /// Makes a member a learner or a voter. `is_new` also adds it to the cluster.
-    async fn change_role(
-        &self,
-        name: String,
-        is_learner: bool,
-        is_new: bool,
-    ) -> Result<(), WriteError> {
-        let change = RoleChange {
-            name,
-            is_learner,
-            is_new,
-        };
-        self.0
+    async fn change_role(&self, change: RoleChange) -> Result<(), WriteError> {
+        self.client
             .host
-            .request(|it| CallerRequest::ChangeRole(change, it))
+            .request(|caller| CallerRequest::ChangeRole(change, caller))
             .await
     }
 
@@ -115,10 +106,10 @@ impl Admin {
         };
         let call = async {
             loop {
-                self.0
+                self.client
                     .host
                     .send(CallerRequest::CallHost(address.to_owned()));
-                self.sleep(ELECTION_TICKS).await;
+                self.sleep_ticks(ELECTION_TICKS).await;
             }
         };
         race(change, call).await
@@ -156,24 +147,26 @@ impl Admin {
         old: impl Into<String>,
         new: impl Into<String>,
     ) -> Result<(), WriteError> {
-        let (add, remove) = (Some(new.into()), Some(old.into()));
+        let add = Some(new.into());
+        let remove = Some(old.into());
         self.change_names(NamesChange { add, remove }).await
     }
 
     /// Adds a member, removes one, or does both, and waits for the result.
     async fn change_names(&self, change: NamesChange) -> Result<(), WriteError> {
-        self.0
+        self.client
             .host
-            .request(|it| CallerRequest::ChangeMembers(change, it))
+            .request(|caller| CallerRequest::ChangeMembers(change, caller))
             .await
     }
 
     /// Transfers leadership of all groups from this host to other hosts. Call this before you drop the last handle, so that
     /// callers need not wait for an election when this host stops. Returns when other hosts lead all groups, or after two
     /// election timeouts. The other hosts no longer choose this host as a leader, until it starts again.
+    #[doc(alias = "drain", alias = "step_down")]
     pub async fn hand_over(&self) {
         // A host that has stopped leads no groups.
-        drop(self.0.host.ask(CallerRequest::HandOver).await);
+        drop(self.client.host.ask(CallerRequest::HandOver).await);
     }
 
     /// Stops this host, even if other handles exist. First [hands over](Self::hand_over) the leadership of all groups.
@@ -181,8 +174,8 @@ impl Admin {
     /// All waiting and all later calls end with an error. When this call returns, the host has dropped all state machines and has
     /// released its address and its directory. The host also stops if you drop the future after its first poll.
     pub async fn shutdown(&self) {
-        // `true` transfers the leadership of all groups first.
-        self.0.host.send(CallerRequest::Stop(true));
-        self.0.host.engine.ended().await;
+        let hands_over = true;
+        self.client.host.send(CallerRequest::Stop(hands_over));
+        self.client.host.engine.ended().await;
     }
 }

@@ -1,7 +1,4 @@
 //! The handle of a placed group.
-//!
-//! A placed group is a shard with replicas on a few hosts. The *catalog* has a record for each one, and `client.watch` runs a closure on
-//! the local copy of it until it returns a value. An *inert* group runs no timers and no effects, and `with_inert_flag` records this in a backup.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -18,7 +15,7 @@ use super::backup;
 use super::client::{Client, PlacementResult};
 use super::service::check_key_span;
 use super::stopwatch::measure_read;
-use super::writing::WritePath;
+use super::writing::{GuardedCommand, OnOverload, WritePath};
 use crate::error::{CallError, WriteError};
 use crate::log::GroupId;
 use crate::machine::{Guard, Machine, Output, with_inert_flag};
@@ -34,6 +31,7 @@ use crate::status::Verification;
 /// The handle of a placed group. It works on every host, with or without a replica, and follows the group when it moves.
 ///
 /// [`Placement`](crate::Placement) returns it. Like every handle, it keeps its host running.
+#[doc(alias = "shard", alias = "range", alias = "region", alias = "tablet")]
 pub struct Placed<M> {
     pub(super) client: Client,
     pub(super) id: GroupId,
@@ -162,11 +160,10 @@ impl<M: Machine + Placeable> Placed<M> {
         command: Bytes,
         guard: Option<Guard>,
     ) -> impl Future<Output = Result<O, WriteError>> {
-        // `true` lets the write wait under overload. The closure sees the raw result, which names the host of the leader, or 0.
-        self.writes
-            .write((&self.client.host, timeout), (command, guard), true, |it| {
-                self.last_leader.store(it.leader.0, Relaxed)
-            })
+        let write = GuardedCommand { command, guard };
+        self.writes.write(&self.client.host, timeout, write, OnOverload::Wait, |delivery| {
+            self.last_leader.store(delivery.leader.0, Relaxed)
+        })
     }
 
     /// Returns the [answer](Placeable::answer) of the state machine. Its state contains every command whose write had returned on any host
@@ -175,7 +172,7 @@ impl<M: Machine + Placeable> Placed<M> {
     /// # Errors
     ///
     /// If the group is deleted, if this host stops, if a value cannot be encoded or decoded, or if `answer` panics. Also if the leader runs a
-    /// program that does not know a field of the question.
+    /// program that does not know a field of the query.
     pub async fn query(&self, question: M::Question) -> Result<M::Answer, PlacementError> {
         self.query_as(ReadRequest::Query, question).await
     }
@@ -207,7 +204,7 @@ impl<M: Machine + Placeable> Placed<M> {
         kind: fn(Bytes) -> ReadRequest,
         question: M::Question,
     ) -> PlacementResult<M::Answer> {
-        // Only the encoding, whose size is limited, stays in memory while the call waits. `measure_read` records the read metrics.
+        // Only the encoding, whose size is limited, stays in memory while the call waits.
         let encoded = encode_limited(&question).map_err(PlacementError::Machine)?;
         drop(question);
         let answer = measure_read(pin!(self.ask(kind(encoded)))).await;
@@ -215,8 +212,8 @@ impl<M: Machine + Placeable> Placed<M> {
     }
 
     /// Sends a read request to the leader of this group, and returns the encoded answer within the timeout of this handle.
-    pub(super) async fn ask(&self, question: ReadRequest) -> PlacementResult<Bytes> {
-        self.client.ask_leader(self.id, &self.name, question).await
+    pub(super) async fn ask(&self, request: ReadRequest) -> PlacementResult<Bytes> {
+        self.client.ask_leader(self.id, &self.name, request).await
     }
 
     /// Returns where the group lives, which host leads it, whether it lacks replicas, and its current move.
@@ -230,11 +227,10 @@ impl<M: Machine + Placeable> Placed<M> {
     /// If the group is deleted, or this host stops.
     pub async fn status(&self) -> Result<GroupReport, PlacementError> {
         let report = async {
-            // False means that the catalog has not answered soon, so the report uses a copy that may be stale.
-            let is_current = self.client.try_read().await?;
+            let is_current = self.client.try_sync_catalog().await?;
             self.client.report(self.id, is_current).await
         };
-        let own = self.client.in_time(report).await?.groups.pop();
+        let own = self.client.within_timeout(report).await?.groups.pop();
         own.ok_or_else(|| PlacementError::NoSuchGroup(self.name().to_owned()))
     }
 
@@ -295,11 +291,11 @@ impl<M: Machine + Placeable> Placed<M> {
         let split = async {
             let id = self
                 .client
-                .order(self.split_order(name, commands, None))
+                .submit(self.split_order(name, commands, None))
                 .await?;
             self.await_split(id, name).await
         };
-        self.client.in_time(split).await
+        self.client.within_timeout(split).await
     }
 
     /// Builds the request to the catalog for a split. With an `epoch`, it is valid only while the record of this group has that epoch.
@@ -323,10 +319,10 @@ impl<M: Machine + Placeable> Placed<M> {
     pub(super) async fn await_split(&self, id: GroupId, name: &str) -> PlacementResult<Self> {
         // The record of the new group names its parent until the split is complete. A lost split means that the new group may have
         // continued without its command, after a recovery.
-        let ended = self.client.watch(move |it| match it.view.catalog.get(id) {
+        let ended = self.client.wait_until(move |context| match context.view.catalog.get(id) {
             Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
             Some(child) => child.parent().is_none().then_some(Ok(())),
-            None if it.view.catalog.aborted.contains(&id) => {
+            None if context.view.catalog.aborted.contains(&id) => {
                 Some(Err(PlacementError::SplitAborted))
             }
             None => Some(Err(PlacementError::Superseded)),
@@ -345,12 +341,12 @@ impl<M: Machine + Placeable> Placed<M> {
     /// An existing file with this name then stays unchanged.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), PlacementError> {
         loop {
-            let mut fetch = block_on(StateDownload::begin(self))?;
-            let is_inert = fetch.is_inert;
-            let written = with_inert_flag(&mut fetch, is_inert)
+            let mut download = block_on(StateDownload::begin(self))?;
+            let is_inert = download.is_inert;
+            let written = with_inert_flag(&mut download, is_inert)
                 .and_then(|mut it| backup::write(&mut it, path.as_ref()));
             // An error of the download takes precedence. False means that the leader has lost its copy, so the loop starts again.
-            if fetch.outcome? {
+            if download.outcome? {
                 return written.map_err(|error| {
                     PlacementError::Backup(format!("{}: {error}", path.as_ref().display()))
                 });
@@ -366,12 +362,13 @@ impl<M: Machine + Placeable> Placed<M> {
     #[doc(hidden)]
     pub async fn backup_content(&self) -> Result<Vec<u8>, PlacementError> {
         loop {
-            let (mut fetch, mut content) = (StateDownload::begin(self).await?, Vec::new());
-            while fetch.advance().await? {
-                content.extend_from_slice(&fetch.piece);
-                if fetch.is_last {
+            let mut download = StateDownload::begin(self).await?;
+            let mut content = Vec::new();
+            while download.fetch_chunk().await? {
+                content.extend_from_slice(&download.chunk);
+                if download.is_last {
                     let mut all = Vec::new();
-                    let read = with_inert_flag(&content[..], fetch.is_inert)
+                    let read = with_inert_flag(&content[..], download.is_inert)
                         .and_then(|mut it| it.read_to_end(&mut all));
                     return read
                         .map(|_| all)
@@ -409,12 +406,13 @@ impl<S: Service + Placeable> Placed<Served<S>> {
     /// # Errors
     ///
     /// The same errors as [`call`](Self::call).
+    #[doc(alias = "idempotent")]
     pub async fn call_once(
         &self,
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let key = self.client.host.key(key.as_ref(), false);
+        let key = self.client.host.key(key.as_ref());
         self.call_with_key(command, key, None).await
     }
 
@@ -423,6 +421,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
     /// # Errors
     ///
     /// The same errors as [`call`](Self::call), and [`CallError::KeyForgotten`].
+    #[doc(alias = "retry")]
     pub async fn call_again(
         &self,
         key: impl AsRef<[u8]>,
@@ -445,7 +444,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         check_key_span((&span[..]).try_get_u64_le().unwrap_or(0), first.elapsed())?;
         self.call_with_key(
             command,
-            self.client.host.key(key.as_ref(), false),
+            self.client.host.key(key.as_ref()),
             Some(first),
         )
         .await
@@ -461,7 +460,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let key = self.client.host.key(key.as_ref(), true);
+        let key = self.client.host.strict_key(key.as_ref());
         self.call_with_key(command, key, None).await
     }
 
@@ -473,8 +472,8 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         earlier: Option<Instant>,
     ) -> Result<S::Reply, CallError> {
         let Client { host, timeout } = &self.client;
-        host.call_with_key::<S, _>((self.id, *timeout), (command, key, earlier), |it| {
-            self.write_bytes(it, None)
+        host.call_with_key::<S, _>(self.id, *timeout, command, key, earlier, |call| {
+            self.write_bytes(call, None)
         })
         .await
     }
@@ -493,7 +492,6 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         own: S::Command,
         new: S::Command,
     ) -> Result<Self, PlacementError> {
-        // `None` encodes the commands without idempotency keys.
         let [own, new] = [own, new].map(|it| {
             encode_call::<S>(&it, None).map_err(|it| PlacementError::Machine(it.to_string()))
         });
@@ -504,46 +502,44 @@ impl<S: Service + Placeable> Placed<Served<S>> {
 /// Fetches one copy of a state from the leader.
 struct StateDownload<'a, M> {
     group: &'a Placed<M>,
+    /// The number by which the leader recognizes its copy.
     copy: u64,
+    /// The number with which the next chunk is requested.
     next: u64,
-    piece: Bytes,
+    chunk: Bytes,
     is_last: bool,
     is_inert: bool,
-    /// The last result of `advance` in `read`.
+    /// The last result of `fetch_chunk` in `read`.
     outcome: PlacementResult<bool>,
 }
 
 impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
     /// Prepares a download with a new number, by which the leader recognizes its copy of the state. Fetches no data yet.
     async fn begin(group: &'a Placed<M>) -> PlacementResult<Self> {
-        let id = group.id();
-        let is_inert = group.client.watch(move |it| {
-            Some(
-                it.view
-                    .catalog
-                    .get(GroupId(id))
-                    .is_some_and(|it| it.description.is_inert()),
-            )
+        let id = group.id;
+        let is_inert = group.client.inspect(move |context| {
+            let record = context.view.catalog.get(id);
+            record.is_some_and(|record| record.description.is_inert())
         });
         Ok(Self {
             group,
-            is_inert: group.client.in_time(is_inert).await?,
+            is_inert: group.client.within_timeout(is_inert).await?,
             copy: group.client.ask(PlacementRequest::Number).await?,
             next: 0,
-            piece: Bytes::new(),
+            chunk: Bytes::new(),
             is_last: false,
             outcome: Ok(true),
         })
     }
 
-    /// Fetches the next chunk into `piece`, and removes its final byte, which marks the last chunk.
+    /// Fetches the next chunk into `chunk`, and removes its final byte, which marks the last chunk.
     /// Returns false for an empty answer: the leader no longer has the copy, so the download must start again.
-    async fn advance(&mut self) -> PlacementResult<bool> {
-        let question = ReadRequest::Chunk(self.copy, self.next);
-        self.piece = self.group.ask(question).await?;
+    async fn fetch_chunk(&mut self) -> PlacementResult<bool> {
+        let request = ReadRequest::Chunk(self.copy, self.next);
+        self.chunk = self.group.ask(request).await?;
         // The next number can include the checksum of this chunk, so that the leader can detect a chunk of another copy.
-        self.next = ReadRequest::next_chunk(self.next, &self.piece);
-        let flag = self.piece.split_off(self.piece.len().saturating_sub(1));
+        self.next = ReadRequest::next_chunk(self.next, &self.chunk);
+        let flag = self.chunk.split_off(self.chunk.len().saturating_sub(1));
         self.is_last = *flag == [1];
         Ok(!flag.is_empty())
     }
@@ -552,11 +548,11 @@ impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
 impl<M: Machine + Placeable> Read for StateDownload<'_, M> {
     /// Blocks to fetch the next chunk when the current one is used up. After a failure, `outcome` has the real cause.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.piece.is_empty() && !self.is_last {
-            self.outcome = block_on(self.advance());
+        if self.chunk.is_empty() && !self.is_last {
+            self.outcome = block_on(self.fetch_chunk());
         }
         match self.outcome {
-            Ok(true) => (&mut self.piece).reader().read(buffer),
+            Ok(true) => (&mut self.chunk).reader().read(buffer),
             Ok(false) | Err(_) => Err(io::ErrorKind::ConnectionAborted.into()),
         }
     }

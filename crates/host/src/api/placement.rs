@@ -1,7 +1,4 @@
-//! The calls that create, find and manage placed groups.
-//!
-//! An *order* is a request to change the catalog. `self.0.watch` runs a closure on the local copy of the catalog until it returns a value.
-//! `self.0.read` brings that copy up to date. `try_read` does the same, but returns false if the catalog does not answer soon.
+//! The calls that create, find and manage placed groups. Each change is an order that the catalog commits, and that the hosts then carry out by themselves.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,9 +26,9 @@ use crate::status::Status;
 use crate::status::published::{GroupStatus, Published};
 use crate::tuning::RETIREMENT_TICKS;
 
-/// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
+/// The handle for placed groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
 ///
-/// All calls work on every host. Changes wait while the *catalog*, which lists the groups, has no leader. Existing groups work without one.
+/// All calls work on every host. Changes wait while the catalog, which lists the groups, has no leader. Existing groups work without one.
 ///
 /// ```
 /// use almadia_host::{Context, Host, Placeable, Placed, Policy, Served, Service};
@@ -74,7 +71,17 @@ use crate::tuning::RETIREMENT_TICKS;
 /// # }).unwrap();
 /// ```
 #[derive(Clone, Debug)]
-pub struct Placement(pub(super) Client);
+#[doc(alias = "sharding", alias = "multi-raft")]
+pub struct Placement {
+    pub(super) client: Client,
+}
+
+/// A group whose deletion the catalog has committed.
+struct DeletedGroup {
+    id: GroupId,
+    /// The hosts that can still serve it, until they learn of the deletion.
+    hosts: Vec<HostId>,
+}
 
 /// A replica of a placed group on this host. See [`Placement::local_replicas`].
 pub struct LocalReplica {
@@ -105,7 +112,8 @@ impl LocalReplica {
 
     /// Like [`Replicated::read_stale`]. Returns `None` if the replica has ended, or if its state machine has another type.
     pub fn read_stale<M: Machine, R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
-        let (mut read, mut result) = (Some(read), None);
+        let mut read = Some(read);
+        let mut result = None;
         self.replica.as_ref()?.inspect(&mut |machine| {
             let machine = machine.downcast_ref();
             result = machine.and_then(|it| Some(read.take()?(it)));
@@ -115,10 +123,10 @@ impl LocalReplica {
 }
 
 impl<M: Machine> Replicated<M> {
-    /// Returns the handle for groups that live on a few hosts each. It has the [time limit](Self::with_timeout) of this handle.
+    /// Returns the handle for groups that live on a few hosts each. It has the [timeout](Self::with_timeout) of this handle.
     #[must_use]
     pub fn placement(&self) -> Placement {
-        Placement(self.client())
+        Placement { client: self.client() }
     }
 }
 
@@ -126,18 +134,18 @@ impl Placement {
     /// Returns a handle whose calls end with an error after this time. The handles of its groups get the same limit.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self(self.0.with_timeout(timeout))
+        Self { client: self.client.with_timeout(timeout) }
     }
 
     /// Enables placement for the whole cluster. Returns at once if it is enabled already, so each host can call this at its start.
     ///
-    /// Groups on all hosts continue as before. Afterwards, no host can go back to a release without placement.
+    /// Groups on all hosts continue as before. Afterwards, no host can be downgraded to a release without placement.
     ///
     /// # Errors
     ///
     /// If a member runs a release without placement, or if a group has an id that placement needs.
     pub async fn enable(&self) -> Result<(), PlacementError> {
-        self.0.in_time(self.0.enable()).await
+        self.client.within_timeout(self.client.enable()).await
     }
 
     /// Builds the catalog's description of a new group. Fails unless `kind` is registered with the state machine `M`.
@@ -147,7 +155,7 @@ impl Placement {
         name: &str,
         policy: Policy,
     ) -> PlacementResult<Description> {
-        self.0.host.kinds.check::<M>(kind)?;
+        self.client.host.kinds.check::<M>(kind)?;
         Ok(Description {
             name: name.to_owned(),
             kind: kind.to_owned(),
@@ -171,14 +179,14 @@ impl Placement {
     ) -> Result<Placed<M>, PlacementError> {
         // A program can create very many groups at once, so a call needs little memory until its turn.
         let create = pin!(async move {
-            let _turn = self.0.host.creations.acquire().await;
+            let _permit = self.client.host.creations.acquire().await;
             let order = self
                 .describe::<M>(kind, name, policy)
-                .map(|it| Box::pin(self.0.order(Order::Create(it))))?;
+                .map(|it| Box::pin(self.client.submit(Order::Create(it))))?;
             order.await
         });
-        let id = within(self.0.timeout, create, PlacementError::TimedOut).await?;
-        Ok(Placed::new(&self.0, id, name))
+        let id = within(self.client.timeout, create, PlacementError::TimedOut).await?;
+        Ok(Placed::new(&self.client, id, name))
     }
 
     /// Returns the handle of a group. This asks the leader of the catalog if there is one, so keep the handle for further calls.
@@ -192,8 +200,8 @@ impl Placement {
     ) -> Result<Placed<M>, PlacementError> {
         let (id, kind) = Box::pin(self.look_up(name)).await?;
         // A command for another type would pause or damage the group.
-        self.0.host.kinds.check::<M>(&kind)?;
-        Ok(Placed::new(&self.0, id, name))
+        self.client.host.kinds.check::<M>(&kind)?;
+        Ok(Placed::new(&self.client, id, name))
     }
 
     /// Like [`group`](Self::group), but finds only a group of this kind. Use it if the name comes from a client.
@@ -206,9 +214,9 @@ impl Placement {
         kind: &str,
         name: &str,
     ) -> Result<Placed<M>, PlacementError> {
-        self.0.host.kinds.check::<M>(kind)?;
+        self.client.host.kinds.check::<M>(kind)?;
         let (id, own) = Box::pin(self.look_up(name)).await?;
-        let group = (own == kind).then(|| Placed::new(&self.0, id, name));
+        let group = (own == kind).then(|| Placed::new(&self.client, id, name));
         group.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))
     }
 
@@ -231,26 +239,26 @@ impl Placement {
             if let Ok(found) = self.find_range(prefix, key).await {
                 return Ok(found);
             }
-            self.0.read().await?;
+            self.client.sync_catalog().await?;
             self.find_range(prefix, key).await
         };
-        let (id, record) = Box::pin(self.0.in_time(find)).await?;
-        self.0.host.kinds.check::<M>(&record.description.kind)?;
-        Ok(Placed::new(&self.0, id, &record.description.name))
+        let (id, record) = Box::pin(self.client.within_timeout(find)).await?;
+        self.client.host.kinds.check::<M>(&record.description.kind)?;
+        Ok(Placed::new(&self.client, id, &record.description.name))
     }
 
     /// Finds the range that contains `key` in the local copy of the catalog: the group with the greatest name up to `prefix` plus `key`.
     async fn find_range(&self, prefix: &str, key: &str) -> PlacementResult<(GroupId, Arc<Record>)> {
-        let (key, prefix_bytes) = ([prefix, key].concat(), prefix.len());
-        let found = self.0.watch(move |it| {
+        let key = [prefix, key].concat();
+        let prefix_bytes = prefix.len();
+        let found = self.client.inspect(move |context| {
             // The first range has the prefix as its name. An error must not show the key.
             let prefix = &key[..prefix_bytes];
-            let name = it.view.name_up_to(prefix, &key).unwrap_or(prefix);
-            Some(
-                it.view
+            let name = context.view.name_up_to(prefix, &key).unwrap_or(prefix);
+            
+                context.view
                     .find_serving(name)
-                    .map(|(id, _)| (id, Arc::clone(&it.view.catalog.records[&id]))),
-            )
+                    .map(|(id, _)| (id, Arc::clone(&context.view.catalog.records[&id])))
         });
         found.await?
     }
@@ -261,37 +269,37 @@ impl Placement {
     ///
     /// If placement is not enabled, or this host stops. The call waits while the catalog has no leader.
     pub async fn refresh(&self) -> Result<(), PlacementError> {
-        self.0.in_time(self.0.read()).await
+        self.client.within_timeout(self.client.sync_catalog()).await
     }
 
     /// Returns the id and the kind of a group. If the catalog does not answer soon, uses the local copy, unless that lacks the group.
     /// Callers box this future, because it would make each of their tasks larger.
     async fn look_up(&self, name: &str) -> PlacementResult<(GroupId, String)> {
         let find = async {
-            if !self.0.try_read().await? && self.find(name).await.is_err() {
-                self.0.read().await?;
+            if !self.client.try_sync_catalog().await? && self.find(name).await.is_err() {
+                self.client.sync_catalog().await?;
             }
             self.find(name).await
         };
-        self.0.in_time(find).await
+        self.client.within_timeout(find).await
     }
 
     /// Waits while the group with this name is deleted, but may still serve calls. Until then, no call may say that it is gone.
     async fn await_deletion(&self, name: &str) -> PlacementResult<()> {
         let name = name.to_owned();
         let is_over =
-            move |it: &WatchContext<'_>| (!it.view.catalog.is_stopping(&name)).then_some(());
-        self.0.watch(is_over).await
+            move |context: &WatchContext<'_>| (!context.view.catalog.is_stopping(&name)).then_some(());
+        self.client.wait_until(is_over).await
     }
 
     /// Returns the id and the kind of a group from the local copy of the catalog, which can be stale. Waits for a deletion to end.
     async fn find(&self, name: &str) -> PlacementResult<(GroupId, String)> {
         let name = name.to_owned();
-        let found = self.0.watch(move |it| {
-            if it.view.catalog.is_stopping(&name) {
+        let found = self.client.wait_until(move |context| {
+            if context.view.catalog.is_stopping(&name) {
                 return None;
             }
-            let found = it.view.find_serving(&name);
+            let found = context.view.find_serving(&name);
             Some(found.map(|(id, record)| (id, record.description.kind.clone())))
         });
         found.await?
@@ -304,36 +312,35 @@ impl Placement {
     ///
     /// If placement is not enabled, or this host stops.
     pub async fn names(&self) -> Result<Vec<String>, PlacementError> {
-        let me = self.0.host.published.hosts.lock().replica;
+        let me = self.client.host.published.hosts.lock().replica;
         let read = async {
             // Until its catalog lists a new host, that copy can lack groups of any age.
-            let has_joined = self
-                .0
-                .watch(move |it| Some(it.view.catalog.members().contains_key(&me)));
-            if !self.0.try_read().await? && !has_joined.await? {
-                self.0.read().await?;
+            let has_joined = self.client
+                .inspect(move |context| context.view.catalog.members().contains_key(&me));
+            if !self.client.try_sync_catalog().await? && !has_joined.await? {
+                self.client.sync_catalog().await?;
             }
             Ok(())
         };
-        self.0.in_time(read).await?;
-        self.0
-            .watch(|it| {
-                let catalog = &it.view.catalog;
+        self.client.within_timeout(read).await?;
+        self.client
+            .inspect(|context| {
+                let catalog = &context.view.catalog;
                 let names =
                     BTreeSet::from_iter(catalog.names.keys().chain(catalog.reserved.keys()));
-                Some(names.into_iter().cloned().collect())
+                names.into_iter().cloned().collect()
             })
             .await
     }
 
     /// Submits a change to the catalog, within the timeout of this handle.
-    async fn order(&self, order: Order) -> PlacementResult<()> {
-        self.0.in_time(self.0.order(order)).await.map(drop)
+    async fn submit(&self, order: Order) -> PlacementResult<()> {
+        self.client.within_timeout(self.client.submit(order)).await.map(drop)
     }
 
-    /// Submits a change of the group that has this name now. `None` means that the order is not tied to one group id.
+    /// Submits a change of the group that has this name when the change is applied.
     async fn change(&self, name: &str, order: GroupOrder) -> PlacementResult<()> {
-        self.order(Order::Group(name.to_owned(), None, order)).await
+        self.submit(Order::Group(name.to_owned(), None, order)).await
     }
 
     /// Deletes a group. Each host ends the calls and removes the data as soon as it learns of this.
@@ -350,11 +357,7 @@ impl Placement {
     pub async fn delete(&self, name: &str) -> Result<(), PlacementError> {
         let delete = async {
             match self.delete_in_catalog(name).await {
-                Ok((id, hosts)) => {
-                    self.0
-                        .ask(|it| PlacementRequest::Retire(id, hosts, it))
-                        .await
-                }
+                Ok(deleted) => self.client.wait_until_unserved(deleted.id, deleted.hosts).await,
                 // An earlier attempt or another caller has deleted it.
                 Err(error @ PlacementError::NoSuchGroup(_)) => {
                     self.await_deletion(name).await?;
@@ -363,29 +366,30 @@ impl Placement {
                 Err(error) => Err(error),
             }
         };
-        self.0.in_time(delete).await
+        self.client.within_timeout(delete).await
     }
 
-    /// Commits the deletion of the group that has this name now. Returns its id, and the hosts that have to stop it.
-    async fn delete_in_catalog(&self, name: &str) -> PlacementResult<(GroupId, Vec<HostId>)> {
-        self.0.records_retirements().await?;
+    /// Commits the deletion of the group that has this name now.
+    async fn delete_in_catalog(&self, name: &str) -> PlacementResult<DeletedGroup> {
+        self.client.records_retirements().await?;
         let mut chosen = None;
         loop {
-            self.0.read().await?;
+            self.client.sync_catalog().await?;
             let own = name.to_owned();
-            let found = self.0.watch(move |it| {
-                let catalog = &it.view.catalog;
+            let found = self.client.inspect(move |context| {
+                let catalog = &context.view.catalog;
                 // For an unknown name, `find` supplies the error.
-                let found = catalog.named(&own).map_or_else(|| it.view.find(&own), Ok);
-                Some(found.map(|(id, record)| (id, record.epoch, catalog.hosts_to_retire(record))))
+                let found = catalog.named(&own).map_or_else(|| context.view.find(&own), Ok);
+                found.map(|(id, record)| (id, record.epoch, catalog.hosts_to_retire(record)))
             });
             let (id, epoch, hosts) = found.await??;
             // A retry must spare a group that another caller has created with this name meanwhile.
             let chosen = *chosen.get_or_insert(id);
+            // The epoch ties the order to this version of the record, from which `hosts` was read.
             let order = Order::Group(name.to_owned(), Some(chosen), GroupOrder::Delete(epoch));
-            let attempt = self.0.attempt(|it| PlacementRequest::Order(order, it));
+            let attempt = self.client.try_submit(|caller| PlacementRequest::Order(order, caller));
             if attempt.await?.is_some() {
-                return Ok((id, hosts));
+                return Ok(DeletedGroup { id, hosts });
             }
         }
     }
@@ -411,26 +415,30 @@ impl Placement {
         from: &str,
         to: &str,
     ) -> Result<(), PlacementError> {
-        let (from, to) = (from.to_owned(), to.to_owned());
+        let from = from.to_owned();
+        let to = to.to_owned();
         let order = GroupOrder::Move(from.clone(), to.clone());
         let order = Order::Group(name.to_owned(), None, order);
         let call = async {
-            let id = self.0.order(order).await?;
-            let is_moved = self.0.watch(move |outlook| {
+            let id = self.client.submit(order).await?;
+            let is_moved = self.client.wait_until(move |context| {
                 let is_on =
-                    |replica: ReplicaId, name: &String| outlook.view.name(replica.host()) == *name;
+                    |replica: ReplicaId, name: &String| context.view.name(replica.host()) == *name;
                 let has = |replicas: &[ReplicaId], name| replicas.iter().any(|&it| is_on(it, name));
                 let is_moved = |replicas: &[ReplicaId]| !has(replicas, &from) && has(replicas, &to);
                 // The call waits while the running move leads to the wanted hosts. Otherwise, the current voters decide the result.
-                match outlook.view.catalog.get(id) {
+                match context.view.catalog.get(id) {
                     Some(record) if record.moving.is_some() && is_moved(record.target()) => None,
                     record => Some(record.is_some_and(|it| is_moved(&it.voters))),
                 }
             });
             is_moved.await
         };
-        let is_moved = self.0.in_time(call).await?;
-        is_moved.then_some(()).ok_or(PlacementError::Superseded)
+        let is_moved = self.client.within_timeout(call).await?;
+        if !is_moved {
+            return Err(PlacementError::Superseded);
+        }
+        Ok(())
     }
 
     /// Asks the replica on the member `to` to lead its group. Returns when the catalog has this request, so the transfer follows later.
@@ -450,7 +458,7 @@ impl Placement {
     ///
     /// If placement is not enabled, or this host stops.
     pub async fn pause(&self) -> Result<(), PlacementError> {
-        self.order(Order::Pause(true)).await
+        self.submit(Order::Pause(true)).await
     }
 
     /// Ends a [`pause`](Self::pause).
@@ -459,7 +467,7 @@ impl Placement {
     ///
     /// If placement is not enabled, or this host stops.
     pub async fn resume(&self) -> Result<(), PlacementError> {
-        self.order(Order::Pause(false)).await
+        self.submit(Order::Pause(false)).await
     }
 
     /// Turns the balancing of replicas and leaders on or off for the whole cluster. It is on at first, and the choice outlasts restarts.
@@ -471,7 +479,7 @@ impl Placement {
     ///
     /// If placement is not enabled, if a member runs a release without this call, or if this host stops.
     pub async fn set_balancing(&self, is_on: bool) -> Result<(), PlacementError> {
-        self.order(Order::Balance(is_on)).await
+        self.submit(Order::Balance(is_on)).await
     }
 
     /// Creates a group from a backup of a [placed](Placed::backup) or [another](Replicated::backup) group. This host gets the first replica.
@@ -512,28 +520,25 @@ impl Placement {
         policy: Policy,
         backup: impl Fn() -> Backup,
     ) -> Result<Placed<M>, PlacementError> {
-        let mut about = self.describe::<M>(kind, name, policy)?;
+        let mut description = self.describe::<M>(kind, name, policy)?;
         let restore = async {
             let content = backup();
-            if self
-                .0
-                .ask(|it| PlacementRequest::IsInert(content, it))
+            if self.client
+                .ask(|caller| PlacementRequest::IsInert(content, caller))
                 .await?
             {
                 // The copy of an inert group must run no timers and no effects either. Only releases that know reservations of names
                 // can record this, so all members need one.
-                let is_known = self.0.ask(PlacementRequest::CanReserve).await?;
-                about.origin = Some(
-                    is_known
-                        .then_some(RestoreOrigin::INERT)
-                        .ok_or(PlacementError::NeedsUpgrade)?,
-                );
+                if !self.client.ask(PlacementRequest::CanReserve).await? {
+                    return Err(PlacementError::NeedsUpgrade);
+                }
+                description.origin = Some(RestoreOrigin::INERT);
             }
-            self.0.wait_for_version(&about).await?;
-            self.0.restore(about, backup).await
+            self.client.wait_for_version(&description).await?;
+            self.client.restore(description, backup).await
         };
-        let id = self.0.in_time(restore).await?;
-        Ok(Placed::new(&self.0, id, name))
+        let id = self.client.within_timeout(restore).await?;
+        Ok(Placed::new(&self.client, id, name))
     }
 
     /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the same data.
@@ -552,29 +557,27 @@ impl Placement {
         policy: Policy,
         group: &Replicated<M>,
     ) -> Result<Placed<M>, PlacementError> {
-        let about = self.describe::<M>(kind, name, policy)?;
+        let description = self.describe::<M>(kind, name, policy)?;
         let error = |text| PlacementError::Group(name.to_owned(), text);
         let key = group.target.ok_or_else(|| {
             error("is the first group, which stays on all hosts. Restore a backup of it instead")
         })?;
-        if !Arc::ptr_eq(&group.host, &self.0.host) {
+        if !Arc::ptr_eq(&group.host, &self.client.host) {
             return Err(error("needs a handle of this host"));
         }
         let adopt = async {
             loop {
                 // Afterwards, a majority has the first state of a derived group.
-                let confirmed = group.confirm(true).await;
+                let needs_majority = true;
+                let confirmed = group.await_read_index(needs_majority).await;
                 confirmed.map_err(|_| error("is closed, or is placed already"))?;
-                let request = |caller| PlacementRequest::Adopt(about.clone(), key.group, caller);
-                if let Some(id) = self.0.attempt(request).await? {
-                    return match self.0.wait_for(GroupId(id), |it| !it.is_adopting).await? {
-                        true => Ok(Placed::new(&self.0, GroupId(id), name)),
-                        false => Err(PlacementError::NoSuchGroup(name.to_owned())),
-                    };
+                let request = |caller| PlacementRequest::Adopt(description.clone(), key.group, caller);
+                if let Some(id) = self.client.try_submit(request).await? {
+                    return if self.client.wait_for_record(GroupId(id), |it| !it.is_adopting).await? { Ok(Placed::new(&self.client, GroupId(id), name)) } else { Err(PlacementError::NoSuchGroup(name.to_owned())) };
                 }
             }
         };
-        self.0.in_time(adopt).await
+        self.client.within_timeout(adopt).await
     }
 
     /// Lets one group continue that has lost the majority of its replicas. `lost` names the members whose replicas are gone. Their hosts
@@ -592,6 +595,7 @@ impl Placement {
     ///
     /// If the group can continue without a recovery, if no replica is left, or if one of its hosts neither answers nor is in `lost`.
     /// After [`Stopped`](PlacementError::Stopped) or [`TimedOut`](PlacementError::TimedOut), the recovery can be complete. Repeat the call.
+    #[doc(alias = "unsafe_recovery")]
     pub async fn recover(
         &self,
         name: &str,
@@ -600,32 +604,31 @@ impl Placement {
         let lost: BTreeSet<String> = lost.into_iter().map(Into::into).collect();
         let mut ignores_timeout = false;
         let recover = async {
-            let has_retirement = self.0.records_retirements().await?;
-            self.0.read().await?;
+            let has_retirement = self.client.records_retirements().await?;
+            self.client.sync_catalog().await?;
             let own = name.to_owned();
             // The recovery gets a copy of the catalog with only this group. For an unknown name, `find` supplies the error.
-            let found = self.0.watch(move |it| {
-                Some(
-                    it.view
+            let found = self.client.inspect(move |context| {
+                
+                    context.view
                         .catalog
                         .named(&own)
-                        .map_or_else(|| it.view.find(&own), Ok)
-                        .map(|(id, _)| (id, it.view.catalog.with_only(id))),
-                )
+                        .map_or_else(|| context.view.find(&own), Ok)
+                        .map(|(id, _)| (id, context.view.catalog.with_only(id)))
             });
             let (id, catalog) = found.await??;
-            recover_group(&mut self.0.clone(), catalog, &lost).await?;
+            recover_group(&mut self.client.clone(), catalog, &lost).await?;
             planted!(RecoveryUnawaited => return Ok(()));
             // Without a retirement in the catalog, each retry would begin the wait again, and a short timeout could never succeed.
             ignores_timeout = !has_retirement;
             // A rival can have done the recovery, which this copy of the catalog may still lack.
-            self.0.try_read().await?;
+            self.client.try_sync_catalog().await?;
             if has_retirement && self.await_retirement(name).await? {
                 return Ok(());
             }
             self.retire_on_all_members(id).await
         };
-        match self.0.in_time(recover).await {
+        match self.client.within_timeout(recover).await {
             Err(PlacementError::TimedOut) if ignores_timeout => Ok(()),
             result => result,
         }
@@ -634,22 +637,19 @@ impl Placement {
     /// Waits until the catalog has ended the retirement of a recovered group. Returns false if that takes too long, as without a leader.
     async fn await_retirement(&self, name: &str) -> PlacementResult<bool> {
         let name = name.to_owned();
-        let has_ended = self.0.watch(move |it| {
-            let has_ended = !it.view.catalog.retirements.contains_key(&name);
-            (has_ended || it.waited > RETIREMENT_TICKS).then_some(has_ended)
+        let has_ended = self.client.wait_until(move |context| {
+            let has_ended = !context.view.catalog.retirements.contains_key(&name);
+            (has_ended || context.waited > RETIREMENT_TICKS).then_some(has_ended)
         });
         has_ended.await
     }
 
     /// Waits until no running member uses the dropped replicas of a group.
     async fn retire_on_all_members(&self, id: GroupId) -> PlacementResult<()> {
-        let members = self
-            .0
-            .watch(|it| Some(it.view.catalog.members().keys().copied().collect()));
+        let members = self.client
+            .inspect(|context| context.view.catalog.members().keys().copied().collect());
         let members = members.await?;
-        self.0
-            .ask(|it| PlacementRequest::Retire(id, members, it))
-            .await
+        self.client.wait_until_unserved(id, members).await
     }
 
     /// Returns where each group lives, which groups lack replicas, and each move with its reason and its progress.
@@ -661,31 +661,30 @@ impl Placement {
     /// If placement is not enabled, or this host stops.
     pub async fn report(&self) -> Result<PlacementReport, PlacementError> {
         let report = async {
-            let is_current = self.0.try_read().await?;
+            let is_current = self.client.try_sync_catalog().await?;
             // The id of the catalog selects all groups. The reserved names are those of the groups that are being restored.
-            let report = self.0.report(CATALOG, is_current).await?;
-            let restoring = self
-                .0
-                .watch(|it| Some(Vec::from_iter(it.view.catalog.reserved.keys().cloned())))
+            let report = self.client.report(CATALOG, is_current).await?;
+            let restoring = self.client
+                .inspect(|context| Vec::from_iter(context.view.catalog.reserved.keys().cloned()))
                 .await?;
             Ok(PlacementReport {
                 restoring,
                 ..report
             })
         };
-        self.0.in_time(report).await
+        self.client.within_timeout(report).await
     }
 
     /// Returns the replicas that run on this host. Use them for work that needs no other host, such as finding large groups to split.
     ///
     /// The list also has those that have stopped or cannot be opened. Their [status](LocalReplica::status) shows the reason.
     pub async fn local_replicas(&self) -> Vec<LocalReplica> {
-        let all = self.0.ask(PlacementRequest::Locals).await;
+        let all = self.client.ask(PlacementRequest::Locals).await;
         all.unwrap_or_default()
             .into_iter()
             .map(|(group, is_leader, replica, status)| LocalReplica {
                 status,
-                published: Arc::clone(&self.0.host.published),
+                published: Arc::clone(&self.client.host.published),
                 group,
                 is_leader,
                 replica,

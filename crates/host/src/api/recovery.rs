@@ -15,7 +15,7 @@ use crate::error::recovery::RecoveryError;
 use crate::host_engine::event::CallerRequest;
 use crate::machine::Machine;
 use crate::membership::HostId;
-use crate::placement::{Amendment, Continuation, Order, PlacementError, PlacementRequest};
+use crate::placement::{Amendment, Continuation, Order, PlacementError};
 use crate::recovery::offline::{self, RecoveredGroup};
 use crate::recovery::plan::RecoveryPlan;
 use crate::recovery::{self, AddressedRequest, Failure, HostClient, Outcome, RecoveryCall};
@@ -53,6 +53,7 @@ impl HostBuilder {
     ///
     /// If the cluster can continue without a recovery, if a host neither answers nor is in `lost`, or if another host has data
     /// that this host cannot take over or has no space for. Nothing has changed then. After any other error, call this again.
+    #[doc(alias = "unsafe_recovery", alias = "force_new_cluster")]
     pub fn recover<M: Machine>(
         self,
         lost: impl IntoIterator<Item = impl Into<String>>,
@@ -81,14 +82,15 @@ impl Admin {
     /// # Errors
     ///
     /// If a name is unknown, if a listed host answers, or if another member does not answer or runs an older release.
+    #[doc(alias = "unsafe_recovery", alias = "quorum_loss")]
     pub async fn plan_recovery(
         &self,
         lost: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<RecoveryPlan, RecoveryError> {
-        let (lost, mut client): (BTreeSet<String>, _) =
-            (lost.into_iter().map(Into::into).collect(), self.0.clone());
+        let lost: BTreeSet<String> = lost.into_iter().map(Into::into).collect();
+        let mut client = self.client.clone();
         within(
-            self.0.timeout,
+            self.client.timeout,
             pin!(recovery::plan(&mut client, &lost)),
             RecoveryError::TimedOut,
         )
@@ -107,9 +109,9 @@ impl Admin {
     /// The errors of [`plan_recovery`](Self::plan_recovery). Also if the members have changed, if a group would lose more than the plan
     /// says, or if another recovery runs.
     pub async fn apply_recovery(&self, plan: RecoveryPlan) -> Result<RecoveryPlan, RecoveryError> {
-        let mut client = self.0.clone();
+        let mut client = self.client.clone();
         within(
-            self.0.timeout,
+            self.client.timeout,
             pin!(recovery::apply(&mut client, &plan)),
             RecoveryError::TimedOut,
         )
@@ -127,10 +129,10 @@ impl Admin {
         lost: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<(), PlacementError> {
         let late = async {
-            self.sleep(3 * ELECTION_TICKS).await;
+            self.sleep_ticks(3 * ELECTION_TICKS).await;
             Err(PlacementError::NoMajority)
         };
-        race(self.0.read_first_group(), late).await?;
+        race(self.client.sync_first_group(), late).await?;
         self.placement().recover(name, lost).await
     }
 }
@@ -142,11 +144,10 @@ impl Client {
         let (Some(survivor), Some(_)) = (group.target.first(), group.kept) else {
             return Ok(());
         };
-        if !self.watch(|it| Some(it.view.records_retirements)).await? {
+        if !self.inspect(|context| context.view.records_retirements).await? {
             return Ok(());
         }
-        self.ask(|it| PlacementRequest::Retire(group.id, vec![survivor.host()], it))
-            .await
+        self.wait_until_unserved(group.id, vec![survivor.host()]).await
     }
 }
 
@@ -157,10 +158,10 @@ impl HostClient for Client {
 
     /// Sends the requests of a recovery or a backup through the engine, and returns their outcomes in the same order.
     /// If this host stops, all receivers count as silent.
-    async fn ask(&mut self, questions: Vec<AddressedRequest>) -> Vec<Outcome> {
-        let silence = (0..questions.len()).map(|_| Err(Failure::Silence));
+    async fn ask(&mut self, requests: Vec<AddressedRequest>) -> Vec<Outcome> {
+        let silence = (0..requests.len()).map(|_| Err(Failure::Silence));
         let request =
-            |caller| CallerRequest::Recover(Box::new(RecoveryCall::Ask(questions, caller)));
+            |caller| CallerRequest::Recover(Box::new(RecoveryCall::Ask(requests, caller)));
         let outcomes = self.host.ask(request).await;
         outcomes.unwrap_or_else(|_| silence.collect())
     }
@@ -174,7 +175,7 @@ impl HostClient for Client {
         );
     }
 
-    /// Commits the new replicas of recovered groups to the catalog, which lists the placed groups.
+    /// Commits the new replicas of recovered groups to the catalog.
     /// Fails with `Superseded` if a concurrent recovery has come first for one of them.
     async fn amend(&mut self, amendment: Amendment) -> Result<(), RecoveryError> {
         let groups = amendment.groups.clone();
@@ -184,26 +185,26 @@ impl HostClient for Client {
         } else {
             Order::Amend(amendment)
         };
-        self.order(order)
+        self.submit(order)
             .await
             .map_err(|_| RecoveryError::Stopped)?;
         for group in &groups {
             let informed = self.inform_survivor(group).await;
             informed.map_err(|_| RecoveryError::Stopped)?;
         }
-        // `follows` checks that a record has the term and the voter that this recovery has chosen. A deleted group does not count.
-        let has_won = self.watch(move |it| {
-            let catalog = &it.view.catalog;
-            Some(
+        // Each record must have the term and the voter that this recovery has chosen. A deleted group does not count.
+        let has_won = self.inspect(move |context| {
+            let catalog = &context.view.catalog;
+            
                 groups
                     .iter()
-                    .all(|own| catalog.get(own.id).is_none_or(|it| it.follows(own))),
-            )
+                    .all(|own| catalog.get(own.id).is_none_or(|it| it.follows(own)))
         });
         let has_won = has_won.await.map_err(|_| RecoveryError::Stopped)?;
-        // `planted!` injects a fault for tests, and is false in normal builds.
-        (has_won || planted!(RivalsSucceed))
-            .then_some(())
-            .ok_or(RecoveryError::Superseded)
+        planted!(RivalsSucceed => let has_won = true);
+        if !has_won {
+            return Err(RecoveryError::Superseded);
+        }
+        Ok(())
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 
 use super::client::Client;
 use super::stopwatch::measure_read;
-use super::writing::WritePath;
+use super::writing::{GuardedCommand, OnOverload, WritePath};
 use super::{Host, backup};
 use crate::error::{ReadError, WriteError};
 use crate::status::published::{GroupStatus, Leader};
@@ -119,28 +119,24 @@ impl<M: Machine> Replicated<M> {
     ///
     /// If the command is too large, the disk of this host is full, the result is lost, or this host stops.
     /// [`WriteError::may_be_applied`] returns whether the command may have had an effect.
+    #[doc(alias = "propose")]
     pub async fn write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
-        self.write_bytes(command.into(), true).await
+        self.write_bytes(command.into(), OnOverload::Wait).await
     }
 
-    /// Begins a write at once. Under overload, it waits if `may_wait`, and fails with `Busy` otherwise.
+    /// Begins a write at once, without waiting for the first poll.
     pub(super) fn write_bytes(
         &self,
         command: Bytes,
-        may_wait: bool,
+        on_overload: OnOverload,
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
-        // `None` means that the write has no fence. The closure could inspect the raw result, which is not needed here.
-        self.writes.write(
-            (&self.host, self.timeout),
-            (command, None),
-            may_wait,
-            |_| (),
-        )
+        let write = GuardedCommand::plain(command);
+        self.writes.write(&self.host, self.timeout, write, on_overload, |_| ())
     }
 
     /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if the group is overloaded: other writes have waited for most of an
-    /// election timeout, they fill the memory for writes, or this one would miss its time limit. Otherwise, the call
+    /// election timeout, they fill the memory for writes, or this one would miss its timeout. Otherwise, the call
     /// waits for a leader and for the result, as `write` does.
     ///
     /// # Errors
@@ -148,7 +144,7 @@ impl<M: Machine> Replicated<M> {
     /// The same errors as [`write`](Self::write), and [`WriteError::Busy`].
     pub async fn try_write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
-        self.write_bytes(command.into(), false).await
+        self.write_bytes(command.into(), OnOverload::Reject).await
     }
 
     /// Like [`write`](Self::write), but blocks the thread until the result is there. So the thread stays blocked while the
@@ -174,8 +170,10 @@ impl<M: Machine> Replicated<M> {
     /// # Errors
     ///
     /// If this host stops, or if it lacks the latest writes because its disk is full.
+    #[doc(alias = "linearizable")]
     pub async fn read<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
-        self.read_when_ready(false, read).await
+        let needs_majority = false;
+        self.read_when_ready(needs_majority, read).await
     }
 
     /// Like [`read`](Self::read), but a majority of the hosts confirms each read, even if
@@ -185,7 +183,8 @@ impl<M: Machine> Replicated<M> {
     ///
     /// The same errors as [`read`](Self::read).
     pub async fn read_confirmed<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
-        self.read_when_ready(true, read).await
+        let needs_majority = true;
+        self.read_when_ready(needs_majority, read).await
     }
 
     /// Returns this host and the timeout of this handle, for the calls of `Admin` and `Placement`.
@@ -198,19 +197,16 @@ impl<M: Machine> Replicated<M> {
 
     /// Waits until the local state contains all acknowledged writes, as a linearizable read requires.
     /// With `needs_majority`, a lease of the leader is not enough.
-    pub(super) async fn confirm(&self, needs_majority: bool) -> Result<(), ReadError> {
+    pub(super) async fn await_read_index(&self, needs_majority: bool) -> Result<(), ReadError> {
         let read = |reader| CallerRequest::Read(self.target, needs_majority, reader);
         let answer = self.host.ask(read).await.unwrap_or(Err(ReadError::STOPPED));
-        // A read needs no payload, but `accept` also passes on the results of other waiting callers.
+        // A read has no payload. Accepting the answer wakes the other readers of the same batch.
         answer.map(Delivery::accept).map(drop)
     }
 
     /// Returns the error for a state that cannot be read.
     pub(super) fn unreadable(&self) -> ReadError {
-        match self.status_is(|it| matches!(it.state, State::Paused(_))) {
-            true => ReadError::PAUSED,
-            false => ReadError::STOPPED,
-        }
+        if self.status_is(|it| matches!(it.state, State::Paused(_))) { ReadError::PAUSED } else { ReadError::STOPPED }
     }
 
     pub(super) fn status_is(&self, condition: impl FnOnce(&GroupStatus) -> bool) -> bool {
@@ -224,12 +220,11 @@ impl<M: Machine> Replicated<M> {
         read: impl FnOnce(&M) -> R,
     ) -> Result<R, ReadError> {
         let read = async {
-            self.confirm(needs_majority).await?;
-            // `None` means that the state is unreadable. `measure_read` records the outcome and the duration as metrics.
+            self.await_read_index(needs_majority).await?;
             let result = self.replica.read_async(read).await;
             result.ok_or_else(|| self.unreadable())
         };
-        measure_read(self.in_time(pin!(read), ReadError::TIMED_OUT)).await
+        measure_read(self.within_timeout(pin!(read), ReadError::TIMED_OUT)).await
     }
 
     /// Like [`read`](Self::read), but blocks the thread until the result is there. So the thread stays blocked while the cluster
@@ -288,11 +283,12 @@ impl<M: Machine> Replicated<M> {
     /// # Errors
     ///
     /// If this host does not compare replicas, is paused or stops, or if a member runs a release without this call.
+    #[doc(alias = "consistency_check")]
     pub async fn verify(&self) -> Result<Verification, WriteError> {
         let verified = self
             .host
             .request(|caller| CallerRequest::Verify(self.target, caller));
-        self.in_time(pin!(verified), WriteError::TimedOut).await
+        self.within_timeout(pin!(verified), WriteError::TimedOut).await
     }
 
     /// Transfers leadership of the group to the member with this name. Returns when that member is the leader. If you drop the

@@ -1,11 +1,8 @@
 //! The procedure that restores placed groups from the backup of a cluster.
 //!
 //! It first reserves all names in the catalog, and then creates the groups. `placement/restoring.rs` chooses each step. The call keeps
-//! no state of its own, so a repetition on any host continues it.
-//!
-//! A *placed* group is a shard, and its *kind* names its state machine. The *catalog* is the group that lists the placed groups.
-//! `client.read` brings the local copy of the catalog up to date. `client.watch` runs a closure on this copy at once and at each tick,
-//! until it returns a value; `waited` counts these ticks. `client.attempt` submits one change, and returns `None` if it needs a retry.
+//! no state of its own, so a retry on any host continues it.
+
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -48,14 +45,20 @@ pub struct Restore<'a> {
 #[derive(Debug)]
 pub(super) struct RestoreJob<'a> {
     backup: &'a BackupFile,
-    /// The saved name and the new name of the only group.
-    only: Option<(String, String)>,
+    only: Option<SingleGroup>,
     replicas: Option<usize>,
     skips: bool,
     is_inert: bool,
     only_continues: bool,
     /// The descriptions of the groups. The options above no longer change when these are needed.
     groups: OnceLock<Arc<[Description]>>,
+}
+
+/// The only group that a restore creates.
+#[derive(Debug)]
+struct SingleGroup {
+    saved_name: String,
+    new_name: String,
 }
 
 /// The result of a [`Restore`]. `Display` writes it for people.
@@ -110,7 +113,7 @@ impl Admin {
     /// ```
     pub fn restore<'a>(&self, backup: &'a BackupFile) -> Restore<'a> {
         Restore {
-            client: self.0.clone(),
+            client: self.client.clone(),
             job: RestoreJob::new(backup),
             progress: Box::new(drop),
         }
@@ -121,26 +124,25 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// If this host stops, or the time limit passes.
+    /// If this host stops, or the timeout passes.
     pub async fn abandon_restore(&self) -> Result<usize, PlacementError> {
         let abandon = async {
-            match self.0.read().await {
+            match self.client.sync_catalog().await {
                 Err(PlacementError::NotEnabled) => return Ok(0),
                 read => read?,
             }
             // Earlier releases do not know the command.
-            if self
-                .0
-                .watch(|it| Some(it.view.catalog.reserved.is_empty()))
+            if self.client
+                .inspect(|context| context.view.catalog.reserved.is_empty())
                 .await?
             {
                 return Ok(0);
             }
-            self.0
-                .order_result(Order::Decided(CatalogChange::Abandon))
+            self.client
+                .submit_for_result(Order::Decided(CatalogChange::Abandon))
                 .await
         };
-        self.0.in_time(abandon).await.map(|it| it as usize)
+        self.client.within_timeout(abandon).await.map(|it| it as usize)
     }
 }
 
@@ -152,7 +154,7 @@ impl<'a> Restore<'a> {
 
     /// Restores only the group with this name, under another one. The copy runs its timers and its effects, unless it is [inert](Self::inert).
     pub fn group_as(mut self, name: &str, new_name: &str) -> Self {
-        self.job.only = Some((name.to_owned(), new_name.to_owned()));
+        self.job.only = Some(SingleGroup { saved_name: name.to_owned(), new_name: new_name.to_owned() });
         self
     }
 
@@ -169,6 +171,7 @@ impl<'a> Restore<'a> {
     }
 
     /// Lets the groups never run their timers and their effects. They still serve calls. Use this for a copy that you only inspect.
+    #[doc(alias = "disable_timers", alias = "disable_effects")]
     pub const fn inert(mut self) -> Self {
         self.job.is_inert = true;
         self
@@ -190,7 +193,7 @@ impl<'a> Restore<'a> {
     }
 
     /// Enables placement, and restores the groups. Returns when each of them is durable on a majority of its replicas. The planner adds
-    /// the other replicas when their hosts work. Afterwards, no host can go back to a release without this call.
+    /// the other replicas when their hosts work. Afterwards, no host can be downgraded to a release without this call.
     ///
     /// # Errors
     ///
@@ -207,16 +210,13 @@ impl<'a> Restore<'a> {
 
 /// Converts an error that occurs after a restore may have changed the cluster.
 pub(super) fn failed(error: PlacementError) -> BackupError {
-    match error == PlacementError::Stopped {
-        true => BackupError::Stopped,
-        false => BackupError::Restore(error.to_string()),
-    }
+    if error == PlacementError::Stopped { BackupError::Stopped } else { BackupError::Restore(error.to_string()) }
 }
 
 /// Waits up to one election timeout until the status of this host no longer shows an unfinished restore, because a script checks the
 /// health next.
 async fn wait_for_status(client: &Client) -> PlacementResult<()> {
-    let admin = Admin(client.clone());
+    let admin = Admin { client: client.clone() };
     for _ in 0..ELECTION_TICKS {
         if !admin
             .status()
@@ -226,7 +226,7 @@ async fn wait_for_status(client: &Client) -> PlacementResult<()> {
         {
             break;
         }
-        client.watch(|it| (it.waited > 0).then_some(())).await?;
+        client.wait_until(|context| (context.waited > 0).then_some(())).await?;
     }
     Ok(())
 }
@@ -234,25 +234,22 @@ async fn wait_for_status(client: &Client) -> PlacementResult<()> {
 /// Refuses to fill a new cluster before most of its members have joined. The groups would count as complete on too few hosts.
 async fn check_members(client: &Client) -> PlacementResult<()> {
     // A host that has just started can still count members that were removed.
-    client.read_first_group().await?;
-    let members = client.watch(|it| {
+    client.sync_first_group().await?;
+    let members = client.inspect(|context| {
         // `wanted` has the configured members that are not being removed. `joined` has those that the catalog lists.
-        let wanted = BTreeSet::from_iter(it.wanted.staying().cloned());
-        let joined = BTreeSet::from_iter(it.view.catalog.members().values().cloned());
-        Some((wanted, joined))
+        let wanted = BTreeSet::from_iter(context.wanted.staying().cloned());
+        let joined = BTreeSet::from_iter(context.view.catalog.members().values().cloned());
+        (wanted, joined)
     });
     let (wanted, joined) = members.await?;
     let mut absent = &wanted - &joined;
-    match (2 * absent.len() >= wanted.len())
-        .then(|| absent.pop_first())
-        .flatten()
-    {
-        Some(name) => Err(PlacementError::Member(
+    if 2 * absent.len() >= wanted.len() && let Some(name) = absent.pop_first() {
+        return Err(PlacementError::Member(
             name,
             "has not joined, and the restore needs a majority. Start its host, or remove it",
-        )),
-        None => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 /// Converts an error that occurs before a restore has reserved any name, so that nothing was restored.
@@ -262,10 +259,7 @@ fn refused(error: PlacementError) -> BackupError {
             "the group {name:?} exists. Delete it, or use `skip_existing` or `group_as`"
         ));
     }
-    match error == PlacementError::Stopped {
-        true => BackupError::Stopped,
-        false => BackupError::Refused(error.to_string()),
-    }
+    if error == PlacementError::Stopped { BackupError::Stopped } else { BackupError::Refused(error.to_string()) }
 }
 
 impl<'a> RestoreJob<'a> {
@@ -284,7 +278,7 @@ impl<'a> RestoreJob<'a> {
     /// Returns the new name of a group. Returns `None` if this job leaves it out.
     fn name_of<'b>(&'b self, saved: &'b GroupBackup) -> Option<&'b String> {
         match (&self.only, saved.name.as_ref()?) {
-            (Some((old, new)), name) => (old == name).then_some(new),
+            (Some(only), name) => (only.saved_name == *name).then_some(&only.new_name),
             (None, name) => Some(name),
         }
     }
@@ -295,7 +289,7 @@ impl<'a> RestoreJob<'a> {
         let name = self.name_of(saved)?;
         let mut policy = saved.policy.clone().unwrap_or(Policy::replicas(1));
         policy.replicas = self.replicas.unwrap_or(policy.replicas);
-        // By the origin, a repeated restore recognizes its own groups. An inert group runs no timers and no effects.
+        // By the origin, a repeated restore recognizes its own groups.
         let origin = RestoreOrigin {
             backup: self.backup.summary().id,
             group: GroupId(saved.id),
@@ -328,7 +322,7 @@ impl<'a> RestoreJob<'a> {
             let name = self
                 .only
                 .as_ref()
-                .map(|it| format!(" {:?}", it.0))
+                .map(|only| format!(" {:?}", only.saved_name))
                 .unwrap_or_default();
             return Err(BackupError::Refused(format!(
                 "the backup has no placed group{name}"
@@ -337,12 +331,9 @@ impl<'a> RestoreJob<'a> {
         if self.only_continues {
             // The next steps would enable placement.
             client
-                .read()
+                .sync_catalog()
                 .await
-                .map_err(|error| match error == PlacementError::NotEnabled {
-                    true => BackupError::Refused(NONE_UNFINISHED.to_owned()),
-                    false => refused(error),
-                })?;
+                .map_err(|error| if error == PlacementError::NotEnabled { BackupError::Refused(NONE_UNFINISHED.to_owned()) } else { refused(error) })?;
         }
         // All members must run a release that can reserve names in the catalog.
         if !client
@@ -365,16 +356,11 @@ impl<'a> RestoreJob<'a> {
         wait_for_status(client).await.map_err(failed)?;
         let names = groups.iter().map(|it| it.name.clone());
         let (skipped, restored) = names.partition(|it| skipped.contains(it));
-        let missing = self
-            .backup
-            .summary()
-            .missing
-            .iter()
-            .filter(|_| self.only.is_none());
+        let missing = if self.only.is_none() { self.backup.summary().missing.clone() } else { Vec::new() };
         Ok(Restored {
             restored,
             skipped,
-            missing: missing.cloned().collect(),
+            missing,
         })
     }
 
@@ -387,11 +373,13 @@ impl<'a> RestoreJob<'a> {
         skipped: BTreeSet<String>,
     ) -> Result<Vec<String>, BackupError> {
         let groups = self.groups();
-        let lost = client.watch(move |it| {
-            let lost = (it.waited % ELECTION_TICKS == 0 || it.waited > RESTORE_TIMEOUT_TICKS)
-                .then(|| it.view.lost_since(&groups, &skipped))?;
+        let lost = client.wait_until(move |context| {
+            if context.waited % ELECTION_TICKS != 0 && context.waited <= RESTORE_TIMEOUT_TICKS {
+                return None;
+            }
+            let lost = context.view.lost_since(&groups, &skipped);
             let may_return = lost.as_ref().is_ok_and(|it| !it.is_empty());
-            (!may_return || it.waited >= RESTORE_TIMEOUT_TICKS).then_some(lost)
+            (!may_return || context.waited >= RESTORE_TIMEOUT_TICKS).then_some(lost)
         });
         lost.await.and_then(|it| it).map_err(failed)
     }
@@ -415,13 +403,13 @@ impl<'a> RestoreJob<'a> {
     ) -> PlacementResult<ReservationPurpose> {
         self.check_kinds(&client.host.kinds)?;
         client.enable().await?;
-        client.read().await?;
+        client.sync_catalog().await?;
         // This waits until all healthy members have reported their zones and kinds. An unused catalog has never had a group.
         // A rebuilding one belongs to a new cluster that still lacks groups of its backup.
-        let found = client.watch(|it| {
-            it.view
+        let found = client.wait_until(|context| {
+            context.view
                 .has_profiles()
-                .then(|| (it.view.catalog.is_unused(), it.view.catalog.is_rebuilding()))
+                .then(|| (context.view.catalog.is_unused(), context.view.catalog.is_rebuilding()))
         });
         let (is_unused, is_rebuilding) = found.await?;
         if is_rebuilding {
@@ -429,24 +417,24 @@ impl<'a> RestoreJob<'a> {
         }
         // Each kind is checked once. `members_with` counts the members that could have a replica of it, even if they are down.
         let mut kinds = BTreeSet::new();
-        for about in groups {
-            if !kinds.insert(&about.kind) {
+        for description in groups {
+            if !kinds.insert(&description.kind) {
                 continue;
             }
             // A new cluster has no old program to which it could go back.
             if !is_rebuilding {
-                client.wait_for_version(about).await?;
+                client.wait_for_version(description).await?;
             }
-            let kind = about.kind.clone();
+            let kind = description.kind.clone();
             let usable = client
-                .watch(move |it| Some(it.view.members_with(&kind)))
+                .inspect(move |context| context.view.members_with(&kind))
                 .await?;
             if let Some(wanted) = self.replicas.filter(|&it| it > usable) {
                 return Err(PlacementError::Replicas { wanted, usable });
             }
         }
         Ok(match &self.only {
-            Some((old, new)) if old != new => ReservationPurpose::Copy,
+            Some(only) if only.saved_name != only.new_name => ReservationPurpose::Copy,
             None if is_rebuilding || is_unused && client.host.has_only_placed_groups() => {
                 ReservationPurpose::Cluster
             }
@@ -461,18 +449,20 @@ impl<'a> RestoreJob<'a> {
         client: &Client,
         purpose: ReservationPurpose,
     ) -> Result<BTreeSet<String>, BackupError> {
-        let (groups, skips, time) = (self.groups(), self.skips, self.backup.summary().unix_millis);
-        let (mut explain, mut only_continues): (fn(_) -> _, _) = (refused, self.only_continues);
+        let groups = self.groups();
+        let skips = self.skips;
+        let time = self.backup.summary().unix_millis;
+        let mut explain: fn(PlacementError) -> BackupError = refused;
+        let mut only_continues = self.only_continues;
         loop {
-            client.read().await.map_err(explain)?;
+            client.sync_catalog().await.map_err(explain)?;
             let wanted = Arc::clone(&groups);
-            // With `only_continues`, the cluster must have an unfinished restore of these groups. `occupants` returns for each name
-            // whether it is free, belongs to this restore, or is skipped. It fails if another group is in the way.
+            // With `only_continues`, the cluster must have an unfinished restore of these groups. A name is free, belongs to this restore, or is skipped. Any other use of it is an error.
             let found = client
-                .watch(move |it| {
-                    it.view.has_profiles().then(|| {
-                        let refusal = only_continues.then(|| it.view.why_not_unfinished(&wanted));
-                        (refusal.flatten(), it.view.name_uses(&wanted, skips))
+                .wait_until(move |context| {
+                    context.view.has_profiles().then(|| {
+                        let refusal = only_continues.then(|| context.view.why_not_unfinished(&wanted));
+                        (refusal.flatten(), context.view.name_uses(&wanted, skips))
                     })
                 })
                 .await;
@@ -480,19 +470,16 @@ impl<'a> RestoreJob<'a> {
                 (Some(reason), _) => return Err(BackupError::Refused(reason)),
                 (None, found) => found.map_err(explain)?,
             };
-            let with = |occupant| {
-                groups
-                    .iter()
-                    .zip(&found)
-                    .filter(move |it| *it.1 == occupant)
-                    .map(|it| it.0)
+            let with = |wanted: NameUse| {
+                let uses = groups.iter().zip(&found);
+                uses.filter(move |(_, name_use)| **name_use == wanted).map(|(group, _)| group)
             };
             let reservation = |it: &Description| {
                 Some((it.name.clone(), Reservation::new(it.origin?, time, purpose)))
             };
             let mut bytes = 0;
-            let fits = |it: &(String, Reservation)| {
-                bytes += it.0.len() + size_of::<Reservation>();
+            let fits = |(name, _): &(String, Reservation)| {
+                bytes += name.len() + size_of::<Reservation>();
                 bytes <= RESERVED_BYTES
             };
             let free = Vec::from_iter(
@@ -502,13 +489,14 @@ impl<'a> RestoreJob<'a> {
             );
             let count = free.len();
             let reserve =
-                |it| PlacementRequest::Order(Order::Decided(CatalogChange::Reserve(free)), it);
-            if count == 0 || client.attempt(reserve).await.map_err(failed)?.is_some() {
+                |caller| PlacementRequest::Order(Order::Decided(CatalogChange::Reserve(free)), caller);
+            if count == 0 || client.try_submit(reserve).await.map_err(failed)?.is_some() {
                 // The limit was not exceeded, so this batch had all remaining names.
                 if bytes <= RESERVED_BYTES {
                     return Ok(with(NameUse::Skipped).map(|it| it.name.clone()).collect());
                 }
-                (explain, only_continues) = (failed, false);
+                explain = failed;
+                only_continues = false;
             }
         }
     }
@@ -523,23 +511,25 @@ impl<'a> RestoreJob<'a> {
     ) -> Result<(), BackupError> {
         let saved = self.backup.summary().groups.iter().rev();
         let mut waiting = Vec::from_iter(saved.filter_map(|it| Some((it, self.describe(it)?))));
-        waiting.retain(|it| !skipped.contains(&it.1.name));
+        waiting.retain(|(_, description)| !skipped.contains(&description.name));
         let mut state = BackupProgress {
             groups: waiting.len(),
             ..BackupProgress::default()
         };
-        let (mut running, mut running_bytes, mut result) = (FuturesUnordered::new(), 0, Ok(()));
+        let mut running = FuturesUnordered::new();
+        let mut running_bytes = 0;
+        let mut result = Ok(());
         progress(state);
         loop {
             while running.len() < RESTORED_GROUPS && running_bytes < RESTORED_BYTES {
-                let Some((saved, about)) = waiting.pop() else {
+                let Some((saved, description)) = waiting.pop() else {
                     break;
                 };
                 running_bytes += saved.size_bytes;
                 running.push(async move {
                     (
                         saved.size_bytes,
-                        self.restore_group(client, GroupId(saved.id), about).await,
+                        self.restore_group(client, GroupId(saved.id), description).await,
                     )
                 });
             }
@@ -548,7 +538,8 @@ impl<'a> RestoreJob<'a> {
             };
             running_bytes -= bytes;
             if restored.is_ok() {
-                (state.groups_done, state.bytes) = (state.groups_done + 1, state.bytes + bytes);
+                state.groups_done += 1;
+                state.bytes += bytes;
                 progress(state);
             }
             result = result.and(restored);
@@ -561,37 +552,38 @@ impl<'a> RestoreJob<'a> {
         &self,
         client: &Client,
         saved: GroupId,
-        about: Description,
+        description: Description,
     ) -> Result<(), BackupError> {
         let me = client.me();
         // The engine sends the reason of a failed creation here. This first receiver is a placeholder that stays empty.
         let (_, mut reason) = oneshot::channel();
         loop {
-            let (own, about) = (about.clone(), about.clone());
+            let own = description.clone();
+            let description = description.clone();
             let step = client
-                .watch(move |it| it.view.restore_step(&own, me).transpose())
+                .wait_until(move |context| context.view.restore_step(&own, me).transpose())
                 .await;
             let attempt = match step.and_then(|it| it).map_err(failed)? {
                 RestoreStep::Done => return Ok(()),
                 RestoreStep::Discard(change) => {
                     client
-                        .attempt(|it| PlacementRequest::Order(Order::Decided(change), it))
+                        .try_submit(|caller| PlacementRequest::Order(Order::Decided(change), caller))
                         .await
                 }
                 RestoreStep::Create => {
                     if let Ok(reason) = reason.try_recv() {
                         return Err(BackupError::Restore(format!(
                             "group {:?}: {reason}",
-                            about.name
+                            description.name
                         )));
                     }
-                    let (backup, failure);
-                    (backup, (failure, reason)) =
-                        (self.backup.archive.backup(saved.0)?, oneshot::channel());
-                    // The engine passes the id of this host, and the ticket under which it keeps the backup.
-                    let order = Box::new(|host, ticket| Order::RestoreSaved(about, host, ticket));
+                    let backup = self.backup.archive.backup(saved.0)?;
+                    let (failure, next_reason) = oneshot::channel();
+                    reason = next_reason;
+                    // The engine passes the id of this host, and the token under which it keeps the backup.
+                    let order = Box::new(|host, token| Order::RestoreSaved(description, host, token));
                     client
-                        .attempt(|it| PlacementRequest::Restore(order, backup, failure, it))
+                        .try_submit(|caller| PlacementRequest::Restore(order, backup, failure, caller))
                         .await
                 }
             };

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use super::Host;
 use super::builder::HostBuilder;
 use super::replicated::Replicated;
+use super::writing::OnOverload;
 use crate::error::{CallError, OpenError, WriteError};
 use crate::machine::Machine;
-use crate::membership::FIRST_GROUP;
 use crate::runtime::block_on;
+use crate::settings::KeySettings;
 use crate::service::{Key, Served, Service, decode_reply, encode_call};
 
 /// The handle of a [`Service`]. In addition to [`call`](Replicated::call), it has all methods of [`Replicated`], except for `write`.
@@ -19,26 +20,28 @@ pub type ServiceHandle<S> = Replicated<Served<S>>;
 /// Checks that a retry is safe: `age`, the time since the first attempt, must be below half of the `milliseconds` for which the group
 /// still has all idempotency keys. The other half is a margin for the retry to reach the log.
 pub(super) fn check_key_span(milliseconds: u64, age: Duration) -> Result<(), CallError> {
-    let is_kept = age < Duration::from_millis(milliseconds / 2);
-    is_kept.then_some(()).ok_or(CallError::KeyForgotten)
+    if age >= Duration::from_millis(milliseconds / 2) {
+        return Err(CallError::KeyForgotten);
+    }
+    Ok(())
 }
 
 impl Host {
     /// Returns how long idempotency keys are kept, in milliseconds, and the limit of their memory in bytes.
     pub(super) fn key_limits(&self) -> (u64, u64) {
-        let (time, max_bytes) = self.published.key_limits;
-        (time.as_millis().try_into().unwrap_or(u64::MAX), max_bytes)
+        let KeySettings { lifetime, max_bytes } = self.published.key_limits;
+        (lifetime.as_millis().try_into().unwrap_or(u64::MAX), max_bytes)
     }
 
-    /// Builds an idempotency key with this host's limits. A strict key refuses a retry that has another command.
-    pub(super) fn key(&self, name: &[u8], is_strict: bool) -> Key {
+    /// Builds an idempotency key with this host's limits.
+    pub(super) fn key(&self, name: &[u8]) -> Key {
         let (keep_milliseconds, max_bytes) = self.key_limits();
-        Key {
-            name: Bytes::copy_from_slice(name),
-            keep_milliseconds,
-            max_bytes,
-            is_strict,
-        }
+        Key { name: Bytes::copy_from_slice(name), keep_milliseconds, max_bytes, is_strict: false }
+    }
+
+    /// Builds an idempotency key that refuses a retry with another command.
+    pub(super) fn strict_key(&self, name: &[u8]) -> Key {
+        Key { is_strict: true, ..self.key(name) }
     }
 }
 
@@ -71,9 +74,9 @@ impl<S: Service> ServiceHandle<S> {
     }
 
     /// Like [`call`](Self::call), but applies only the first command with this key. Later calls with the key return the first reply, on
-    /// any host, even if their command differs. So a client can repeat a call after any error.
+    /// any host, even if their command differs. So a client can retry a call after any error.
     ///
-    /// The key is a request id of the client, with 1 to 1,024 bytes. [`keep_keys`](HostBuilder::keep_keys) sets how long it is kept.
+    /// This idempotency key is a request id of the client, with 1 to 1,024 bytes. [`keep_keys`](HostBuilder::keep_keys) sets how long it is kept.
     /// If the call waits for about as long as the group keeps its keys, the replicas can refuse it with [`CallError::KeyForgotten`].
     /// That includes time without a leader. This protection begins at the latest with [`has_ended_upgrade`](crate::Status::has_ended_upgrade),
     /// which also a new cluster reaches only when all members run. With a `keep_keys` of zero, there is no such protection, and no such error.
@@ -81,16 +84,17 @@ impl<S: Service> ServiceHandle<S> {
     /// # Errors
     ///
     /// The same errors as [`call`](Self::call). They describe only this call, and not earlier ones with the key.
+    #[doc(alias = "idempotent", alias = "idempotency_key")]
     pub async fn call_once(
         &self,
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let key = self.host.key(key.as_ref(), false);
+        let key = self.host.key(key.as_ref());
         self.call_with_key(command, key, None).await
     }
 
-    /// Repeats a [`call_once`](Self::call_once) that was first made at the time `first`, unless the group may have forgotten its key.
+    /// Retries a [`call_once`](Self::call_once) that was first made at the time `first`, unless the group may have forgotten its key.
     ///
     /// Under a high load, [`max_key_bytes`](HostBuilder::max_key_bytes) ends the life of a key long before
     /// [`keep_keys`](HostBuilder::keep_keys) does. So the call first asks for how long the group has all keys. It continues only if that is
@@ -100,6 +104,7 @@ impl<S: Service> ServiceHandle<S> {
     /// # Errors
     ///
     /// The same errors as [`call_once`](Self::call_once), and [`CallError::KeyForgotten`].
+    #[doc(alias = "retry")]
     pub async fn call_again(
         &self,
         key: impl AsRef<[u8]>,
@@ -108,12 +113,9 @@ impl<S: Service> ServiceHandle<S> {
     ) -> Result<S::Reply, CallError> {
         // The span is the number of milliseconds for which the group still has all keys.
         let span = self.read(|it| it.key_span(self.host.key_limits())).await;
-        let span = span.map_err(|error| match error.is_timed_out() {
-            true => WriteError::TimedOut,
-            false => WriteError::Stopped,
-        })?;
+        let span = span.map_err(|error| if error.is_timed_out() { WriteError::TimedOut } else { WriteError::Stopped })?;
         check_key_span(span, first.elapsed())?;
-        self.call_with_key(command, self.host.key(key.as_ref(), false), Some(first))
+        self.call_with_key(command, self.host.key(key.as_ref()), Some(first))
             .await
     }
 
@@ -131,7 +133,7 @@ impl<S: Service> ServiceHandle<S> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let key = self.host.key(key.as_ref(), true);
+        let key = self.host.strict_key(key.as_ref());
         self.call_with_key(command, key, None).await
     }
 
@@ -149,22 +151,20 @@ impl<S: Service> ServiceHandle<S> {
         &self,
         command: S::Command,
     ) -> Result<impl Future<Output = Result<Bytes, WriteError>>, CallError> {
-        // `None` stands for no idempotency key, and `true` lets the write wait under overload.
-        Ok(self.write_bytes(encode_call::<S>(&command, None)?, true))
+        Ok(self.write_bytes(encode_call::<S>(&command, None)?, OnOverload::Wait))
     }
 
     /// Sends a call with an idempotency key to this group. For a retry, `earlier` is the time of the first attempt.
-    /// The write waits under overload. Only the handle of the first group has no `target`.
     async fn call_with_key(
         &self,
         command: S::Command,
         key: Key,
         earlier: Option<Instant>,
     ) -> Result<S::Reply, CallError> {
-        let group = self.target.map_or(FIRST_GROUP, |it| it.group);
+        let group = self.group_id();
         self.host
-            .call_with_key::<S, _>((group, self.timeout), (command, key, earlier), |it| {
-                self.write_bytes(it, true)
+            .call_with_key::<S, _>(group, self.timeout, command, key, earlier, |call| {
+                self.write_bytes(call, OnOverload::Wait)
             })
             .await
     }

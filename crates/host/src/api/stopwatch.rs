@@ -22,10 +22,7 @@ impl IntoF64 for RecorderProbe<'_> {
 impl<const IS_WRITE: bool> Drop for Stopwatch<IS_WRITE> {
     fn drop(&mut self) {
         if self.0.is_some() {
-            self.stop(match IS_WRITE {
-                true => metrics::counter!("almadia_writes", "outcome" => "unknown"),
-                false => metrics::counter!("almadia_reads", "outcome" => "failed"),
-            });
+            self.stop(if IS_WRITE { metrics::counter!("almadia_writes", "outcome" => "unknown") } else { metrics::counter!("almadia_reads", "outcome" => "failed") });
         }
     }
 }

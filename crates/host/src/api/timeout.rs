@@ -1,4 +1,4 @@
-//! The time limit of calls, and other ways to end them early.
+//! The timeout of calls, and other ways to end them early.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,22 +18,22 @@ pub(super) fn within<T, E: Clone + Unpin, F: Future<Output = Result<T, E>> + Unp
     let mut limit = timeout.map(|it| Delay::new(it.min(Duration::from_secs(u32::MAX.into()))));
     poll_fn(move |context| {
         let polled = Pin::new(&mut call).poll(context);
-        match limit.as_mut().filter(|_| polled.is_pending()) {
-            Some(limit) => {
-                // The timer panics if the system has refused its thread. The call then ends at once, and the next one tries again.
-                let passed = catch_unwind(AssertUnwindSafe(|| Pin::new(limit).poll(context)));
-                passed
-                    .unwrap_or(Poll::Ready(()))
-                    .map(|()| Err(late.clone()))
-            }
-            None => polled,
+        if polled.is_ready() {
+            return polled;
         }
+        let Some(timer) = &mut limit else {
+            return Poll::Pending;
+        };
+        // The timer panics if the system has refused its thread. The call then ends at once, and the next one tries again.
+        let passed = catch_unwind(AssertUnwindSafe(|| Pin::new(timer).poll(context)));
+        passed.unwrap_or(Poll::Ready(())).map(|()| Err(late.clone()))
     })
 }
 
 /// Returns the result of the future that ends first.
 pub(super) async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
-    let (mut first, mut second) = (pin!(first), pin!(second));
+    let mut first = pin!(first);
+    let mut second = pin!(second);
     poll_fn(|context| match first.as_mut().poll(context) {
         Poll::Pending => second.as_mut().poll(context),
         ready @ Poll::Ready(_) => ready,

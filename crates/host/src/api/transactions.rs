@@ -29,9 +29,9 @@ impl<M: Machine + Transactional> Placed<M> {
         let encoded = encode_request::<M>(&request).map_err(CallError::Command)?;
         drop(request);
         let limit = self.client.timeout.map(|it| (Instant::now(), it));
-        let mut has_asked = false;
+        let mut has_synced = false;
         loop {
-            let timeout = limit.map(|(start, it)| it.saturating_sub(start.elapsed()));
+            let timeout = limit.map(|(start, total)| total.saturating_sub(start.elapsed()));
             // `Latches` marks the write as a transaction: the leader locks its keys, evaluates it, and fences the resulting command.
             match self
                 .write_within::<Bytes>(timeout, encoded.clone(), Some(Guard::Latches))
@@ -40,11 +40,11 @@ impl<M: Machine + Transactional> Placed<M> {
                 // The log has refused this id for good, so another id cannot cause a second effect.
                 Err(WriteError::Fenced) => {}
                 // This host may not have applied the end of the upgrade yet.
-                Err(WriteError::NeedsUpgrade) if !has_asked => {
+                Err(WriteError::NeedsUpgrade) if !has_synced => {
                     let refusal = WriteError::NeedsUpgrade;
-                    let read = async { self.client.read_first_group().await.or(Err(refusal)) };
+                    let read = async { self.client.sync_first_group().await.or(Err(refusal)) };
                     within(timeout, Box::pin(read), refusal).await?;
-                    has_asked = true;
+                    has_synced = true;
                 }
                 result => return decode_response::<M>(&result?),
             }

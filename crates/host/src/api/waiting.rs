@@ -33,10 +33,10 @@ impl<M: Machine> Replicated<M> {
         handle
     }
 
-    /// Runs a call within the time limit of this handle.
+    /// Runs a call within the timeout of this handle.
     ///
     /// The call is pinned by the caller, because a future that is moved into another one takes its memory twice.
-    pub(super) fn in_time<T, E: Copy + Unpin, F: Future<Output = Result<T, E>> + Unpin>(
+    pub(super) fn within_timeout<T, E: Copy + Unpin, F: Future<Output = Result<T, E>> + Unpin>(
         &self,
         call: F,
         late: E,
@@ -57,7 +57,8 @@ impl<M: Machine> Replicated<M> {
         mut condition: impl FnMut(&M) -> Option<R>,
     ) -> Result<R, ReadError> {
         let wait = async {
-            self.confirm(false).await?;
+            let needs_majority = false;
+            self.await_read_index(needs_majority).await?;
             loop {
                 // The subscription comes before the read, so that no change between the two is missed.
                 let changed = self.replica.changed.notified();
@@ -72,7 +73,7 @@ impl<M: Machine> Replicated<M> {
                 changed.await;
             }
         };
-        self.in_time(pin!(wait), ReadError::TIMED_OUT).await
+        self.within_timeout(pin!(wait), ReadError::TIMED_OUT).await
     }
 
     /// Waits until `condition` is true for the [status](Self::status), and returns this status. For example, wait for a change of the
@@ -85,7 +86,7 @@ impl<M: Machine> Replicated<M> {
         &self,
         condition: impl FnMut(&Status) -> bool,
     ) -> Result<Status, ReadError> {
-        self.in_time(pin!(self.follow_status(condition)), ReadError::TIMED_OUT)
+        self.within_timeout(pin!(self.follow_status(condition)), ReadError::TIMED_OUT)
             .await
     }
 
@@ -95,7 +96,8 @@ impl<M: Machine> Replicated<M> {
         mut condition: impl FnMut(&Status) -> bool,
     ) -> Result<Status, ReadError> {
         loop {
-            let (ticked, status) = (self.host.published.ticked.notified(), self.status());
+            let ticked = self.host.published.ticked.notified();
+            let status = self.status();
             if condition(&status) {
                 return Ok(status);
             }
@@ -116,9 +118,10 @@ impl<M: Machine> Replicated<M> {
         let wait = async {
             self.follow_status(|it| !matches!(it.state, State::Waiting(_)))
                 .await?;
-            self.confirm(false).await
+            let needs_majority = false;
+            self.await_read_index(needs_majority).await
         };
-        self.in_time(pin!(wait), ReadError::TIMED_OUT).await
+        self.within_timeout(pin!(wait), ReadError::TIMED_OUT).await
     }
 
     /// Waits until the group has ended on this host, and returns the reason. A [paused](State::Paused) replica has not ended, because it

@@ -1,4 +1,4 @@
-//! Questions and watches.
+//! Queries and watches.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ use crate::placement::{Placeable, PlacementError, ReadRequest, decode_answer, en
 use crate::runtime::block_on;
 use crate::service::digest_of;
 
-/// Delivers the answer to a question whenever it changes. [`Placed::watch`] and [`Replicated::watch`] return it.
+/// Delivers the answer to a query whenever it changes. [`Placed::watch`] and [`Replicated::watch`] return it.
 ///
 /// A watch costs nothing while its group is idle, and keeps no answers for a slow caller: each call of [`next`](Self::next) returns the
 /// current one. So it can miss an answer that lasts only for a moment. To see every event, keep a numbered list in the state, and ask for
@@ -31,9 +31,10 @@ use crate::service::digest_of;
 /// # }
 /// ```
 #[must_use = "nothing is watched before `next`"]
+#[doc(alias = "subscribe", alias = "long_poll")]
 pub struct Watch<M> {
     group: WatchedGroup<M>,
-    question: Result<Bytes, String>,
+    query: Result<Bytes, String>,
     /// The digest of the last answer.
     seen: Option<u64>,
 }
@@ -59,7 +60,7 @@ impl<M: Machine + Placeable> Watch<M> {
     fn new(group: WatchedGroup<M>, question: &M::Question) -> Self {
         Self {
             group,
-            question: encode_limited(question),
+            query: encode_limited(question),
             seen: None,
         }
     }
@@ -70,23 +71,23 @@ impl<M: Machine + Placeable> Watch<M> {
     /// The state contains every command whose write had returned on any host before this call, and is never older than that of the last
     /// answer. Only a recovery can take it back. The watch follows its group across moves and failovers.
     ///
-    /// You can drop the future, and can call again after an error. The time limit of the handle applies to each call.
+    /// You can drop the future, and can call again after an error. The timeout of the handle applies to each call.
     ///
     /// # Errors
     ///
     /// The same errors as [`Placed::query`], or [`PlacementError::Read`] for a group that is not placed.
     /// [`PlacementError::Stopped`] also means that this host cannot find the leader, because its catalog is outdated.
     pub async fn next(&mut self) -> Result<M::Answer, PlacementError> {
-        let question = self.question.clone().map_err(PlacementError::Machine)?;
+        let query = self.query.clone().map_err(PlacementError::Machine)?;
         let answer = match &self.group {
             WatchedGroup::Placed(group) => {
-                let question = ReadRequest::Watch(question, self.seen);
+                let request = ReadRequest::Watch(query, self.seen);
                 group
                     .client
-                    .long_poll_leader(group.id, group.name(), question)
+                    .long_poll_leader(group.id, group.name(), request)
                     .await
             }
-            WatchedGroup::Local(group) => group.next_answer(&question, self.seen).await,
+            WatchedGroup::Local(group) => group.next_answer(&query, self.seen).await,
         }?;
         self.seen = Some(digest_of(&answer));
         decode_answer::<M>(&answer).map_err(PlacementError::Machine)
@@ -103,14 +104,14 @@ impl<M: Machine + Placeable> Watch<M> {
 }
 
 impl<M: Machine + Placeable> Placed<M> {
-    /// Returns a watch for the [answer](Placeable::answer) to a question. It waits while the leader runs a release without watches.
+    /// Returns a watch for the [answer](Placeable::answer) to a query. It waits while the leader runs a release without watches.
     pub fn watch(&self, question: M::Question) -> Watch<M> {
         Watch::new(WatchedGroup::Placed(self.clone()), &question)
     }
 }
 
 impl<M: Machine + Placeable> Replicated<M> {
-    /// Returns the [answer](Placeable::answer) of the state machine. This is a [`read`](Self::read) with a typed question.
+    /// Returns the [answer](Placeable::answer) of the state machine. This is a [`read`](Self::read) with a typed query.
     ///
     /// # Errors
     ///
@@ -128,17 +129,17 @@ impl<M: Machine + Placeable> Replicated<M> {
         block_on(self.query(question))
     }
 
-    /// Returns a watch for the [answer](Placeable::answer) to a question. It asks the replica on this host.
+    /// Returns a watch for the [answer](Placeable::answer) to a query. It asks the replica on this host.
     pub fn watch(&self, question: M::Question) -> Watch<M> {
         Watch::new(WatchedGroup::Local(self.clone()), &question)
     }
 
     /// Waits until the answer to an encoded query has another digest than `seen`, and returns it.
     /// Without `seen`, returns the first answer.
-    async fn next_answer(&self, question: &[u8], seen: Option<u64>) -> PlacementResult<Bytes> {
+    async fn next_answer(&self, query: &[u8], seen: Option<u64>) -> PlacementResult<Bytes> {
         let changed = self.wait_until(|machine| {
-            // `answer_of` decodes the query, and encodes the answer. `guarded` catches a panic. Any error ends the wait.
-            let answer = guarded(|| Ok(answer_of(machine, question)));
+            // An error or a panic ends the wait, like a new answer.
+            let answer = guarded(|| Ok(answer_of(machine, query)));
             let answer = answer.unwrap_or_else(|panic| Err(panic.to_string()));
             let is_known = answer.as_ref().is_ok_and(|it| Some(digest_of(it)) == seen);
             (!is_known).then_some(answer)

@@ -2,9 +2,7 @@
 //!
 //! Thousands of writes can be unfinished. So their future is written by hand, and is much smaller than an `async` block.
 //!
-//! Under overload, the engine *sheds* a write whose result would come too late: it refuses it with `Busy` before it reaches the log.
-//! `Deadline` gives the engine the timeout of the caller, the part of it that has passed, and whether the caller prefers an error to a
-//! queue. A `Guard` is the condition of a fenced write or of a transaction.
+//! Under overload, the engine sheds a write whose result would come too late: it refuses it with `Busy` before it reaches the log. The `Deadline` of the write tells it how long the caller still waits.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -28,7 +26,25 @@ use crate::machine::{Caller, Delivery, Guard, Output, QUEUE_BYTES, WRITE_BYTES, 
 
 type WriteOutcome = Result<Delivery, WriteError>;
 
-type GuardedCommand = (Bytes, Option<Guard>);
+pub(super) struct GuardedCommand {
+    pub(super) command: Bytes,
+    /// The condition of a fenced write or of a transaction.
+    pub(super) guard: Option<Guard>,
+}
+
+impl GuardedCommand {
+    pub(super) const fn plain(command: Bytes) -> Self {
+        Self { command, guard: None }
+    }
+}
+
+/// What a write does if its group is overloaded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnOverload {
+    Wait,
+    /// Fail with `Busy`.
+    Reject,
+}
 
 enum WriteStage<'a> {
     Refused(WriteError),
@@ -43,7 +59,7 @@ impl WriteStage<'_> {
     fn send(
         host: &Host,
         to: Destination,
-        (command, guard): GuardedCommand,
+        GuardedCommand { command, guard }: GuardedCommand,
         permit: OwnedSemaphorePermit,
         deadline: Deadline,
     ) -> Self {
@@ -104,7 +120,7 @@ impl WritePath {
         write: GuardedCommand,
         mut deadline: Deadline,
     ) -> WriteStage<'a> {
-        let size = write.0.len();
+        let size = write.command.len();
         if size > MAX_WRITE_BYTES {
             return WriteStage::Refused(WriteError::TooLarge(size));
         }
@@ -128,54 +144,50 @@ impl WritePath {
         }
     }
 
-    /// Begins a write at once, and records its metrics. `may_wait` says whether it waits under overload. `note` sees the result first.
+    /// Begins a write at once, and records its metrics. `on_delivery` sees the result first.
     pub(super) fn write<'a, O: Output>(
         &'a self,
-        (host, timeout): (&'a Host, Option<Duration>),
+        host: &'a Host,
+        timeout: Option<Duration>,
         write: GuardedCommand,
-        may_wait: bool,
-        note: impl Fn(&Delivery),
+        on_overload: OnOverload,
+        on_delivery: impl Fn(&Delivery),
     ) -> impl Future<Output = Result<O, WriteError>> {
-        let is_fenced = write.1.is_some();
+        let is_fenced = write.guard.is_some();
+        let rejects_on_overload = on_overload == OnOverload::Reject;
         // The engine gets the shorter of the two limits. 0 stands for none, so a real limit is at least 1 ms.
         let timeout_millis = timeout
             .into_iter()
             .chain(self.shedding)
             .min()
             .map_or(0, |it| millis(it).max(1));
-        let shows_overload = !may_wait || self.shedding.is_some();
+        let shows_overload = rejects_on_overload || self.shedding.is_some();
         let mut stage = self.begin(
             host,
             write,
             Deadline {
                 timeout_millis,
                 waited_millis: 0,
-                rejects_on_overload: !may_wait,
+                rejects_on_overload,
             },
         );
         let mut write = within(
             timeout,
-            poll_fn(move |it| stage.poll(it, shows_overload)),
+            poll_fn(move |context| stage.poll(context, shows_overload)),
             WriteError::TimedOut,
         );
         let mut stopwatch = Stopwatch::<true>::start(histogram!("almadia_write_seconds"));
         poll_fn(move |context| {
             let written = ready!(Pin::new(&mut write).poll(context));
 
-            // `accept` takes the result, and passes on those of other callers. The result of a guarded write has a prefix byte, which
-            // `fenced_output` removes. It is empty if the replicas have refused the write.
-            let result = written
-                .map_err(|it| match it == WriteError::NoSuchGroup {
-                    true => self.if_unsent,
-                    false => it,
-                })
-                .inspect(&note)
-                .and_then(|it| it.accept().ok_or(WriteError::ResultLost))
-                .and_then(|it| match is_fenced {
-                    true => fenced_output(it).ok_or(WriteError::Fenced),
-                    false => Ok(it),
-                })
-                .and_then(|it| O::from_bytes(&it).ok_or(WriteError::ResultLost));
+            let result = match written {
+                Ok(delivery) => {
+                    on_delivery(&delivery);
+                    decode_output(delivery, is_fenced)
+                }
+                Err(WriteError::NoSuchGroup) => Err(self.if_unsent),
+                Err(error) => Err(error),
+            };
             // Constant labels need no allocation.
             stopwatch.stop(match &result {
                 Ok(_) => counter!("almadia_writes", "outcome" => "ok"),
@@ -187,6 +199,16 @@ impl WritePath {
             Poll::Ready(result)
         })
     }
+}
+
+/// Decodes the result of an applied write. Accepting the delivery also wakes the other callers of the same batch.
+fn decode_output<O: Output>(delivery: Delivery, is_fenced: bool) -> Result<O, WriteError> {
+    let mut bytes = delivery.accept().ok_or(WriteError::ResultLost)?;
+    if is_fenced {
+        // The result of a guarded write has a prefix byte. It is empty if the replicas have refused the write.
+        bytes = fenced_output(bytes).ok_or(WriteError::Fenced)?;
+    }
+    O::from_bytes(&bytes).ok_or(WriteError::ResultLost)
 }
 
 /// Converts a duration to milliseconds, and saturates at `u32::MAX`.

@@ -39,7 +39,7 @@ pub enum BackupError {
     /// This host has stopped, or belongs to no cluster yet.
     #[error("this host has stopped, or is not a member of a cluster. Use another host")]
     Stopped,
-    /// The [time limit](crate::Replicated::with_timeout) of the handle has passed.
+    /// The [timeout](crate::Replicated::with_timeout) of the handle has passed.
     #[error("the time limit has passed. Try again with a longer one")]
     TimedOut,
     /// A [restore](crate::Admin::restore) has not completed the groups with these names, so a backup would lack them.

@@ -38,7 +38,7 @@ pub enum RecoveryError {
     /// This host has stopped, was excluded by another recovery, or belongs to no cluster yet.
     #[error("this host has stopped, or is not a member of a cluster. Use another remaining host")]
     Stopped,
-    /// The [time limit](crate::Replicated::with_timeout) of the handle has passed.
+    /// The [timeout](crate::Replicated::with_timeout) of the handle has passed.
     #[error("the time limit has passed. Try again with a longer one")]
     TimedOut,
 }

@@ -1,13 +1,15 @@
 //! The order in which a few threads serve many queues. The jobs of one queue run in their order, and the queues take turns.
 //!
-//! A job that hangs holds up only its own queue: its thread stops counting, so another one takes its place.
+//! A job that hangs blocks only its own queue: its thread stops counting, so another one takes its place.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 pub(crate) struct JobSchedule<T> {
-    /// The number of threads that work at the same time, and the limit that includes those with long jobs.
-    sizes: (usize, usize),
+    /// The number of threads that work at the same time.
+    threads: usize,
+    /// The limit that includes the threads with long jobs.
+    max_threads: usize,
     /// The jobs that can begin now, with their queues.
     ready: VecDeque<(u64, T)>,
     /// The further jobs of each queue that has a ready or a running job.
@@ -24,9 +26,10 @@ pub(crate) struct RunningJob {
 }
 
 impl<T> JobSchedule<T> {
-    pub(crate) const fn new(sizes: (usize, usize)) -> Self {
+    pub(crate) const fn new((threads, max_threads): (usize, usize)) -> Self {
         Self {
-            sizes,
+            threads,
+            max_threads,
             ready: VecDeque::new(),
             later: BTreeMap::new(),
             period: 0,
@@ -36,18 +39,19 @@ impl<T> JobSchedule<T> {
 
     /// Returns the number of jobs that can begin now, up to the number of threads that work at the same time.
     pub(crate) fn ready_jobs(&self) -> usize {
-        self.ready.len().min(self.sizes.0)
+        self.ready.len().min(self.threads)
     }
 
     /// Returns the usual number of threads plus one for each long job, up to the limit.
     pub(crate) fn wanted_threads(&self) -> usize {
-        (self.sizes.0 + self.by_age[2]).min(self.sizes.1)
+        (self.threads + self.by_age[2]).min(self.max_threads)
     }
 
     /// Call this regularly. A job counts as long if it has been running since before the last call.
     pub(crate) const fn age(&mut self) {
         let [new, old, long] = self.by_age;
-        (self.period, self.by_age) = (self.period + 1, [0, new, old + long]);
+        self.period += 1;
+        self.by_age = [0, new, old + long];
     }
 
     /// Adds a job. It is ready at once if its queue is idle, and otherwise waits for the earlier jobs of that queue.
@@ -65,7 +69,9 @@ impl<T> JobSchedule<T> {
     /// the queue is in use, or if other jobs wait for a thread.
     pub(crate) fn claim(&mut self, queue: u64) -> bool {
         let is_free = self.ready.is_empty() && !self.later.contains_key(&queue);
-        self.later.extend(is_free.then(|| (queue, VecDeque::new())));
+        if is_free {
+            self.later.insert(queue, VecDeque::new());
+        }
         is_free
     }
 
@@ -79,7 +85,8 @@ impl<T> JobSchedule<T> {
 
     /// Takes the oldest ready job for a thread. Pass the returned `RunningJob` to `end` afterwards.
     pub(crate) fn begin(&mut self) -> Option<(RunningJob, T)> {
-        let ((queue, job), since) = (self.ready.pop_front()?, self.period);
+        let (queue, job) = self.ready.pop_front()?;
+        let since = self.period;
         self.by_age[0] += 1;
         Some((RunningJob { queue, since }, job))
     }

@@ -1,7 +1,7 @@
 //! An ordered map for the ids of groups, most of which are consecutive numbers.
 //!
 //! Each write looks its group up many times. With thousands of groups, a `BTreeMap` misses the cache of the processor on several of its levels.
-//! Here, 64 neighbouring ids share a *page*, and a small hash map finds it. A tree keeps the order, on which repeatable simulations depend.
+//! Here, 64 neighbouring ids share a page, and a small hash map finds it. A tree keeps the order, on which repeatable simulations depend.
 
 use std::collections::BTreeSet;
 use std::ops::Index;
@@ -27,7 +27,7 @@ struct Page<K, V> {
 }
 
 /// Returns the number of the page of an id, and its bit.
-fn place(id: impl Id) -> (u64, u64) {
+fn page_and_bit(id: impl Id) -> (u64, u64) {
     (id.number() / 64, 1 << (id.number() % 64))
 }
 
@@ -37,12 +37,12 @@ pub(crate) struct IdSet(FxHashMap<u64, u64>);
 
 impl IdSet {
     pub(crate) fn insert(&mut self, id: impl Id) {
-        let (page, bit) = place(id);
+        let (page, bit) = page_and_bit(id);
         *self.0.entry(page).or_default() |= bit;
     }
 
     pub(crate) fn contains(&self, id: impl Id) -> bool {
-        let (page, bit) = place(id);
+        let (page, bit) = page_and_bit(id);
         self.0.get(&page).is_some_and(|it| it & bit != 0)
     }
 }
@@ -81,24 +81,24 @@ impl<K: Id, V> IdMap<K, V> {
     }
 
     pub(crate) fn get_key_value(&self, id: &K) -> Option<(&K, &V)> {
-        let (page, bit) = place(*id);
+        let (page, bit) = page_and_bit(*id);
         let page = self.pages.get(&page)?;
         let (id, value) = &page.pairs[page.find(bit)?];
         Some((id, value))
     }
 
     pub(crate) fn get(&self, id: &K) -> Option<&V> {
-        self.get_key_value(id).map(|it| it.1)
+        self.get_key_value(id).map(|(_, value)| value)
     }
 
     pub(crate) fn get_mut(&mut self, id: &K) -> Option<&mut V> {
-        let (page, bit) = place(*id);
+        let (page, bit) = page_and_bit(*id);
         let page = self.pages.get_mut(&page)?;
         page.find(bit).map(|at| &mut page.pairs[at].1)
     }
 
     pub(crate) fn get_or_insert_with(&mut self, id: K, make: impl FnOnce() -> V) -> &mut V {
-        let (page, bit) = place(id);
+        let (page, bit) = page_and_bit(id);
         let page = self.pages.entry(page).or_insert_with(|| {
             self.order.insert(page);
             Page::EMPTY
@@ -108,7 +108,8 @@ impl<K: Id, V> IdMap<K, V> {
             // Ids that are far apart get a page each.
             page.pairs.reserve_exact(page.pairs.is_empty().into());
             page.pairs.insert(at, (id, make()));
-            (page.bits, self.len) = (page.bits | bit, self.len + 1);
+            page.bits |= bit;
+            self.len += 1;
         }
         &mut page.pairs[at].1
     }
@@ -119,10 +120,11 @@ impl<K: Id, V> IdMap<K, V> {
     }
 
     pub(crate) fn remove(&mut self, id: &K) -> Option<V> {
-        let (number, bit) = place(*id);
+        let (number, bit) = page_and_bit(*id);
         let page = self.pages.get_mut(&number)?;
         let (_, value) = page.pairs.remove(page.find(bit)?);
-        (page.bits, self.len) = (page.bits ^ bit, self.len - 1);
+        page.bits ^= bit;
+        self.len -= 1;
         if page.bits == 0 {
             self.pages.remove(&number);
             self.order.remove(&number);
@@ -139,7 +141,9 @@ impl<K: Id, V> IdMap<K, V> {
             pairs.retain_mut(|(id, value)| {
                 let is_kept = keeps(id, value);
                 if !is_kept {
-                    (*bits, self.len) = (*bits ^ place(*id).1, self.len - 1);
+                    let (_, bit) = page_and_bit(*id);
+                    *bits ^= bit;
+                    self.len -= 1;
                 }
                 is_kept
             });
@@ -160,26 +164,26 @@ impl<K: Id, V> IdMap<K, V> {
     pub(crate) fn iter_from(&self, first: K) -> impl Iterator<Item = (&K, &V)> {
         let pairs = self
             .order
-            .range(place(first).0..)
+            .range(page_and_bit(first).0..)
             .flat_map(|it| &self.pages[it].pairs);
-        let later = pairs.skip_while(move |it| it.0.number() < first.number());
+        let later = pairs.skip_while(move |(id, _)| id.number() < first.number());
         later.map(|(id, value)| (id, value))
     }
 
     /// Returns the pairs in the order of their ids. It sorts the pages first, because `order` cannot lend them mutably one by one.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
-        let mut pages = Vec::from_iter(self.pages.iter_mut().map(|it| (*it.0, it.1)));
-        pages.sort_unstable_by_key(|it| it.0);
-        let pairs = pages.into_iter().flat_map(|it| &mut it.1.pairs);
+        let mut pages = Vec::from_iter(self.pages.iter_mut().map(|(number, page)| (*number, page)));
+        pages.sort_unstable_by_key(|(number, _)| *number);
+        let pairs = pages.into_iter().flat_map(|(_, page)| &mut page.pairs);
         pairs.map(|(id, value)| (&*id, value))
     }
 
     pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
-        self.iter().map(|it| it.1)
+        self.iter().map(|(_, value)| value)
     }
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        self.iter_mut().map(|it| it.1)
+        self.iter_mut().map(|(_, value)| value)
     }
 }
 
@@ -214,7 +218,8 @@ mod tests {
 
     #[test]
     fn it_behaves_like_a_tree() {
-        let (mut own, mut tree) = (IdMap::new(), BTreeMap::new());
+        let mut own = IdMap::new();
+        let mut tree = BTreeMap::new();
         let mut random = SmallRng::seed_from_u64(1);
         for step in 0..20_000_u64 {
             let id = random.random_range(0..200_u64).wrapping_sub(66);

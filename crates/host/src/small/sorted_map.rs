@@ -3,7 +3,7 @@
 //! The compiler copies a `BTreeMap` for each pair of types, and each `collect` into one brings its own sort. The host has more than a
 //! hundred such pairs. So it uses a `BTreeMap` only in its API, and on the path of each call or message, where that is a little faster.
 //!
-//! This map is a sorted vector, which is divided into short *chunks*. So a change moves few elements.
+//! This map is a sorted vector, which is divided into short chunks. So a change moves few elements.
 
 use std::borrow::Borrow;
 use std::iter::Flatten;
@@ -78,10 +78,7 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let at = self.find(key);
-        match at.is_occupied {
-            true => Some(&self.chunks[at.chunk][at.offset].1),
-            false => None,
-        }
+        if at.is_occupied { Some(&self.chunks[at.chunk][at.offset].1) } else { None }
     }
 
     pub(crate) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
@@ -89,10 +86,7 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let at = self.find(key);
-        match at.is_occupied {
-            true => Some(&mut self.chunks[at.chunk][at.offset].1),
-            false => None,
-        }
+        if at.is_occupied { Some(&mut self.chunks[at.chunk][at.offset].1) } else { None }
     }
 
     pub(crate) fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
@@ -107,10 +101,7 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let at = self.find(key);
-        match at.is_occupied {
-            true => Some(self.remove_at(at.chunk, at.offset).1),
-            false => None,
-        }
+        if at.is_occupied { Some(self.remove_at(at.chunk, at.offset).1) } else { None }
     }
 
     pub(crate) fn pop_first(&mut self) -> Option<(K, V)> {
@@ -139,7 +130,8 @@ impl<K, V> SortedMap<K, V> {
             let rest = self.chunks[at.chunk].split_off(kept);
             self.chunks.insert(at.chunk + 1, rest);
             if at.offset >= kept {
-                (at.chunk, at.offset) = (at.chunk + 1, at.offset - kept);
+                at.chunk += 1;
+                at.offset -= kept;
             }
         }
         self.len += 1;
@@ -257,10 +249,7 @@ impl<'a, K, V> MapEntry<'a, K, V> {
 
     pub(crate) fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
         let Self { map, at, key } = self;
-        match at.is_occupied {
-            true => &mut map.chunks[at.chunk][at.offset].1,
-            false => map.insert_at(at, (key, make())),
-        }
+        if at.is_occupied { &mut map.chunks[at.chunk][at.offset].1 } else { map.insert_at(at, (key, make())) }
     }
 
     pub(crate) fn or_insert(self, value: V) -> &'a mut V {
@@ -446,8 +435,10 @@ mod tests {
 
     #[test]
     fn it_behaves_like_a_tree() {
-        let (mut own, mut tree) = (SortedMap::new(), BTreeMap::new());
-        let (mut random, mut most_chunks) = (SmallRng::seed_from_u64(1), 0);
+        let mut own = SortedMap::new();
+        let mut tree = BTreeMap::new();
+        let mut random = SmallRng::seed_from_u64(1);
+        let mut most_chunks = 0;
         for step in 0..12_000_u32 {
             // The keys rise, fall and are random in turn. Every second round empties the map.
             let key = [step, u32::MAX - step, random.random_range(0..500)][step as usize / 500 % 3];

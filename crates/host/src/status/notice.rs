@@ -39,7 +39,7 @@ pub enum Notice {
         /// The kind of the placed groups. `None` for the group of this status.
         of_kind: Option<String>,
         /// The members that run an older program, do not answer, have not read their data yet, or
-        /// [hold](crate::HostBuilder::hold_version) the version.
+        /// [pin](crate::HostBuilder::hold_version) the version.
         members: Vec<String>,
     },
     /// The host keeps entries beside its log, so that another program can apply them again.
@@ -87,6 +87,7 @@ pub struct LostValue {
     /// The number of such values.
     pub count: u64,
     /// Whether each of them is `None`, false, zero or empty.
+    #[doc(alias = "is_default")]
     pub is_blank: bool,
 }
 

@@ -12,9 +12,9 @@ impl Status {
     /// Returns the name of the member to which a replica belongs, for example that of the [`leader`](Self::leader).
     #[must_use]
     pub fn name_of(&self, replica: u64) -> Option<&str> {
-        let voter = self.members.iter().find(|it| *it.1 == replica);
+        let voter = self.members.iter().find(|(_, id)| **id == replica);
         let other = || Some(&self.replicas.get(&replica)?.name);
-        voter.map(|it| it.0).or_else(other).map(String::as_str)
+        voter.map(|(name, _)| name).or_else(other).map(String::as_str)
     }
 }
 
@@ -80,7 +80,8 @@ impl fmt::Display for Status {
             }
             (None, reason) => writeln!(f, "no leader: {}", reason.as_deref().unwrap_or_default()),
         }?;
-        let (applied, committed) = (self.last_applied, self.committed);
+        let applied = self.last_applied;
+        let committed = self.committed;
         write!(f, "entries: {applied} applied, {committed} committed")?;
         if let Some(version) = self.version {
             write!(f, "\nversion: {version}")?;
@@ -88,11 +89,7 @@ impl fmt::Display for Status {
         for (kind, version) in &self.kind_versions {
             write!(f, "\nversion of the kind {kind:?}: {version}")?;
         }
-        if let Some(release) = self
-            .compatible_with
-            .as_ref()
-            .filter(|_| !self.has_ended_upgrade)
-        {
+        if let Some(release) = &self.compatible_with && !self.has_ended_upgrade {
             write!(f, "\ncompatible with: {release}")?;
         }
         if let Some(version) = self.held_version {
@@ -123,11 +120,9 @@ impl fmt::Display for Status {
             )?;
         }
         for change in &self.pending_changes {
-            let kind = match change.is_addition {
-                true => "addition",
-                false => "removal",
-            };
-            let (name, obstacle) = (&change.name, &change.obstacle);
+            let kind = if change.is_addition { "addition" } else { "removal" };
+            let name = &change.name;
+            let obstacle = &change.obstacle;
             write!(f, "\nthe {kind} of {name} waits: {obstacle}")?;
         }
         self.notices

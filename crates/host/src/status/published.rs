@@ -2,14 +2,13 @@
 //!
 //! The part of a group is small, and contains nothing about other hosts. So the engine need not look at it while the group sleeps.
 //!
-//! The engine writes these parts, and the handles of the public API read them. The first group runs on all hosts and stores the members
-//! of the cluster. A placed group runs only on some hosts.
+//! The engine writes these parts, and the handles of the public API read them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use almadia::{NoLeader, NodeId};
 use parking_lot::Mutex;
@@ -20,6 +19,7 @@ use crate::clock::WallClock;
 use crate::event_log::EventLog;
 use crate::log::GroupId;
 use crate::membership::{HostId, Members, ReplicaId};
+use crate::settings::KeySettings;
 use crate::small::SortedMap;
 use crate::status::notice::Notice;
 use crate::status::problem::Problem;
@@ -290,19 +290,18 @@ pub(crate) struct Published {
     /// Wakes the callers that wait for a status, at each tick and at the end.
     pub(crate) ticked: Notify,
     pub(crate) event_log: EventLog,
-    /// The time for which idempotency keys are kept, and the limit of their memory in bytes.
-    pub(crate) key_limits: (Duration, u64),
+    pub(crate) key_limits: KeySettings,
     clock: WallClock,
     /// Whether placement is enabled. Then `groups` contains the catalog, which users do not see.
     has_placement: AtomicBool,
-    /// Whether calls with keys may have bounds.
+    /// Whether calls with idempotency keys may have bounds.
     pub(crate) has_bounds: AtomicBool,
 }
 
 impl Published {
     pub(crate) fn new(
         replica: HostId,
-        key_limits: (Duration, u64),
+        key_limits: KeySettings,
         event_log: EventLog,
         clock: WallClock,
         now: Instant,

@@ -10,27 +10,35 @@ use serde::de::{
 
 /// Returns the examples, and a description of each struct and variant in them. Equal bytes would hide that two flags have changed places.
 pub(super) fn of<T: DeserializeOwned>() -> (Vec<T>, BTreeSet<String>) {
-    let (mut all, mut source) = (Vec::new(), Source::default());
+    let mut all = Vec::new();
+    let mut source = Source::default();
     for is_full in [true, false] {
         source.is_full = is_full;
         loop {
-            (source.used, source.count) = (0, 0);
+            source.used = 0;
+            source.count = 0;
             all.push(T::deserialize(&mut source).expect("the type names its parts"));
-            let Some(last) = source.choices.iter().rposition(|it| it.0 + 1 < it.1) else {
+            let Some(last) = source.choices.iter().rposition(|choice| choice.variant + 1 < choice.variants) else {
                 break source.choices.clear();
             };
             source.choices.truncate(last + 1);
-            source.choices[last].0 += 1;
+            source.choices[last].variant += 1;
         }
     }
     (all, source.shapes)
 }
 
+struct VariantChoice {
+    variant: usize,
+    /// The number of all variants of the enum.
+    variants: usize,
+}
+
 #[derive(Default)]
 struct Source {
     is_full: bool,
-    /// For each enum in the current example: its variant, and the number of all its variants.
-    choices: Vec<(usize, usize)>,
+    /// One for each enum in the current example.
+    choices: Vec<VariantChoice>,
     used: usize,
     count: u64,
     shapes: BTreeSet<String>,
@@ -72,10 +80,7 @@ impl<'a> Deserializer<'a> for &mut Source {
     }
 
     fn deserialize_option<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.is_full {
-            true => visitor.visit_some(self),
-            false => visitor.visit_none(),
-        }
+        if self.is_full { visitor.visit_some(self) } else { visitor.visit_none() }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'a>>(
@@ -88,11 +93,11 @@ impl<'a> Deserializer<'a> for &mut Source {
     }
 
     fn deserialize_seq<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Parts(self.is_full.into(), self))
+        visitor.visit_seq(Elements { remaining: self.is_full.into(), source: self })
     }
 
     fn deserialize_map<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_map(Parts(self.is_full.into(), self))
+        visitor.visit_map(Elements { remaining: self.is_full.into(), source: self })
     }
 
     fn deserialize_tuple<V: Visitor<'a>>(
@@ -100,7 +105,7 @@ impl<'a> Deserializer<'a> for &mut Source {
         length: usize,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        visitor.visit_seq(Parts(length, self))
+        visitor.visit_seq(Elements { remaining: length, source: self })
     }
 
     fn deserialize_tuple_struct<V: Visitor<'a>>(
@@ -130,34 +135,37 @@ impl<'a> Deserializer<'a> for &mut Source {
         visitor: V,
     ) -> Result<V::Value, Error> {
         if self.used == self.choices.len() {
-            self.choices.push((0, variants.len()));
+            self.choices.push(VariantChoice { variant: 0, variants: variants.len() });
         }
-        let variant = variants[self.choices[self.used].0];
+        let variant = variants[self.choices[self.used].variant];
         self.used += 1;
         self.shapes.insert(format!("{name}::{variant}"));
-        visitor.visit_enum(Variant(variant, self))
+        visitor.visit_enum(Variant { name: variant, source: self })
     }
 }
 
-/// The number of the remaining elements of a list or a map.
-struct Parts<'s>(usize, &'s mut Source);
+/// The elements of a list or a map.
+struct Elements<'s> {
+    remaining: usize,
+    source: &'s mut Source,
+}
 
-impl<'a> SeqAccess<'a> for Parts<'_> {
+impl<'a> SeqAccess<'a> for Elements<'_> {
     type Error = Error;
 
     fn next_element_seed<T: DeserializeSeed<'a>>(
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, Error> {
-        let Some(remaining) = self.0.checked_sub(1) else {
+        let Some(remaining) = self.remaining.checked_sub(1) else {
             return Ok(None);
         };
-        self.0 = remaining;
-        seed.deserialize(&mut *self.1).map(Some)
+        self.remaining = remaining;
+        seed.deserialize(&mut *self.source).map(Some)
     }
 }
 
-impl<'a> MapAccess<'a> for Parts<'_> {
+impl<'a> MapAccess<'a> for Elements<'_> {
     type Error = Error;
 
     fn next_key_seed<T: DeserializeSeed<'a>>(
@@ -168,18 +176,21 @@ impl<'a> MapAccess<'a> for Parts<'_> {
     }
 
     fn next_value_seed<T: DeserializeSeed<'a>>(&mut self, seed: T) -> Result<T::Value, Error> {
-        seed.deserialize(&mut *self.1)
+        seed.deserialize(&mut *self.source)
     }
 }
 
-struct Variant<'s>(&'static str, &'s mut Source);
+struct Variant<'s> {
+    name: &'static str,
+    source: &'s mut Source,
+}
 
 impl<'a> EnumAccess<'a> for Variant<'_> {
     type Error = Error;
     type Variant = Self;
 
     fn variant_seed<T: DeserializeSeed<'a>>(self, seed: T) -> Result<(T::Value, Self), Error> {
-        seed.deserialize(self.0.into_deserializer())
+        seed.deserialize(self.name.into_deserializer())
             .map(|it| (it, self))
     }
 }
@@ -192,14 +203,14 @@ impl<'a> VariantAccess<'a> for Variant<'_> {
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'a>>(self, seed: T) -> Result<T::Value, Error> {
-        seed.deserialize(self.1)
+        seed.deserialize(self.source)
     }
 
     fn tuple_variant<V: Visitor<'a>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
-        self.1.deserialize_tuple(length, visitor)
+        self.source.deserialize_tuple(length, visitor)
     }
 
     fn struct_variant<V: Visitor<'a>>(self, fields: Names, visitor: V) -> Result<V::Value, Error> {
-        self.1.deserialize_struct(self.0, fields, visitor)
+        self.source.deserialize_struct(self.name, fields, visitor)
     }
 }

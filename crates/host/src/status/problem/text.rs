@@ -45,21 +45,23 @@ pub(super) fn list(groups: &[u64], names: &BTreeMap<u64, String>) -> String {
 /// `absent` names the members that cannot receive data.
 fn unfinished_restore(
     unix_millis: u64,
-    (count, names): (usize, &[String]),
+    count: usize,
+    names: &[String],
     absent: &[String],
 ) -> String {
-    let (time, first) = (calendar_time(unix_millis), &names[..names.len().min(3)]);
+    let time = calendar_time(unix_millis);
+    let first = &names[..names.len().min(3)];
     let mut text = format!(
         "the restore of the backup from {time} still lacks {count} groups, beginning with {first:?}"
     );
-    text.extend(
-        (!absent.is_empty()).then(|| format!("; the members {absent:?} cannot receive data")),
-    );
+    if !absent.is_empty() {
+        text += &format!("; the members {absent:?} cannot receive data");
+    }
     text
 }
 
 /// Formats a host for a message: its address, preceded by its name if that is known.
-fn place(member: &Option<String>, address: &str) -> String {
+fn host_label(member: &Option<String>, address: &str) -> String {
     let named = member.as_ref().map(|it| format!("{it} at {address}"));
     named.unwrap_or_else(|| address.to_owned())
 }
@@ -202,10 +204,7 @@ impl fmt::Display for Problem {
                 name,
                 have_all_failed,
                 ..
-            } => match have_all_failed {
-                true => write!(f, "all replicas of group {name:?} have failed"),
-                false => write!(f, "group {name:?} has lost the majority of its replicas"),
-            },
+            } => if *have_all_failed { write!(f, "all replicas of group {name:?} have failed") } else { write!(f, "group {name:?} has lost the majority of its replicas") },
             Self::RestoreUnfinished {
                 count,
                 names,
@@ -213,7 +212,7 @@ impl fmt::Display for Problem {
                 absent_members,
             } => f.write_str(&unfinished_restore(
                 *backup_unix_millis,
-                (*count, names),
+                *count, names,
                 absent_members,
             )),
             Self::Isolated => f.write_str("this host hears no majority of the voters"),
@@ -306,7 +305,7 @@ impl fmt::Display for Problem {
                 address,
                 member,
                 error,
-            } => write!(f, "{} cannot be resolved: {error}", place(member, address)),
+            } => write!(f, "{} cannot be resolved: {error}", host_label(member, address)),
             Self::Tls {
                 address,
                 member,
@@ -314,7 +313,7 @@ impl fmt::Display for Problem {
             } => write!(
                 f,
                 "a connection with another host has failed in TLS ({}): {error}",
-                place(member, address)
+                host_label(member, address)
             ),
             Self::Certificates { error } => f.write_str(error),
             Self::Refused {
@@ -325,7 +324,7 @@ impl fmt::Display for Problem {
                 write!(
                     f,
                     "{} refuses connections: {reason}",
-                    place(member, address)
+                    host_label(member, address)
                 )
             }
             Self::NeedsUpgrade { reason, .. } => write!(
@@ -348,12 +347,12 @@ impl fmt::Display for Problem {
             Self::LargePacketsLost { address, member } => write!(
                 f,
                 "only small packets reach {}, so it counts as unreachable",
-                place(member, address)
+                host_label(member, address)
             ),
             Self::CannotConnect { address, member } => write!(
                 f,
                 "{} runs, but this host cannot connect to it, so it counts as unreachable",
-                place(member, address)
+                host_label(member, address)
             ),
             Self::Overloaded { bottleneck, member } => {
                 let resource = match bottleneck {
