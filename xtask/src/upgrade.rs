@@ -1,6 +1,6 @@
 //! `cargo xtask upgrade`: whether a running cluster of a released `almadia-host` can change to this one, and back.
 //!
-//! Owns the builds of `released-host/src/bin/journal.rs`, and the steps. `upgrade/cluster.rs` runs the hosts and their client.
+//! Owns the builds of `released/host/src/bin/journal.rs`, and the steps. `upgrade/cluster.rs` runs the hosts and their client.
 
 mod cluster;
 
@@ -53,7 +53,7 @@ fn build(root: &Path, folder: &Path, release: &str, sources: &Path) -> Outcome<P
     let name = format!("journal-{release}");
     let package = folder.join(&name);
     let [program, host] = [
-        root.join("xtask/released-host/src/bin/journal.rs"),
+        root.join("released/host/src/bin/journal.rs"),
         sources.join("crates/host"),
     ]
     .map(|it| json!(it));

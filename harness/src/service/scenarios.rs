@@ -1,5 +1,5 @@
 //! The runs with fixed steps. Each checks one property that holds only without other faults, or a race that random faults seldom
-//! reach. `crates/host/tests/situations.rs` relies on some of them for situations that only one of many thousand random runs reaches.
+//! reach. `tests/host/situations.rs` relies on some of them for situations that only one of many thousand random runs reaches.
 //!
 //! A scenario is a function that drives the world, with the help of `steps`. All checks of the world apply to it. `table.rs` gives
 //! each scenario its name, and a test with this name.

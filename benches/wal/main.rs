@@ -4,7 +4,7 @@
 //! directory in the arguments.
 //!
 //! ```sh
-//! cargo bench -p almadia-store-1 --bench log -- [DIRECTORY]
+//! cargo bench -p almadia-wal-bench --bench log -- [DIRECTORY]
 //! ```
 
 use std::path::Path;
@@ -20,7 +20,7 @@ use redb::{Database, TableDefinition};
 const ENTRIES: TableDefinition<'_, (u64, u64), &[u8]> = TableDefinition::new("entries");
 const ROUNDS: usize = 7;
 const ROUND: Duration = Duration::from_millis(700);
-/// So many entries are kept, in both.
+/// The number of entries that each log keeps.
 const KEPT: u64 = 20_000;
 
 /// Appends durably.

@@ -4,7 +4,7 @@
 
 mod processes;
 mod program;
-mod sickness;
+mod unhealthy_hosts;
 
 use std::fs;
 use std::path::Path;
