@@ -6,8 +6,8 @@
 //!   burst.
 //! * A small buffer keeps its memory until the node has been idle for a while. So a steady load
 //!   allocates nothing.
-//! * After a compaction, the log of a `MemStorage` keeps enough memory to grow to its previous length
-//!   again, up to a limit.
+//! * After a compaction, the log of a `MemStorage` keeps enough memory to grow to its previous
+//!   length again, up to a limit.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -17,18 +17,18 @@ use core::iter;
 /// they are empty.
 pub(crate) const KEPT: usize = 64;
 
-/// Appends the element that `make` returns. Allocates the memory before it calls `make`, so that the
-/// compiler can build the element directly in the vector. With `vector.push(make())`, the element
-/// exists before the allocation, which can fail. So the compiler would build the element on the stack,
-/// and then copy it.
+/// Appends the element that `make` returns. Allocates the memory before it calls `make`, so that
+/// the compiler can build the element directly in the vector. With `vector.push(make())`, the
+/// element exists before the allocation, which can fail. So the compiler would build the element on
+/// the stack, and then copy it.
 pub(crate) fn push_made<T>(vector: &mut Vec<T>, make: impl FnOnce() -> T) {
     vector.extend(iter::once_with(make));
 }
 
-/// Allocates memory for one more element, which the caller then adds with `push`. At the end, asserts
-/// that the vector has room for this element. The assertion shows the compiler that `push` does not
-/// allocate and cannot fail. So the compiler can build the element directly in the vector, as in
-/// [`push_made`].
+/// Allocates memory for one more element, which the caller then adds with `push`. At the end,
+/// asserts that the vector has room for this element. The assertion shows the compiler that `push`
+/// does not allocate and cannot fail. So the compiler can build the element directly in the vector,
+/// as in [`push_made`].
 pub(crate) fn make_room<T>(vector: &mut Vec<T>) {
     vector.reserve(1);
     assert!(vector.len() != vector.capacity(), "reserve makes room");
@@ -68,8 +68,8 @@ pub(crate) fn give_back<T>(queue: &mut VecDeque<T>) {
 /// contains more elements keeps enough memory for all of them.
 const KEPT_WHEN_CUT: usize = 4096;
 
-/// Frees unused memory of a queue after elements were removed. `in_use` must be the length of the queue
-/// before the removal, because the queue will probably grow to this length again.
+/// Frees unused memory of a queue after elements were removed. `in_use` must be the length of the
+/// queue before the removal, because the queue will probably grow to this length again.
 ///
 /// The target capacity is `in_use`, but at least [`KEPT`] and at most [`KEPT_WHEN_CUT`]. The queue
 /// shrinks to the target only if its capacity is more than about four times the target.

@@ -11,8 +11,9 @@ use crate::types::{LogId, NodeId};
 
 /// The settings of a node. Create them with [`Config::new`] or [`Config::builder`].
 ///
-/// The defaults are the safe choice: pre-vote and check-quorum are enabled, and all buffers are bounded. The
-/// methods of [`ConfigBuilder`] also describe which settings must be the same on all nodes.
+/// The defaults are the safe choice: pre-vote and check-quorum are enabled, and all buffers are
+/// bounded. The methods of [`ConfigBuilder`] also describe which settings must be the same on all
+/// nodes.
 #[derive(Clone, CopyGetters, Debug, PartialEq, Eq, Hash)]
 #[getset(get_copy = "pub")]
 #[non_exhaustive]
@@ -23,8 +24,8 @@ pub struct Config {
     pub(crate) heartbeat_interval_ticks: u32,
     /// The minimum election timeout, in ticks. Default: 10.
     ///
-    /// A follower campaigns if it has not heard from a leader for at least this time (Raft 5.2). This
-    /// time has three more uses:
+    /// A follower campaigns if it has not heard from a leader for at least this time (Raft 5.2).
+    /// This time has three more uses:
     ///
     /// * A follower ignores other candidates for this time after it has heard from its leader: see
     ///   [`check_quorum`](Self::check_quorum) and [`lease_reads`](Self::lease_reads).
@@ -33,65 +34,72 @@ pub struct Config {
     pub(crate) election_timeout_ticks: u32,
     /// The exclusive upper bound of the random election timeout, in ticks. Default: 20.
     ///
-    /// Each timeout is drawn from `election_timeout_ticks..max_election_timeout_ticks`, so that split
-    /// votes are rare (Raft 5.2). Keep this value well above the minimum. If it is only one tick above
-    /// the minimum, all timeouts are equal. Nodes that lose their leader at the same time then split
-    /// their votes again and again.
+    /// Each timeout is drawn from `election_timeout_ticks..max_election_timeout_ticks`, so that
+    /// split votes are rare (Raft 5.2). Keep this value well above the minimum. If it is only one
+    /// tick above the minimum, all timeouts are equal. Nodes that lose their leader at the same
+    /// time then split their votes again and again.
     pub(crate) max_election_timeout_ticks: u32,
     /// The number of ticks that this node adds to each random election timeout. Default: 0.
     ///
-    /// With a delay, the node usually leaves the election to the other nodes. It still votes for them after
-    /// [`election_timeout_ticks`](Self::election_timeout_ticks).
+    /// With a delay, the node usually leaves the election to the other nodes. It still votes for
+    /// them after [`election_timeout_ticks`](Self::election_timeout_ticks).
     pub(crate) campaign_delay_ticks: u32,
-    /// Whether a leader continues to lead after it has asked its successor to take over (Thesis 3.10).
-    /// Default: false, so the leader steps down at once.
+    /// Whether a leader continues to lead after it has asked its successor to take over (Thesis
+    /// 3.10). Default: false, so the leader steps down at once.
     ///
-    /// If the successor has just failed, the group then keeps its leader. The leader accepts proposals again
-    /// after an election timeout, or after [`RawNode::cancel_transfer`](crate::RawNode::cancel_transfer).
+    /// If the successor has just failed, the group then keeps its leader. The leader accepts
+    /// proposals again after an election timeout, or after
+    /// [`RawNode::cancel_transfer`](crate::RawNode::cancel_transfer).
     ///
-    /// The request to the successor can arrive at any later time, and then starts an election. So the leader
-    /// uses no [lease](Self::lease_reads) for the rest of its term.
+    /// The request to the successor can arrive at any later time, and then starts an election. So
+    /// the leader uses no [lease](Self::lease_reads) for the rest of its term.
     pub(crate) lead_until_replaced: bool,
     /// Whether a probe carries no entries if the leader repeats it. Default: false.
     ///
-    /// A leader repeats its probe after each answered heartbeat. If heartbeats can overtake entries, the copies
-    /// fill a slow link. With this setting, a lost probe costs one more round trip instead.
+    /// A leader repeats its probe after each answered heartbeat. If heartbeats can overtake
+    /// entries, the copies fill a slow link. With this setting, a lost probe costs one more round
+    /// trip instead.
     pub(crate) empty_repeated_probes: bool,
     /// Whether a node asks for pre-votes before it campaigns (Thesis 9.6). Default: true.
     ///
-    /// Enable `check_quorum` too. Otherwise, a group can be unable to commit entries, although a majority of
-    /// its voters can reach each other. For example, a group has the voters A, B, C and D. The leader A can
-    /// reach only B, but B, C and D can reach each other:
+    /// Enable `check_quorum` too. Otherwise, a group can be unable to commit entries, although a
+    /// majority of its voters can reach each other. For example, a group has the voters A, B, C and
+    /// D. The leader A can reach only B, but B, C and D can reach each other:
     ///
-    /// * A cannot commit entries, because this needs three voters. Without `check_quorum`, A still continues
-    ///   to lead.
+    /// * A cannot commit entries, because this needs three voters. Without `check_quorum`, A still
+    ///   continues to lead.
     /// * B does not campaign, because it still receives heartbeats from A.
-    /// * C and D need the pre-vote of B. If only B has the latest entries of A, B rejects both candidates.
+    /// * C and D need the pre-vote of B. If only B has the latest entries of A, B rejects both
+    ///   candidates.
     ///
     /// With `check_quorum`, A steps down. Then B campaigns, and wins with the votes of C and D.
     pub(crate) pre_vote: bool,
     /// Whether a leader without a quorum steps down. Default: true.
     ///
-    /// The leader steps down when it has not heard from a quorum for an election timeout (Thesis 6.2).
-    /// This setting also makes a node ignore candidates while it has a live leader (Thesis 4.2.3).
+    /// The leader steps down when it has not heard from a quorum for an election timeout (Thesis
+    /// 6.2). This setting also makes a node ignore candidates while it has a live leader (Thesis
+    /// 4.2.3).
     pub(crate) check_quorum: bool,
-    /// Whether a leader can use a lease, so that [`RawNode::lease_read`](crate::RawNode::lease_read)
-    /// needs no messages to the peers (Thesis 6.4.1). Default: false. Requires `check_quorum`.
+    /// Whether a leader can use a lease, so that
+    /// [`RawNode::lease_read`](crate::RawNode::lease_read) needs no messages to the peers (Thesis
+    /// 6.4.1). Default: false. Requires `check_quorum`.
     ///
-    /// After a node with this setting has heard from a leader, it grants no votes until an election timeout
-    /// has passed. So no other leader can be elected during this time. A restarted node also waits for this
-    /// time, because it may have heard from a leader before the restart. There is one exception: in a leader
-    /// transfer, the nodes vote for the chosen successor immediately. So a leader does not use its lease
-    /// during a transfer.
+    /// After a node with this setting has heard from a leader, it grants no votes until an election
+    /// timeout has passed. So no other leader can be elected during this time. A restarted node
+    /// also waits for this time, because it may have heard from a leader before the restart. There
+    /// is one exception: in a leader transfer, the nodes vote for the chosen successor immediately.
+    /// So a leader does not use its lease during a transfer.
     ///
     /// Leases are correct only under these conditions:
     ///
-    /// * `lease_reads`, `election_timeout_ticks` and the length of a tick are the same on all nodes of
-    ///   the group. Otherwise some followers would vote for a new leader before the lease has ended.
-    /// * Every node receives all ticks that have passed, also after a pause of the process. After a pause,
-    ///   report the missed ticks before you call any other method. Otherwise, a follower could first answer
-    ///   a heartbeat, and begin to wait for an election timeout. The missed ticks would then shorten this
-    ///   wait, and the follower would vote for a new leader too early.
+    /// * `lease_reads`, `election_timeout_ticks` and the length of a tick are the same on all nodes
+    ///   of the group. Otherwise some followers would vote for a new leader before the lease has
+    ///   ended.
+    /// * Every node receives all ticks that have passed, also after a pause of the process. After a
+    ///   pause, report the missed ticks before you call any other method. Otherwise, a follower
+    ///   could first answer a heartbeat, and begin to wait for an election timeout. The missed
+    ///   ticks would then shorten this wait, and the follower would vote for a new leader too
+    ///   early.
     /// * The speeds of the clocks on two nodes do not differ by more than
     ///   [`lease_margin_ticks`](Self::lease_margin_ticks) allows.
     ///
@@ -99,51 +107,53 @@ pub struct Config {
     ///
     /// 1. Call only `read_index` on all nodes, not `lease_read`.
     /// 2. Restart the nodes one at a time with the new settings.
-    /// 3. Call `lease_read` only when all nodes have the new settings. Before that, a leader could have
-    ///    a longer election timeout than a voter. The voter could then elect another leader during the
-    ///    lease.
+    /// 3. Call `lease_read` only when all nodes have the new settings. Before that, a leader could
+    ///    have a longer election timeout than a voter. The voter could then elect another leader
+    ///    during the lease.
     pub(crate) lease_reads: bool,
     /// The safety margin of a leader's lease, in ticks. Default: 2.
     ///
-    /// A lease begins when the leader sends a heartbeat, and becomes valid when a quorum has answered
-    /// this heartbeat. It lasts for `election_timeout_ticks - lease_margin_ticks`.
+    /// A lease begins when the leader sends a heartbeat, and becomes valid when a quorum has
+    /// answered this heartbeat. It lasts for `election_timeout_ticks - lease_margin_ticks`.
     ///
-    /// One tick of the margin is necessary because a node measures time only in whole ticks. The other ticks
-    /// allow the leader's clock to run slower than a follower's clock. The allowed difference is
-    /// `(lease_margin_ticks - 1) / election_timeout_ticks`. With the defaults, this is 1 / 10, so the
-    /// leader's clock can be 10 % slower.
+    /// One tick of the margin is necessary because a node measures time only in whole ticks. The
+    /// other ticks allow the leader's clock to run slower than a follower's clock. The allowed
+    /// difference is `(lease_margin_ticks - 1) / election_timeout_ticks`. With the defaults, this
+    /// is 1 / 10, so the leader's clock can be 10 % slower.
     pub(crate) lease_margin_ticks: u32,
-    /// The maximum number of reads on this node that wait for their read index (Thesis 6.4). Default:
-    /// 4096.
+    /// The maximum number of reads on this node that wait for their read index (Thesis 6.4).
+    /// Default: 4096.
     ///
     /// The limit applies separately to the reads that were requested on this node, and to the reads
     /// that peers have forwarded to this node.
     pub(crate) max_pending_reads: usize,
-    /// A number that is different at each start of this node, for example a count of its starts. Default:
-    /// none.
+    /// A number that is different at each start of this node, for example a count of its starts.
+    /// Default: none.
     ///
-    /// A node forwards reads to the leader if it is not the leader itself. After a restart, the node
-    /// uses this number to recognize late answers to earlier reads, and ignores them. If the number is
-    /// not set, the node accepts reads only while it is the leader.
+    /// A node forwards reads to the leader if it is not the leader itself. After a restart, the
+    /// node uses this number to recognize late answers to earlier reads, and ignores them. If the
+    /// number is not set, the node accepts reads only while it is the leader.
     pub(crate) incarnation: Option<u32>,
-    /// Whether a leader checks proposed membership changes (Raft 6). Default: true. The leader rejects an
-    /// impossible change, for example one that removes all voters. It also rejects a change if an earlier
-    /// change is not applied yet.
+    /// Whether a leader checks proposed membership changes (Raft 6). Default: true. The leader
+    /// rejects an impossible change, for example one that removes all voters. It also rejects a
+    /// change if an earlier change is not applied yet.
     ///
-    /// Disable this check only in tools that repair a group. Without the check, the leader appends even
-    /// an impossible change to the log. Such a change is rejected only when it is applied.
+    /// Disable this check only in tools that repair a group. Without the check, the leader appends
+    /// even an impossible change to the log. Such a change is rejected only when it is applied.
     ///
-    /// Overlapping changes are unsafe: two quorums can commit different entries. So without the check, propose a change
-    /// only while [`RawNode::has_pending_conf_change`](crate::RawNode::has_pending_conf_change) is false.
+    /// Overlapping changes are unsafe: two quorums can commit different entries. So without the
+    /// check, propose a change only while
+    /// [`RawNode::has_pending_conf_change`](crate::RawNode::has_pending_conf_change) is false.
     pub(crate) validate_conf_changes: bool,
     /// The priority of this node in elections. Default: 0.
     ///
-    /// Nodes with a higher priority are preferred as leaders. If the logs of a voter and a candidate
-    /// end with the same entry, the voter refuses its vote to a candidate of lower priority.
+    /// Nodes with a higher priority are preferred as leaders. If the logs of a voter and a
+    /// candidate end with the same entry, the voter refuses its vote to a candidate of lower
+    /// priority.
     ///
     /// The voter does this only for a limited time after it has heard from a leader: three times
-    /// `max_election_timeout_ticks`. After this time, it ignores priorities. So a node of low priority can
-    /// become the leader if no other node can.
+    /// `max_election_timeout_ticks`. After this time, it ignores priorities. So a node of low
+    /// priority can become the leader if no other node can.
     pub(crate) priority: i64,
     /// The maximum size of the entries in one message, in bytes as counted by
     /// [`Entry::size_bytes`](crate::Entry::size_bytes). Default: 1 MiB.
@@ -152,49 +162,53 @@ pub struct Config {
     pub(crate) max_message_bytes: u64,
     /// The maximum number of unacknowledged append messages to one peer. Default: 256.
     pub(crate) max_inflight_messages: usize,
-    /// The maximum size of the entries that were sent to one peer and are not acknowledged, in bytes.
-    /// Default: 16 MiB.
+    /// The maximum size of the entries that were sent to one peer and are not acknowledged, in
+    /// bytes. Default: 16 MiB.
     ///
-    /// If only a part of the next entry fits, the leader still sends the whole entry. So it can exceed the
-    /// limit by less than the size of one entry.
+    /// If only a part of the next entry fits, the leader still sends the whole entry. So it can
+    /// exceed the limit by less than the size of one entry.
     pub(crate) max_inflight_bytes: u64,
-    /// The maximum size of the uncommitted entries in the log of a leader, in bytes. Default: 64 MiB.
+    /// The maximum size of the uncommitted entries in the log of a leader, in bytes. Default: 64
+    /// MiB.
     ///
-    /// Uncommitted entries of earlier terms count too. The leader rejects proposals that would exceed
-    /// the limit. But if all entries are committed, it accepts one proposal of any size.
+    /// Uncommitted entries of earlier terms count too. The leader rejects proposals that would
+    /// exceed the limit. But if all entries are committed, it accepts one proposal of any size.
     pub(crate) max_uncommitted_bytes: u64,
-    /// The maximum size of the committed entries in one [`Ready`](crate::Ready), in bytes. Default: 16 MiB.
+    /// The maximum size of the committed entries in one [`Ready`](crate::Ready), in bytes. Default:
+    /// 16 MiB.
     ///
-    /// Entries in earlier `Ready`s also count until they are reported as applied. The last entry can
-    /// exceed the limit, because the node returns only whole entries.
+    /// Entries in earlier `Ready`s also count until they are reported as applied. The last entry
+    /// can exceed the limit, because the node returns only whole entries.
     pub(crate) max_committed_bytes_per_ready: u64,
-    /// The maximum number of committed entries that can be applied before this node has persisted them.
-    /// Default: 0.
+    /// The maximum number of committed entries that can be applied before this node has persisted
+    /// them. Default: 0.
     ///
-    /// Such entries are durable on a quorum, but not on this node. So after a crash, the state machine
-    /// can contain entries that are missing in the log of this node. The node then starts only if this
-    /// setting is above 0. Set it back to 0 only after the node has stopped normally.
+    /// Such entries are durable on a quorum, but not on this node. So after a crash, the state
+    /// machine can contain entries that are missing in the log of this node. The node then starts
+    /// only if this setting is above 0. Set it back to 0 only after the node has stopped normally.
     pub(crate) max_apply_unpersisted_entries: u64,
-    /// Whether a leader sends a new commit index only together with entries and heartbeats, and not in
-    /// separate messages. Default: false.
+    /// Whether a leader sends a new commit index only together with entries and heartbeats, and not
+    /// in separate messages. Default: false.
     ///
     /// If enabled, the leader sends fewer messages, but followers apply entries later.
     pub(crate) skip_commit_broadcast: bool,
-    /// The maximum size of the persisted entries that the node keeps in memory, in bytes. Default: 16 MiB.
+    /// The maximum size of the persisted entries that the node keeps in memory, in bytes. Default:
+    /// 16 MiB.
     ///
     /// The node keeps recent entries in memory to send them to peers and to apply them. Above the
     /// limit, it removes persisted entries from memory, and later reads them from the
     /// [`Storage`](crate::Storage) if necessary. Entries that are not persisted yet always stay in
     /// memory.
     pub(crate) max_tail_bytes: u64,
-    /// The last entry that the state machine contains when the node starts. Default: [`LogId::ZERO`].
+    /// The last entry that the state machine contains when the node starts. Default:
+    /// [`LogId::ZERO`].
     ///
-    /// Only committed entries are applied. So if the log contains this entry, the node knows that the
-    /// log is committed up to this entry.
+    /// Only committed entries are applied. So if the log contains this entry, the node knows that
+    /// the log is committed up to this entry.
     ///
-    /// The log can begin with a snapshot that is newer than this entry. This happens if the node was stopped
-    /// after it had stored the snapshot, but before it had restored the state machine from it.
-    /// [`RawNode::drive`](crate::RawNode::drive) restores this snapshot first. If you use
+    /// The log can begin with a snapshot that is newer than this entry. This happens if the node
+    /// was stopped after it had stored the snapshot, but before it had restored the state machine
+    /// from it. [`RawNode::drive`](crate::RawNode::drive) restores this snapshot first. If you use
     /// [`RawNode::ready`](crate::RawNode::ready), restore the snapshot before you start the node,
     /// and pass its last entry here: see [`halt_if_behind_log`](Self::halt_if_behind_log).
     pub(crate) applied: LogId,
@@ -214,25 +228,26 @@ pub struct Config {
     pub(crate) halt_if_behind_log: bool,
     /// The seed of all random choices. Default: 0.
     ///
-    /// The node combines the seed with its id, so all nodes of a group can have the same seed. The same
-    /// seed, state and calls always lead to the same choices, so you can repeat a run exactly.
+    /// The node combines the seed with its id, so all nodes of a group can have the same seed. The
+    /// same seed, state and calls always lead to the same choices, so you can repeat a run exactly.
     pub(crate) seed: u64,
-    /// Whether this node is a witness: a voter that stores terms, indexes and membership changes, but no
-    /// data. Default: false.
+    /// Whether this node is a witness: a voter that stores terms, indexes and membership changes,
+    /// but no data. Default: false.
     ///
     /// A witness never leads and serves no reads. The role of a node is fixed: a witness and a data
     /// node cannot start from each other's storage. Report every witness to all other members with
     /// [`RawNode::set_witness`](crate::RawNode::set_witness).
     pub(crate) witness: bool,
-    /// Whether a node without a membership builds it from the changes in the log. Default: false, so
-    /// such a node waits for a snapshot.
+    /// Whether a node without a membership builds it from the changes in the log. Default: false,
+    /// so such a node waits for a snapshot.
     ///
-    /// Enable this only if the log adds every member of the group, including the first one. Each prefix of
-    /// these changes must be a membership that the group has really had. So begin with one voter, and let
-    /// it propose its own addition first. Otherwise a node can miss voters, and become a second leader.
+    /// Enable this only if the log adds every member of the group, including the first one. Each
+    /// prefix of these changes must be a membership that the group has really had. So begin with
+    /// one voter, and let it propose its own addition first. Otherwise a node can miss voters, and
+    /// become a second leader.
     pub(crate) membership_from_log: bool,
-    /// Whether a membership change waits until its commit index is durable (Deviation D12). Otherwise it waits only
-    /// for its entry, as in raft-rs. Default: true.
+    /// Whether a membership change waits until its commit index is durable (Deviation D12).
+    /// Otherwise it waits only for its entry, as in raft-rs. Default: true.
     #[getset(skip)]
     pub(crate) sync_commit_of_changes: bool,
 }
@@ -244,12 +259,14 @@ impl Config {
         self.sync_commit_of_changes
     }
 
-    /// Returns whether only one election timeout is possible. The embedder has then chosen the order of the campaigns.
+    /// Returns whether only one election timeout is possible. The embedder has then chosen the
+    /// order of the campaigns.
     pub(crate) const fn has_fixed_timeout(&self) -> bool {
         self.max_election_timeout_ticks - self.election_timeout_ticks == 1
     }
 
-    /// Returns whether nodes raise the term at random moments, which neither pre-votes nor the embedder control.
+    /// Returns whether nodes raise the term at random moments, which neither pre-votes nor the
+    /// embedder control.
     pub(crate) const fn campaigns_at_random(&self) -> bool {
         !self.pre_vote && !self.has_fixed_timeout()
     }
@@ -298,8 +315,8 @@ impl Config {
     }
 }
 
-/// The error that [`ConfigBuilder::build`] returns for invalid settings. The error message names the
-/// setting that you must correct.
+/// The error that [`ConfigBuilder::build`] returns for invalid settings. The error message names
+/// the setting that you must correct.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -310,8 +327,8 @@ pub enum ConfigError {
     /// between two heartbeats.
     #[error("election_timeout_ticks must be greater than heartbeat_interval_ticks")]
     ElectionTimeoutTooShort,
-    /// The range of the random election timeout is empty, because its upper bound is not greater than
-    /// its minimum.
+    /// The range of the random election timeout is empty, because its upper bound is not greater
+    /// than its minimum.
     #[error("max_election_timeout_ticks must be greater than election_timeout_ticks")]
     NoElectionTimeoutRange,
     /// The maximum number of append messages is zero, so a leader could send no entries.
@@ -323,8 +340,8 @@ pub enum ConfigError {
     /// The lease margin is zero, or not shorter than the election timeout.
     #[error("lease_margin_ticks must be at least 1 and less than election_timeout_ticks")]
     LeaseMarginOutOfRange,
-    /// Only the term or only the index of `applied` is zero, or one of them exceeds its maximum. For an
-    /// empty state machine, use [`LogId::ZERO`].
+    /// Only the term or only the index of `applied` is zero, or one of them exceeds its maximum.
+    /// For an empty state machine, use [`LogId::ZERO`].
     #[error("applied must be LogId::ZERO, or the term and index of an entry")]
     AppliedOutOfRange,
 }
@@ -351,44 +368,47 @@ impl ConfigBuilder {
     setters! {
         /// Sets the number of ticks between two heartbeats of a leader. Default: 1.
         ///
-        /// Must be at least 1 and less than the election timeout. Nodes can have different values, but
-        /// keep each value well below the election timeouts of all nodes.
+        /// Must be at least 1 and less than the election timeout. Nodes can have different values,
+        /// but keep each value well below the election timeouts of all nodes.
         heartbeat_interval_ticks: u32,
         /// Sets the minimum election timeout, in ticks. Default: 10.
         ///
-        /// Must be greater than the heartbeat interval. With [`lease_reads`](Self::lease_reads), all
-        /// nodes must have the same value. [`Config::election_timeout_ticks`] lists all effects of this
-        /// setting.
+        /// Must be greater than the heartbeat interval. With [`lease_reads`](Self::lease_reads),
+        /// all nodes must have the same value. [`Config::election_timeout_ticks`] lists all effects
+        /// of this setting.
         election_timeout_ticks: u32,
         /// Sets the exclusive upper bound of the random election timeout, in ticks. Default: 20.
         ///
-        /// Must be greater than the minimum election timeout. About twice the minimum is a good choice.
-        /// Nodes can have different values.
+        /// Must be greater than the minimum election timeout. About twice the minimum is a good
+        /// choice. Nodes can have different values.
         max_election_timeout_ticks: u32,
-        /// Sets the number of ticks that this node adds to each random election timeout. Default: 0.
+        /// Sets the number of ticks that this node adds to each random election timeout.
+        /// Default: 0.
         ///
         /// Nodes can have different values, also with leases.
         campaign_delay_ticks: u32,
-        /// Sets whether a leader continues to lead after it has asked its successor to take over. Default:
-        /// false.
+        /// Sets whether a leader continues to lead after it has asked its successor to take over.
+        /// Default: false.
         ///
-        /// Nodes can have different values. [`Config::lead_until_replaced`] describes the effect on leases.
+        /// Nodes can have different values. [`Config::lead_until_replaced`] describes the effect on
+        /// leases.
         lead_until_replaced: bool,
         /// Sets whether a probe carries no entries if the leader repeats it. Default: false.
         ///
-        /// Nodes can have different values. Enable it if your transport lets heartbeats overtake entries.
+        /// Nodes can have different values. Enable it if your transport lets heartbeats overtake
+        /// entries.
         empty_repeated_probes: bool,
         /// Enables or disables pre-votes (Thesis 9.6). Default: true.
         ///
-        /// Without pre-votes, a node that returns from a network partition can force a healthy leader to
-        /// step down. The reason is that the node has campaigned during the partition, so its term is higher
-        /// than the leader's term. Nodes can have different values.
+        /// Without pre-votes, a node that returns from a network partition can force a healthy
+        /// leader to step down. The reason is that the node has campaigned during the partition, so
+        /// its term is higher than the leader's term. Nodes can have different values.
         pre_vote: bool,
         /// Sets whether a leader without a quorum steps down (Thesis 6.2). Default: true.
         ///
-        /// This setting also makes a node ignore candidates while it has a live leader. Enable the check on
-        /// all nodes. The group also works if the nodes have different values, but a node without the check
-        /// can help to replace a healthy leader.
+        /// This setting also makes a node ignore candidates while it has a live leader. Enable the
+        /// check on all nodes. The group also works if the nodes have different values, but a node
+        /// without the check can help to replace a healthy leader.
         check_quorum: bool,
         /// Enables or disables lease reads (Thesis 6.4.1). Default: false.
         ///
@@ -401,20 +421,23 @@ impl ConfigBuilder {
         /// minimum election timeout. Nodes can have different values. A larger margin allows larger
         /// differences between the clocks: see [`Config::lease_margin_ticks`].
         lease_margin_ticks: u32,
-        /// Sets the maximum number of reads on this node that wait for their read index. Default: 4096.
+        /// Sets the maximum number of reads on this node that wait for their read index.
+        /// Default: 4096.
         ///
         /// The node rejects further reads with
-        /// [`ReadError::TooManyPending`](crate::ReadError::TooManyPending). Nodes can have different values.
+        /// [`ReadError::TooManyPending`](crate::ReadError::TooManyPending). Nodes can have
+        /// different values.
         max_pending_reads: usize,
         /// Enables or disables the check of proposed membership changes (Raft 6). Default: true.
         ///
-        /// Disable the check only in tools that repair a group. Only the setting on the leader has an
-        /// effect. Overlapping changes are unsafe: see [`Config::validate_conf_changes`].
+        /// Disable the check only in tools that repair a group. Only the setting on the leader has
+        /// an effect. Overlapping changes are unsafe: see [`Config::validate_conf_changes`].
         validate_conf_changes: bool,
         /// Sets the priority of this node in elections. Default: 0.
         ///
-        /// Nodes with higher values are preferred as leaders, so nodes usually have different values.
-        /// [`RawNode::set_priority`](crate::RawNode::set_priority) changes the value at run time.
+        /// Nodes with higher values are preferred as leaders, so nodes usually have different
+        /// values. [`RawNode::set_priority`](crate::RawNode::set_priority) changes the value at run
+        /// time.
         priority: i64,
         /// Sets the maximum size of the entries in one message, in bytes. Default: 1 MiB.
         ///
@@ -425,53 +448,54 @@ impl ConfigBuilder {
         /// Must be at least 1. Nodes can have different values.
         /// [`RawNode::set_window`](crate::RawNode::set_window) changes the limit for a single peer.
         max_inflight_messages: usize,
-        /// Sets the maximum size of the entries that were sent to one peer and are not acknowledged, in
-        /// bytes. Default: 16 MiB.
+        /// Sets the maximum size of the entries that were sent to one peer and are not
+        /// acknowledged, in bytes. Default: 16 MiB.
         ///
-        /// Nodes can have different values. [`RawNode::set_window`](crate::RawNode::set_window) changes
-        /// the limit for a single peer.
+        /// Nodes can have different values. [`RawNode::set_window`](crate::RawNode::set_window)
+        /// changes the limit for a single peer.
         max_inflight_bytes: u64,
-        /// Sets the maximum size of the uncommitted entries in the log of a leader, in bytes. Default:
-        /// 64 MiB.
+        /// Sets the maximum size of the uncommitted entries in the log of a leader, in bytes.
+        /// Default: 64 MiB.
         ///
         /// The leader rejects proposals that would exceed the limit, with the error
-        /// [`ProposeError::TooManyUncommitted`](crate::ProposeError::TooManyUncommitted). But if all entries
-        /// are committed, it accepts one proposal of any size. Nodes can have different values.
+        /// [`ProposeError::TooManyUncommitted`](crate::ProposeError::TooManyUncommitted). But if
+        /// all entries are committed, it accepts one proposal of any size. Nodes can have different
+        /// values.
         max_uncommitted_bytes: u64,
-        /// Sets the maximum size of the committed entries that you have received, but not reported as
-        /// applied yet, in bytes. Default: 16 MiB.
+        /// Sets the maximum size of the committed entries that you have received, but not reported
+        /// as applied yet, in bytes. Default: 16 MiB.
         ///
-        /// The last of these entries can exceed the limit, because the node returns only whole entries.
-        /// Nodes can have different values.
+        /// The last of these entries can exceed the limit, because the node returns only whole
+        /// entries. Nodes can have different values.
         max_committed_bytes_per_ready: u64,
-        /// Sets the maximum number of committed entries that can be applied before this node has persisted
-        /// them. Default: 0.
+        /// Sets the maximum number of committed entries that can be applied before this node has
+        /// persisted them. Default: 0.
         ///
         /// Only [`RawNode::ready`](crate::RawNode::ready) returns such entries.
-        /// [`RawNode::drive`](crate::RawNode::drive) applies only entries that this node has persisted.
-        /// Nodes can have different values. If the value was above 0 before a crash, keep it above 0 for the
-        /// next start. Otherwise the node does not start if the state machine contains entries that are
-        /// missing in the log.
+        /// [`RawNode::drive`](crate::RawNode::drive) applies only entries that this node has
+        /// persisted. Nodes can have different values. If the value was above 0 before a crash,
+        /// keep it above 0 for the next start. Otherwise the node does not start if the state
+        /// machine contains entries that are missing in the log.
         max_apply_unpersisted_entries: u64,
-        /// Sets whether a leader omits messages that contain only a new commit index. Default: false,
-        /// so the leader sends them.
+        /// Sets whether a leader omits messages that contain only a new commit index. Default:
+        /// false, so the leader sends them.
         ///
         /// Nodes can have different values.
-        /// [`RawNode::set_skip_commit_broadcast`](crate::RawNode::set_skip_commit_broadcast) changes it at
-        /// run time.
+        /// [`RawNode::set_skip_commit_broadcast`](crate::RawNode::set_skip_commit_broadcast)
+        /// changes it at run time.
         skip_commit_broadcast: bool,
-        /// Sets the maximum size of the persisted entries that the node keeps in memory, in bytes. Default:
-        /// 16 MiB.
+        /// Sets the maximum size of the persisted entries that the node keeps in memory, in bytes.
+        /// Default: 16 MiB.
         ///
-        /// The node reads older entries from the [`Storage`](crate::Storage) when it needs them. Nodes
-        /// can have different values.
+        /// The node reads older entries from the [`Storage`](crate::Storage) when it needs them.
+        /// Nodes can have different values.
         max_tail_bytes: u64,
-        /// Sets the last entry that the state machine contains. Default: [`LogId::ZERO`], for an empty state
-        /// machine.
+        /// Sets the last entry that the state machine contains. Default: [`LogId::ZERO`], for an
+        /// empty state machine.
         ///
-        /// Each node has its own value. Store the value together with the state of the state machine,
-        /// and load both at each start. A wrong value makes the state machine skip entries or apply
-        /// them twice.
+        /// Each node has its own value. Store the value together with the state of the state
+        /// machine, and load both at each start. A wrong value makes the state machine skip entries
+        /// or apply them twice.
         applied: LogId,
         /// Sets whether `ready` stops the node if [`applied`](Self::applied) is before the start of
         /// the log. Default: false, so the node only warns.
@@ -480,28 +504,30 @@ impl ConfigBuilder {
         halt_if_behind_log: bool,
         /// Sets the seed of all random choices. Default: 0.
         ///
-        /// Nodes can have the same value, because each node combines the seed with its id. Do not pass the id
-        /// itself: then all nodes get the same election timeouts.
+        /// Nodes can have the same value, because each node combines the seed with its id. Do not
+        /// pass the id itself: then all nodes get the same election timeouts.
         seed: u64,
         /// Sets whether this node is a witness, which stores no data. Default: false.
         ///
         /// A node must have the same value at each start. Fewer than half of the voters can be
         /// witnesses.
         witness: bool,
-        /// Sets whether a node without a membership builds it from the changes in the log. Default: false.
+        /// Sets whether a node without a membership builds it from the changes in the log. Default:
+        /// false.
         ///
         /// This is safe only if the log adds every member: see [`Config::membership_from_log`].
         membership_from_log: bool,
-        /// Only `almadia-raft` disables this. A loss of power can then leave the group without a leader.
+        /// Only `almadia-raft` disables this. A loss of power can then leave the group without a
+        /// leader.
         #[doc(hidden)]
         sync_commit_of_changes: bool,
     }
 
-    /// Sets a number that is different at each start of this node, for example a count of its starts.
-    /// Default: none.
+    /// Sets a number that is different at each start of this node, for example a count of its
+    /// starts. Default: none.
     ///
-    /// A follower needs this number to forward reads to the leader. If the number is not set, the node
-    /// accepts reads only while it is the leader. Two nodes can have the same number.
+    /// A follower needs this number to forward reads to the leader. If the number is not set, the
+    /// node accepts reads only while it is the leader. Two nodes can have the same number.
     pub const fn incarnation(mut self, incarnation: u32) -> Self {
         self.config.incarnation = Some(incarnation);
         self

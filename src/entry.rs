@@ -1,8 +1,8 @@
-//! The data types of the log: entries, runs of entries that share memory, and snapshots that replace
-//! entries.
+//! The data types of the log: entries, runs of entries that share memory, and snapshots that
+//! replace entries.
 //!
-//! Also defines the size of an entry, which all size limits use. Knows nothing of roles, messages or
-//! storage.
+//! Also defines the size of an entry, which all size limits use. Knows nothing of roles, messages
+//! or storage.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -18,12 +18,12 @@ use crate::types::{LogId, LogIndex};
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Payload {
-    /// A command for the state machine. Each new leader first appends an entry with an empty command
-    /// (Raft 8). Ignore empty commands when you apply entries.
+    /// A command for the state machine. Each new leader first appends an entry with an empty
+    /// command (Raft 8). Ignore empty commands when you apply entries.
     Data(Bytes),
-    /// A membership change. If you use [`RawNode::ready`](crate::RawNode::ready), pass the change to
-    /// [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change) when you apply the entry.
-    /// [`RawNode::drive`](crate::RawNode::drive) does this itself.
+    /// A membership change. If you use [`RawNode::ready`](crate::RawNode::ready), pass the change
+    /// to [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change) when you apply the
+    /// entry. [`RawNode::drive`](crate::RawNode::drive) does this itself.
     Change(Arc<MembershipChange>),
 }
 
@@ -56,8 +56,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The number of bytes that each entry adds to its payload and context. All size limits include this
-    /// overhead.
+    /// The number of bytes that each entry adds to its payload and context. All size limits include
+    /// this overhead.
     pub const OVERHEAD_BYTES: u64 = 24;
 
     /// Returns the index of the entry.
@@ -79,21 +79,21 @@ impl Entry {
     }
 }
 
-/// An immutable sequence of entries with consecutive indexes, called a run. A clone is cheap, because it
-/// shares the memory.
+/// An immutable sequence of entries with consecutive indexes, called a run. A clone is cheap,
+/// because it shares the memory.
 ///
-/// So the log, the messages to all followers, the [`Ready`](crate::Ready) and the state machine can use
-/// the same entries without a copy. A run dereferences to a slice of entries.
+/// So the log, the messages to all followers, the [`Ready`](crate::Ready) and the state machine can
+/// use the same entries without a copy. A run dereferences to a slice of entries.
 #[derive(Clone, Default)]
 pub struct Entries {
-    /// The memory that contains the entries. Other runs can share this memory. This run consists of the
-    /// entries from position `start` of the memory up to, but not including, position `end`. If the run
-    /// is empty, `batch` is `None`, and both positions are 0.
+    /// The memory that contains the entries. Other runs can share this memory. This run consists of
+    /// the entries from position `start` of the memory up to, but not including, position `end`. If
+    /// the run is empty, `batch` is `None`, and both positions are 0.
     batch: Option<Arc<[Entry]>>,
     start: usize,
     end: usize,
-    /// The sum of [`Entry::size_bytes`] over the run. It is stored here, so that a check of a size limit
-    /// need not read the entries.
+    /// The sum of [`Entry::size_bytes`] over the run. It is stored here, so that a check of a size
+    /// limit need not read the entries.
     bytes: u64,
 }
 
@@ -125,16 +125,17 @@ impl Entries {
         }
     }
 
-    /// Returns the entries from position `start` of this run up to, but not including, position `end`.
-    /// The result shares the memory of this run. If `end` is too large, the result ends with the last
-    /// entry of this run.
+    /// Returns the entries from position `start` of this run up to, but not including, position
+    /// `end`. The result shares the memory of this run. If `end` is too large, the result ends with
+    /// the last entry of this run.
     #[must_use]
     pub fn slice(&self, start: usize, end: usize) -> Self {
         let end = end.min(self.len());
         let Some(part) = self.get(start..end).filter(|part| !part.is_empty()) else {
             return Self::empty();
         };
-        // Only the smaller part is added up. So it is cheap to shorten a long run in many small steps.
+        // Only the smaller part is added up. So it is cheap to shorten a long run in many small
+        // steps.
         let bytes = if part.len() <= self.len() / 2 {
             sum_of_bytes(part)
         } else {
@@ -150,10 +151,10 @@ impl Entries {
         }
     }
 
-    /// Returns the entries from position `start` up to, but not including, position `end`, limited to
-    /// `max_bytes`. The result is the same as [`slice`](Self::slice) followed by
-    /// [`prefix_within`](Self::prefix_within). But this method is faster, because it does not read the
-    /// entries after the result.
+    /// Returns the entries from position `start` up to, but not including, position `end`, limited
+    /// to `max_bytes`. The result is the same as [`slice`](Self::slice) followed by
+    /// [`prefix_within`](Self::prefix_within). But this method is faster, because it does not read
+    /// the entries after the result.
     pub(crate) fn part_within(&self, start: usize, end: usize, max_bytes: u64) -> Self {
         if start == 0 && end >= self.len() && self.bytes <= max_bytes {
             return self.clone();
@@ -178,9 +179,9 @@ impl Entries {
         }
     }
 
-    /// Removes all entries except those from position `start` up to, but not including, position `end`.
-    /// Usually, the remaining entries stay in the shared memory. If they use less than half of this
-    /// memory, copies them, so that a few entries do not keep a large batch in memory.
+    /// Removes all entries except those from position `start` up to, but not including, position
+    /// `end`. Usually, the remaining entries stay in the shared memory. If they use less than half
+    /// of this memory, copies them, so that a few entries do not keep a large batch in memory.
     pub(crate) fn narrow(&mut self, start: usize, end: usize) {
         if start > 0 || end < self.len() {
             self.cut_to(start, end);
@@ -195,16 +196,16 @@ impl Entries {
         }
     }
 
-    /// Returns the longest prefix whose total [`Entry::size_bytes`] is at most `max_bytes`. The prefix
-    /// contains the first entry even if this entry exceeds the limit. Otherwise a large entry could never
-    /// be sent.
+    /// Returns the longest prefix whose total [`Entry::size_bytes`] is at most `max_bytes`. The
+    /// prefix contains the first entry even if this entry exceeds the limit. Otherwise a large
+    /// entry could never be sent.
     #[must_use]
     pub fn prefix_within(&self, max_bytes: u64) -> Self {
         self.part_within(0, self.len(), max_bytes)
     }
 
-    /// Returns whether both runs refer to the same entries in the same memory. Returns `false` for equal
-    /// runs that were created separately.
+    /// Returns whether both runs refer to the same entries in the same memory. Returns `false` for
+    /// equal runs that were created separately.
     #[must_use]
     pub fn is_shared_with(&self, other: &Self) -> bool {
         let same_memory = match (&self.batch, &other.batch) {
@@ -215,8 +216,8 @@ impl Entries {
         same_memory && (self.start, self.end) == (other.start, other.end)
     }
 
-    /// Joins consecutive runs into one run, which contains copies of their entries. If there is only one
-    /// run, returns it without a copy.
+    /// Joins consecutive runs into one run, which contains copies of their entries. If there is
+    /// only one run, returns it without a copy.
     pub(crate) fn joined(runs: &[Self]) -> Self {
         match runs {
             [run] => run.clone(),
@@ -277,16 +278,17 @@ impl Entries {
         self.last().map(|entry| entry.id)
     }
 
-    /// Returns whether a log can contain these entries directly after the entry `previous`. Their indexes
-    /// must be consecutive, and their terms must be above zero and must not decrease.
+    /// Returns whether a log can contain these entries directly after the entry `previous`. Their
+    /// indexes must be consecutive, and their terms must be above zero and must not decrease.
     #[must_use]
     #[inline]
     pub fn follow(&self, previous: LogId) -> bool {
         self.all_follow(previous, |_| true)
     }
 
-    /// Returns whether the entries can [`follow`](Self::follow) `previous`, and all of them have their
-    /// payloads. Payloads are removed from entries for a witness, which is a voter that stores no data.
+    /// Returns whether the entries can [`follow`](Self::follow) `previous`, and all of them have
+    /// their payloads. Payloads are removed from entries for a witness, which is a voter that
+    /// stores no data.
     #[inline]
     pub(crate) fn follow_in_full(&self, previous: LogId) -> bool {
         self.all_follow(previous, |entry| !entry.is_payload_removed())
@@ -406,8 +408,8 @@ impl fmt::Debug for Entries {
     }
 }
 
-/// A snapshot of the state machine. It replaces all log entries up to and including `last_included` (Raft
-/// 7).
+/// A snapshot of the state machine. It replaces all log entries up to and including `last_included`
+/// (Raft 7).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Snapshot {
     /// The last entry that the snapshot contains.

@@ -1,9 +1,9 @@
-//! The errors of this crate, grouped by cause: a peer or the network, a call of the embedder, or the
-//! embedder's `Storage`.
+//! The errors of this crate, grouped by cause: a peer or the network, a call of the embedder, or
+//! the embedder's `Storage`.
 //!
 //! Owns the error types of the public API, except those that belong to a single module
-//! ([`ConfigError`](crate::ConfigError), [`StorageError`], [`MembershipError`]). A bug in this crate
-//! causes no error, but a failed assertion (see `raft/invariants.rs`).
+//! ([`ConfigError`](crate::ConfigError), [`StorageError`], [`MembershipError`]). A bug in this
+//! crate causes no error, but a failed assertion (see `raft/invariants.rs`).
 //!
 //! Every error except [`Halted`] leaves the node unchanged.
 
@@ -21,9 +21,9 @@ use crate::types::{LogId, LogIndex, NodeId, Term};
 /// The node has stopped permanently, because its [`Storage`](crate::Storage) or one of its
 /// [`Duties`](crate::Duties) has failed or has violated its contract.
 ///
-/// The node does no more work, and calls such as [`tick`](crate::RawNode::tick) return this error. The
-/// votes and acknowledgements that the node has sent remain valid, so never delete its data. Repair the
-/// storage, and start a new node from it.
+/// The node does no more work, and calls such as [`tick`](crate::RawNode::tick) return this error.
+/// The votes and acknowledgements that the node has sent remain valid, so never delete its data.
+/// Repair the storage, and start a new node from it.
 #[derive(Clone, Debug, Error, PartialEq, Eq, Hash)]
 #[error("the node has stopped: {error}")]
 pub struct Halted {
@@ -34,17 +34,17 @@ pub struct Halted {
 
 /// The part of error messages that explains what to do with a node that has lost data.
 ///
-/// A node that starts with an empty disk and its old id has forgotten its votes and the entries that it
-/// acknowledged. It could elect a second leader, or a leader that lacks committed entries.
+/// A node that starts with an empty disk and its old id has forgotten its votes and the entries
+/// that it acknowledged. It could elect a second leader, or a leader that lacks committed entries.
 const REPLACE_NODE: &str = "remove this node from its group, and add a new node with an empty disk and a \
      new id; never start with an empty disk and the old id, because the group could lose committed entries";
 
 /// The reason why a node cannot start from the data in its [`Storage`](crate::Storage).
 ///
-/// Most of these errors mean that the disk has lost data. Never delete the data and start again under the
-/// same id. The node would have forgotten its votes and its acknowledgements, and the group could lose
-/// committed entries. Instead, remove the node from its group, and add it again with an empty disk and a new
-/// id.
+/// Most of these errors mean that the disk has lost data. Never delete the data and start again
+/// under the same id. The node would have forgotten its votes and its acknowledgements, and the
+/// group could lose committed entries. Instead, remove the node from its group, and add it again
+/// with an empty disk and a new id.
 #[derive(Clone, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum StartError {
@@ -54,8 +54,8 @@ pub enum StartError {
     /// The stored membership is inconsistent. The value is the reason.
     #[error("the stored membership is inconsistent: {0}; correct it, or {REPLACE_NODE}")]
     Membership(#[from] MembershipError),
-    /// The stored commit index is outside the log. Either the log has lost its end, or the hard state
-    /// belongs to another log.
+    /// The stored commit index is outside the log. Either the log has lost its end, or the hard
+    /// state belongs to another log.
     #[error(
         "the commit index {commit_index} is outside the log ({snapshot_index} to {last_index}), so the \
          log or the hard state has lost data; {REPLACE_NODE}"
@@ -85,10 +85,11 @@ pub enum StartError {
         /// The last index of the log.
         last_index: LogIndex,
     },
-    /// The last entry in the state machine is not the entry that the log contains at the same index.
+    /// The last entry in the state machine is not the entry that the log contains at the same
+    /// index.
     ///
-    /// Either the state machine belongs to another log, or this log has lost the applied entries: see
-    /// [`AppliedBeyondLog`](Self::AppliedBeyondLog).
+    /// Either the state machine belongs to another log, or this log has lost the applied entries:
+    /// see [`AppliedBeyondLog`](Self::AppliedBeyondLog).
     #[error(
         "the state machine has applied entry {applied}, but the log contains {found} at this index; if \
          this node ran with max_apply_unpersisted_entries above 0, start it with such a value again; \
@@ -100,8 +101,8 @@ pub enum StartError {
         /// The entry that the log contains at that index.
         found: LogId,
     },
-    /// The term of the last log entry is higher than the term of the hard state. So a newer hard state
-    /// was lost, together with its vote. The node could vote a second time in the same term.
+    /// The term of the last log entry is higher than the term of the hard state. So a newer hard
+    /// state was lost, together with its vote. The node could vote a second time in the same term.
     #[error(
         "the log ends with entry {last_log}, but the hard state has only term {current_term}, so this \
          node may have lost its vote; {REPLACE_NODE}"
@@ -120,8 +121,8 @@ pub enum StartError {
     )]
     LogOfWitness,
     /// [`Config::witness`](crate::Config::witness) is set, but the log may contain data, which a
-    /// witness does not use. The node does not start, because this data could be the group's only copy
-    /// of a committed entry.
+    /// witness does not use. The node does not start, because this data could be the group's only
+    /// copy of a committed entry.
     #[error(
         "this log was not written by a witness; start the node without the setting `witness`, or remove it \
          from its group and add a witness with an empty disk and a new id"
@@ -141,8 +142,8 @@ impl fmt::Display for KnownLeader {
     }
 }
 
-/// The reason why the node has rejected a proposal. The proposal is not in the log, so you can safely
-/// propose it again.
+/// The reason why the node has rejected a proposal. The proposal is not in the log, so you can
+/// safely propose it again.
 #[derive(Clone, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ProposeError {
@@ -155,8 +156,8 @@ pub enum ProposeError {
         /// The leader, if this node knows it.
         leader: Option<NodeId>,
     },
-    /// A leader transfer is in progress, and the leader accepts no proposals until it has ended. Try
-    /// again later.
+    /// A leader transfer is in progress, and the leader accepts no proposals until it has ended.
+    /// Try again later.
     #[error("a leader transfer is in progress; try again when it has ended")]
     Transferring,
     /// A membership change has removed the vote of this leader. So the leader accepts no more
@@ -164,8 +165,8 @@ pub enum ProposeError {
     #[error("this leader has lost its vote and will step down; try again on the next leader")]
     Removed,
     /// The uncommitted entries would exceed
-    /// [`Config::max_uncommitted_bytes`](crate::Config::max_uncommitted_bytes). Try again when some of
-    /// them have been committed.
+    /// [`Config::max_uncommitted_bytes`](crate::Config::max_uncommitted_bytes). Try again when some
+    /// of them have been committed.
     #[error("the uncommitted entries would exceed max_uncommitted_bytes; try again later")]
     TooManyUncommitted,
     /// An earlier membership change is not applied on the leader yet. Try again later.
@@ -177,11 +178,12 @@ pub enum ProposeError {
     /// The log index has reached its maximum.
     #[error("the log index has reached its maximum; start a new group with the data of this group")]
     NoIndexLeft,
-    /// The proposal has no data, and its context has a reserved value. This value marks entries whose
-    /// payload was removed for a witness.
+    /// The proposal has no data, and its context has a reserved value. This value marks entries
+    /// whose payload was removed for a witness.
     #[error("this context marks entries without data; use another context, or add data")]
     ReservedContext,
-    /// After this membership change, all voters would be witnesses. So no node could become the leader.
+    /// After this membership change, all voters would be witnesses. So no node could become the
+    /// leader.
     #[error("all remaining voters would be witnesses; keep a voter that stores data")]
     OnlyWitnesses,
 }
@@ -206,8 +208,8 @@ pub enum CampaignError {
     /// voters. Entries that the storage cannot return now count as such a change.
     #[error("this node has not applied a committed membership change yet")]
     UnappliedChange,
-    /// A leader may still have a valid lease, so this node must not start an election yet. Occurs only
-    /// with [`Config::lease_reads`](crate::Config::lease_reads).
+    /// A leader may still have a valid lease, so this node must not start an election yet. Occurs
+    /// only with [`Config::lease_reads`](crate::Config::lease_reads).
     #[error("the lease of a leader may be valid for {ticks} more ticks")]
     BoundByLease {
         /// The number of ticks until the lease has ended.
@@ -221,7 +223,8 @@ pub enum CampaignError {
     /// The node is a witness, which stores no data and never leads.
     #[error("this node is a witness, which never leads")]
     Witness,
-    /// A [forced](crate::ElectionKind::Forced) election could elect a leader during the lease of another one.
+    /// A [forced](crate::ElectionKind::Forced) election could elect a leader during the lease of
+    /// another one.
     #[error("an election cannot be forced with lease_reads; use campaign or transfer_leader")]
     ForcedWithLeases,
 }
@@ -248,14 +251,15 @@ pub enum TransferError {
     /// The requested node is not a voter, so it cannot become the leader.
     #[error("node {0} is not a voter")]
     NotAVoter(NodeId),
-    /// A membership change has removed the vote of this leader. So the leader is already handing over
-    /// to another voter.
+    /// A membership change has removed the vote of this leader. So the leader is already handing
+    /// over to another voter.
     #[error("this leader has lost its vote and is already transferring the leadership")]
     Removed,
     /// The requested node is a witness, which never leads.
     #[error("node {0} is a witness, which never leads")]
     Witness(NodeId),
-    /// The leader has already asked this other node to take over. Two successors could split the votes.
+    /// The leader has already asked this other node to take over. Two successors could split the
+    /// votes.
     #[error("node {0} is already taking over; wait for the result, or cancel that transfer")]
     TakingOver(NodeId),
 }
@@ -273,8 +277,8 @@ pub struct TransferOutcome {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TransferFailure {
-    /// The transfer took too long: this node has not heard from a new leader in time. The old leader may
-    /// still lead, or there may be a new leader that this node does not know yet.
+    /// The transfer took too long: this node has not heard from a new leader in time. The old
+    /// leader may still lead, or there may be a new leader that this node does not know yet.
     #[error("the transfer took too long")]
     TimedOut,
     /// Another node became the leader.
@@ -301,8 +305,8 @@ pub enum ReadError {
     /// This node is not the leader, and knows no leader. Try again later.
     #[error("no leader is known")]
     NoLeader,
-    /// A peer has forwarded the read to this node, which is not the leader. The peer forwards the read
-    /// again when it hears from a new leader.
+    /// A peer has forwarded the read to this node, which is not the leader. The peer forwards the
+    /// read again when it hears from a new leader.
     #[error("this node is not the leader; {}", KnownLeader(*leader))]
     NotLeader {
         /// The leader, if this node knows it.
@@ -312,12 +316,12 @@ pub enum ReadError {
     /// [`Config::incarnation`](crate::Config::incarnation) is not set.
     #[error("this follower cannot forward reads to the leader; set Config::incarnation")]
     NoIncarnation,
-    /// [`Config::max_pending_reads`](crate::Config::max_pending_reads) reads are already waiting. Try again
-    /// later.
+    /// [`Config::max_pending_reads`](crate::Config::max_pending_reads) reads are already waiting.
+    /// Try again later.
     #[error("the number of waiting reads has reached max_pending_reads; try again later")]
     TooManyPending,
-    /// Each read needs a different number, and this node has used all 2⁶⁴ numbers since its start. Start the
-    /// node again.
+    /// Each read needs a different number, and this node has used all 2⁶⁴ numbers since its start.
+    /// Start the node again.
     #[error("this node cannot number further reads; restart it with a new Config::incarnation")]
     NoTokenLeft,
     /// This node is a witness, which stores no data.
@@ -330,14 +334,14 @@ pub enum ReadError {
 #[non_exhaustive]
 pub enum ReadDropped {
     /// No leader has confirmed the read in time. With [`RawNode::drive`](crate::RawNode::drive),
-    /// another cause is possible: the state machine has not applied the index of the read in time. You
-    /// can request the read again.
+    /// another cause is possible: the state machine has not applied the index of the read in time.
+    /// You can request the read again.
     #[error("the read was not answered in time; try again")]
     TimedOut,
 }
 
-/// The reason why [`RawNode::request_snapshot`](crate::RawNode::request_snapshot) has not requested a
-/// snapshot.
+/// The reason why [`RawNode::request_snapshot`](crate::RawNode::request_snapshot) has not requested
+/// a snapshot.
 #[derive(Clone, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RequestSnapshotError {
@@ -363,11 +367,12 @@ pub enum AcknowledgeError {
     /// The node has not returned a `Ready` with this number.
     #[error("this node has made no Ready with the number {0}; pass Ready::number")]
     NoSuchReady(u64),
-    /// You have reported that the state machine contains a snapshot, but the snapshot at this index is
-    /// not persisted yet. Persist the snapshot in the log before you restore the state machine from it.
+    /// You have reported that the state machine contains a snapshot, but the snapshot at this index
+    /// is not persisted yet. Persist the snapshot in the log before you restore the state machine
+    /// from it.
     ///
-    /// If you restore it earlier, the state machine can be ahead of the log after a crash. Usually, the node
-    /// then does not start: see [`StartError::AppliedBeyondLog`].
+    /// If you restore it earlier, the state machine can be ahead of the log after a crash. Usually,
+    /// the node then does not start: see [`StartError::AppliedBeyondLog`].
     #[error("the snapshot at index {0} is not persisted yet; call `persisted` before `applied`")]
     NotPersisted(LogIndex),
     /// You have reported an index as applied, but the node has not returned the entry at this index
@@ -398,13 +403,13 @@ pub enum DriveError {
     /// The node has stopped.
     #[error(transparent)]
     Halted(#[from] Halted),
-    /// An earlier `Ready` is not acknowledged yet, so its writes may still be in progress. Pass this
-    /// `Ready` to [`RawNode::advance`](crate::RawNode::advance) first.
+    /// An earlier `Ready` is not acknowledged yet, so its writes may still be in progress. Pass
+    /// this `Ready` to [`RawNode::advance`](crate::RawNode::advance) first.
     #[error("an earlier Ready is not acknowledged; pass it to `advance` before you call `drive`")]
     ReadyOutstanding,
     /// You have reported a membership change from a `Ready` as applied, but not passed it to
-    /// [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change). Call that method before you call
-    /// `drive` again.
+    /// [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change). Call that method before
+    /// you call `drive` again.
     #[error(
         "a membership change is not applied yet; call `apply_conf_change` for it before you call `drive`"
     )]
@@ -418,11 +423,12 @@ pub enum ChangeError {
     /// The node has stopped.
     #[error(transparent)]
     Halted(#[from] Halted),
-    /// The node does not know the first members of its group, so it cannot apply a membership change.
-    /// Start it with the first voters of the group, or from a snapshot.
+    /// The node does not know the first members of its group, so it cannot apply a membership
+    /// change. Start it with the first voters of the group, or from a snapshot.
     ///
-    /// If the node applied a change without knowing the members, the group would seem to consist only of the
-    /// members in this change. For example, a voter that the change adds could then elect itself.
+    /// If the node applied a change without knowing the members, the group would seem to consist
+    /// only of the members in this change. For example, a voter that the change adds could then
+    /// elect itself.
     #[error(
         "this node does not know the members of its group; start it with the first voters of the group, \
          or from a snapshot"

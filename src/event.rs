@@ -1,8 +1,8 @@
 //! Events that a node reports to one observer.
 //!
-//! Owns [`Event`], [`Observer`], and the type in which a node stores its observer. `event/slog.rs` and
-//! `event/tracing.rs` contain loggers and their formats. The protocol does not depend on events, so an
-//! observer is optional.
+//! Owns [`Event`], [`Observer`], and the type in which a node stores its observer. `event/slog.rs`
+//! and `event/tracing.rs` contain loggers and their formats. The protocol does not depend on
+//! events, so an observer is optional.
 
 #[cfg(feature = "slog")]
 mod slog;
@@ -24,8 +24,8 @@ use crate::message::MessageKind;
 use crate::status::RoleKind;
 use crate::types::{LogId, LogIndex, NodeId, Term};
 
-/// An important event on a node, for example a change of its role. Your program can write each event to
-/// its log file. A new entry in the Raft log is not an event.
+/// An important event on a node, for example a change of its role. Your program can write each
+/// event to its log file. A new entry in the Raft log is not an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event<'a> {
@@ -58,11 +58,11 @@ pub enum Event<'a> {
     },
     /// A peer rejects an entry that it had acknowledged before.
     ///
-    /// If the transport delivers messages in order, the disk of the peer has lost data. Remove the peer
-    /// from the group, and add it again with an empty disk and a new id.
+    /// If the transport delivers messages in order, the disk of the peer has lost data. Remove the
+    /// peer from the group, and add it again with an empty disk and a new id.
     ///
-    /// This is necessary although the leader sends the lost entries again. The peer may have forgotten
-    /// a vote, and the group may already have lost committed entries.
+    /// This is necessary although the leader sends the lost entries again. The peer may have
+    /// forgotten a vote, and the group may already have lost committed entries.
     ///
     /// If the transport can reorder messages, the rejection can also be a delayed message from a
     /// healthy peer.
@@ -89,14 +89,15 @@ pub enum Event<'a> {
     /// A membership change was reported as applied an election timeout ago, but
     /// [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change) was not called for it.
     ///
-    /// Until you call this method, the node uses an outdated membership. During this time, it proposes
-    /// no further change and does not campaign. Call the method even if you want to reject the change.
+    /// Until you call this method, the node uses an outdated membership. During this time, it
+    /// proposes no further change and does not campaign. Call the method even if you want to reject
+    /// the change.
     ChangeOverdue {
         /// The entry that contains the change.
         index: LogIndex,
     },
-    /// A `Ready` was returned to [`RawNode::advance`](crate::RawNode::advance), but an earlier `Ready`
-    /// was not. The earlier `Ready` contained entries to write or to apply.
+    /// A `Ready` was returned to [`RawNode::advance`](crate::RawNode::advance), but an earlier
+    /// `Ready` was not. The earlier `Ready` contained entries to write or to apply.
     ///
     /// The node now assumes that the work in the earlier `Ready` is done too. Your program may have
     /// dropped that `Ready` by mistake, for example by `node.ready()?;`. In this case, the node has
@@ -124,8 +125,8 @@ pub enum Event<'a> {
     },
     /// The node has stopped permanently.
     Halted(&'a Halted),
-    /// A peer has received no entries for 50 election timeouts, although it answers. The leader sends
-    /// it no entries, because a snapshot for this peer is still on its way.
+    /// A peer has received no entries for 50 election timeouts, although it answers. The leader
+    /// sends it no entries, because a snapshot for this peer is still on its way.
     ///
     /// The transport may have lost the snapshot without a report. Call
     /// [`RawNode::report_snapshot`](crate::RawNode::report_snapshot) for each snapshot.
@@ -154,14 +155,14 @@ pub trait Observer: Send + Sync {
     fn on_event(&self, node: NodeId, event: &Event<'_>);
 }
 
-/// The observer of a node, if it has one. Clones of a node share the observer, and comparisons of nodes
-/// ignore it.
+/// The observer of a node, if it has one. Clones of a node share the observer, and comparisons of
+/// nodes ignore it.
 #[derive(Clone, Default)]
 pub(crate) struct ObserverHandle(Option<Box<Arc<dyn Observer>>>);
 
 impl ObserverHandle {
-    /// Stores this observer in a box. So a node without an observer is smaller: it reserves only one
-    /// word for the box, instead of two words for the `Arc`.
+    /// Stores this observer in a box. So a node without an observer is smaller: it reserves only
+    /// one word for the box, instead of two words for the `Arc`.
     pub(crate) fn by(observer: Arc<dyn Observer>) -> Self {
         Self(Some(Box::new(observer)))
     }

@@ -1,5 +1,5 @@
-//! The reasons why a node makes no progress: there is no leader, an entry is not committed, or a peer
-//! receives no entries.
+//! The reasons why a node makes no progress: there is no leader, an entry is not committed, or a
+//! peer receives no entries.
 //!
 //! Owns the types of these reasons, and their texts. `raft/explain.rs` finds the reasons.
 
@@ -14,13 +14,14 @@ use crate::types::{LogIndex, NodeId};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum NoLeader {
-    /// The node has not heard from a leader, and will campaign when its election timeout has passed.
+    /// The node has not heard from a leader, and will campaign when its election timeout has
+    /// passed.
     WaitsForTimeout {
         /// The number of ticks until the node campaigns.
         ticks: u32,
     },
-    /// The node has not heard from a leader, and is not allowed to campaign itself. The value is the
-    /// reason.
+    /// The node has not heard from a leader, and is not allowed to campaign itself. The value is
+    /// the reason.
     MayNotCampaign(CampaignError),
     /// The node is asking for pre-votes (Thesis 9.6). The value contains the answers.
     AsksForPreVotes(Votes),
@@ -56,19 +57,19 @@ pub enum NotCommitting {
         /// The leader, if this node knows it.
         leader: Option<NodeId>,
     },
-    /// Too few voters have persisted the entry. The list contains the voters that have not persisted
-    /// it, ascending.
+    /// Too few voters have persisted the entry. The list contains the voters that have not
+    /// persisted it, ascending.
     QuorumLacks(Vec<Behind>),
-    /// The entry is from an earlier term. The leader can commit it only together with the first entry
-    /// of its own term (Raft 5.4.2).
+    /// The entry is from an earlier term. The leader can commit it only together with the first
+    /// entry of its own term (Raft 5.4.2).
     EarlierTerm {
         /// The first entry of the current term.
         term_start: LogIndex,
         /// The voters that have not persisted this first entry, ascending.
         behind: Vec<Behind>,
     },
-    /// A majority has persisted the entry, but only in one commit group, for example in one zone. Group
-    /// commit also requires a voter from a second commit group: see
+    /// A majority has persisted the entry, but only in one commit group, for example in one zone.
+    /// Group commit also requires a voter from a second commit group: see
     /// [`RawNode::set_group_commit`](crate::RawNode::set_group_commit).
     OneGroupOnly,
 }
@@ -80,9 +81,11 @@ pub struct Behind {
     pub voter: NodeId,
     /// The last entry that the voter has acknowledged.
     pub acknowledged: LogIndex,
-    /// Whether the voter has answered since the last quorum check. Always true for the leader itself.
+    /// Whether the voter has answered since the last quorum check. Always true for the leader
+    /// itself.
     pub recently_active: bool,
-    /// The reason why the leader sends no entries to this voter now, or `None` if it can send entries.
+    /// The reason why the leader sends no entries to this voter now, or `None` if it can send
+    /// entries.
     pub paused: Option<Paused>,
 }
 
@@ -91,8 +94,8 @@ pub struct Behind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Paused {
-    /// The leader waits for the answer to a probe. The probe finds the last entry that both logs have
-    /// in common.
+    /// The leader waits for the answer to a probe. The probe finds the last entry that both logs
+    /// have in common.
     Probing,
     /// Too many messages are unacknowledged. The leader sends the next entries when the peer has
     /// acknowledged some of them.
@@ -102,26 +105,26 @@ pub enum Paused {
         /// The size of their entries, in bytes.
         bytes: u64,
     },
-    /// A snapshot is on its way to the peer. The leader sends no entries until the snapshot has arrived
-    /// or failed.
+    /// A snapshot is on its way to the peer. The leader sends no entries until the snapshot has
+    /// arrived or failed.
     Snapshot {
         /// The last index that the snapshot contains.
         pending: LogIndex,
     },
     /// The peer needs entries or a snapshot that the [`Storage`](crate::Storage) cannot return yet.
-    /// Also returned if the peer needs a snapshot, but has not answered recently. The leader sends no
-    /// snapshot to such a peer, because the snapshot would probably not arrive.
+    /// Also returned if the peer needs a snapshot, but has not answered recently. The leader sends
+    /// no snapshot to such a peer, because the snapshot would probably not arrive.
     Fetching,
-    /// The peer is a witness, a voter that stores no data. It receives an entry only after the voters
-    /// that store data have stored the entry. So the leader does not send the entries after `stored`
-    /// yet.
+    /// The peer is a witness, a voter that stores no data. It receives an entry only after the
+    /// voters that store data have stored the entry. So the leader does not send the entries after
+    /// `stored` yet.
     WaitsForDataVoters {
         /// The last entry that the peer can receive now. All voters that store data have stored it,
         /// except voters that are far behind.
         stored: LogIndex,
     },
-    /// A second snapshot is on its way to the peer, because the first one was useless. While the first
-    /// snapshot was on its way, the leader removed the log entries that follow it.
+    /// A second snapshot is on its way to the peer, because the first one was useless. While the
+    /// first snapshot was on its way, the leader removed the log entries that follow it.
     ///
     /// To prevent this, remove only log entries before
     /// [`RawNode::needed_log_start`](crate::RawNode::needed_log_start).

@@ -1,9 +1,9 @@
-//! Direct access to single parts of a node, called layers, for the benchmarks of this workspace. Not
-//! part of the API. (Feature `layers`.)
+//! Direct access to single parts of a node, called layers, for the benchmarks of this workspace.
+//! Not part of the API. (Feature `layers`.)
 //!
-//! Owns the operations that the benchmarks measure. Each operation calls one layer. It makes the same
-//! calls as a node, in the same order, and then releases the data. So memory use does not grow. This
-//! module contains no decisions, and may change at any time.
+//! Owns the operations that the benchmarks measure. Each operation calls one layer. It makes the
+//! same calls as a node, in the same order, and then releases the data. So memory use does not
+//! grow. This module contains no decisions, and may change at any time.
 
 use alloc::vec::Vec;
 
@@ -14,8 +14,8 @@ use crate::progress::{Inflight, Progress};
 use crate::storage::{MemStorage, Storage, StorageError};
 use crate::types::{LogId, LogIndex};
 
-/// A log on a `MemStorage`, with two buffers that are used again for each operation. One receives the
-/// entries to persist, and the other receives the entries to apply.
+/// A log on a `MemStorage`, with two buffers that are used again for each operation. One receives
+/// the entries to persist, and the other receives the entries to apply.
 #[derive(Debug)]
 pub struct LogLayer {
     log: Log<MemStorage>,
@@ -28,8 +28,8 @@ impl LogLayer {
     ///
     /// # Errors
     ///
-    /// Returns an error if the storage contains no valid log, or if `applied` does not belong to this
-    /// log.
+    /// Returns an error if the storage contains no valid log, or if `applied` does not belong to
+    /// this log.
     pub fn new(storage: MemStorage, applied: LogId) -> Result<Self, StartError> {
         let hard_state = storage.initial_state()?.hard_state;
         Ok(Self {
@@ -39,8 +39,8 @@ impl LogLayer {
         })
     }
 
-    /// Does the work of a leader for one batch of proposals: appends these entries, stores, commits and
-    /// applies them, and releases them from memory. The entries must continue the log.
+    /// Does the work of a leader for one batch of proposals: appends these entries, stores, commits
+    /// and applies them, and releases them from memory. The entries must continue the log.
     ///
     /// # Errors
     ///

@@ -1,15 +1,16 @@
 //! An embeddable Raft consensus library. It does no I/O, it is deterministic, and no message from a
 //! peer can crash it.
 //!
-//! A [`RawNode`] is one node of one Raft group. It receives messages and clock ticks. It returns the work to
-//! do: messages to send, entries to persist, and committed entries to apply. The program that contains the
-//! node is called the embedder. It provides the state machine, the transport and the log. The node
-//! reads the log through [`Storage`].
+//! A [`RawNode`] is one node of one Raft group. It receives messages and clock ticks. It returns
+//! the work to do: messages to send, entries to persist, and committed entries to apply. The
+//! program that contains the node is called the embedder. It provides the state machine, the
+//! transport and the log. The node reads the log through [`Storage`].
 //!
 //! # The run loop
 //!
 //! Implement the trait [`Duties`] for the part of your program that owns the state machine.
-//! [`RawNode::drive`] calls the methods of this trait in the right order, until nothing is left to do.
+//! [`RawNode::drive`] calls the methods of this trait in the right order, until nothing is left to
+//! do.
 //!
 //! ```
 //! use almadia::{Committed, ConfState, Config, Duties, MemStorage, Message, NodeId, RawNode};
@@ -74,22 +75,22 @@
 //! # }
 //! ```
 //!
-//! Pass each message from a peer to [`RawNode::step`]. An error of `step` must not end the loop, because a
-//! peer can cause it. Log the error, and send the message of [`StepError::into_reply`] if there is one. Stop
-//! only on [`StepError::Halted`].
+//! Pass each message from a peer to [`RawNode::step`]. An error of `step` must not end the loop,
+//! because a peer can cause it. Log the error, and send the message of [`StepError::into_reply`] if
+//! there is one. Stop only on [`StepError::Halted`].
 //!
-//! Your log stores values of the types [`Entry`], [`HardState`] and [`Snapshot`]. The crate `almadia-proto`
-//! converts these values and messages to bytes and back.
+//! Your log stores values of the types [`Entry`], [`HardState`] and [`Snapshot`]. The crate
+//! `almadia-proto` converts these values and messages to bytes and back.
 //!
-//! The example `single_mem_node` also shows a restart. The example `five_mem_node` runs a group of five
-//! nodes.
+//! The example `single_mem_node` also shows a restart. The example `five_mem_node` runs a group of
+//! five nodes.
 //!
 //! `drive` waits for the disk. To write in the background, call [`RawNode::ready`] instead:
 //!
 //! 1. Do the work in the returned [`Ready`]. Its documentation lists the parts that must wait for
 //!    the write. Committed entries and reads are not among them.
-//! 2. When all of this work is done, call [`RawNode::advance`]. Alternatively, report each part when it
-//!    is done, with [`RawNode::persisted`] and [`RawNode::applied`].
+//! 2. When all of this work is done, call [`RawNode::advance`]. Alternatively, report each part
+//!    when it is done, with [`RawNode::persisted`] and [`RawNode::applied`].
 //!
 //! # Durability
 //!
@@ -105,13 +106,15 @@
 //! | a membership change is applied | a hard state whose commit index covers it |
 //! | the log is compacted | a snapshot that covers the removed entries, and a hard state whose commit index covers them |
 //!
-//! The last rule is always your task, because your program compacts the log. [`RawNode::drive`] follows
-//! all other rules. With [`RawNode::ready`], you delay only `messages_after_persist`, the restore of
-//! a snapshot, and the report of the write. For the other rules, the node withholds the work itself.
+//! The last rule is always your task, because your program compacts the log. [`RawNode::drive`]
+//! follows all other rules. With [`RawNode::ready`], you delay only `messages_after_persist`, the
+//! restore of a snapshot, and the report of the write. For the other rules, the node withholds the
+//! work itself.
 //!
-//! There is one exception to the rule for applied entries. If [`Config::max_apply_unpersisted_entries`]
-//! is above 0, [`RawNode::ready`] also returns committed entries that this node has not persisted yet.
-//! These entries are durable only on other nodes, and are never membership changes.
+//! There is one exception to the rule for applied entries. If
+//! [`Config::max_apply_unpersisted_entries`] is above 0, [`RawNode::ready`] also returns committed
+//! entries that this node has not persisted yet. These entries are durable only on other nodes, and
+//! are never membership changes.
 //!
 //! # Errors
 //!
@@ -124,14 +127,14 @@
 //! | the storage, or a method of [`Duties`] | [`StartError`], [`Halted`] | it does not start, or it stops |
 //! | a bug in this crate | a failed assertion, also in release builds | panic |
 //!
-//! Most error types have a variant `Halted`. It means that the node has stopped permanently: repair the
-//! storage, and start the node again.
+//! Most error types have a variant `Halted`. It means that the node has stopped permanently: repair
+//! the storage, and start the node again.
 //!
 //! # Time and randomness
 //!
-//! The node measures time in ticks. The embedder chooses the length of a tick; 100 ms is usual with the
-//! defaults. All random choices depend only on [`Config::seed`] and the state of the node. Equal nodes
-//! that receive equal calls stay equal, so you can repeat every run.
+//! The node measures time in ticks. The embedder chooses the length of a tick; 100 ms is usual with
+//! the defaults. All random choices depend only on [`Config::seed`] and the state of the node.
+//! Equal nodes that receive equal calls stay equal, so you can repeat every run.
 #![no_std]
 #![deny(
     clippy::unwrap_used,

@@ -1,9 +1,10 @@
-//! The log of a node: the entries in `Storage`, followed by the recent entries, which are still in memory.
+//! The log of a node: the entries in `Storage`, followed by the recent entries, which are still in
+//! memory.
 //!
-//! Owns the first and the last position of the log, the rules of log matching (Raft 5.3), and the commit
-//! index. Also records up to which index the embedder has received entries to persist, and entries to apply.
-//! Knows nothing of roles, peers or messages. `raft/durability.rs` records up to which index the log is
-//! durable, and callers pass in this index.
+//! Owns the first and the last position of the log, the rules of log matching (Raft 5.3), and the
+//! commit index. Also records up to which index the embedder has received entries to persist, and
+//! entries to apply. Knows nothing of roles, peers or messages. `raft/durability.rs` records up to
+//! which index the log is durable, and callers pass in this index.
 
 mod apply;
 mod changes;
@@ -31,8 +32,8 @@ use crate::types::{HardState, LogId, LogIndex, Term};
 pub(crate) struct Log<S> {
     storage: S,
     tail: Tail,
-    /// The position before the first entry, when the log was opened or last replaced by a snapshot. Since then,
-    /// `Storage` may have compacted some entries after this position.
+    /// The position before the first entry, when the log was opened or last replaced by a snapshot.
+    /// Since then, `Storage` may have compacted some entries after this position.
     before_first: LogId,
     last: LogId,
     incoming: Option<Box<Incoming>>,
@@ -45,19 +46,22 @@ pub(crate) struct Log<S> {
     outstanding: Outstanding,
     /// The last index that the embedder reported as applied (*lastApplied*).
     last_applied: LogIndex,
-    /// Whether `Storage` could not return the next entries to apply. The node asks again after a tick.
+    /// Whether `Storage` could not return the next entries to apply. The node asks again after a
+    /// tick.
     apply_waits: bool,
-    /// Whether this node is a witness. Only the log of a witness may contain entries without payloads.
+    /// Whether this node is a witness. Only the log of a witness may contain entries without
+    /// payloads.
     is_of_witness: bool,
 }
 
 impl<S: Storage> Log<S> {
     /// Opens the log, and checks its first and last position.
     ///
-    /// `applied` is the last entry in the state machine. The stored commit index can be lower, because
-    /// entries can be applied before the commit index is persisted. If `unpersisted` is set, entries can even
-    /// be applied before they are persisted. Then a crash can leave a log that ends before `applied`, or has
-    /// a different entry at that index. If `unpersisted` is not set, such a log is an error.
+    /// `applied` is the last entry in the state machine. The stored commit index can be lower,
+    /// because entries can be applied before the commit index is persisted. If `unpersisted` is
+    /// set, entries can even be applied before they are persisted. Then a crash can leave a log
+    /// that ends before `applied`, or has a different entry at that index. If `unpersisted` is not
+    /// set, such a log is an error.
     pub(crate) fn open(
         storage: S,
         hard_state: &HardState,
@@ -77,8 +81,8 @@ impl<S: Storage> Log<S> {
             return Err(StorageError::Contract("the terms at the log's ends make no sense").into());
         }
         let mut commit_index = hard_state.commit_index;
-        // Snapshots contain only committed entries. A storage that installs a snapshot cannot raise a commit
-        // index that carries the marker of a witness.
+        // Snapshots contain only committed entries. A storage that installs a snapshot cannot raise
+        // a commit index that carries the marker of a witness.
         if is_of_witness {
             commit_index = commit_index.max(before_first.index);
         }
@@ -95,8 +99,8 @@ impl<S: Storage> Log<S> {
                 last_log: last,
             });
         }
-        // Applied entries are committed, even if the stored commit index is lower. This node may be the
-        // only one that still knows that they are committed.
+        // Applied entries are committed, even if the stored commit index is lower. This node may be
+        // the only one that still knows that they are committed.
         if applied.index > last_index && !unpersisted {
             return Err(StartError::AppliedBeyondLog {
                 applied,
@@ -166,16 +170,17 @@ impl<S: Storage> Log<S> {
         self.incoming.is_some()
     }
 
-    /// Returns whether the embedder must persist a snapshot before it can report `index` as applied. Entries
-    /// that it had received to apply before the snapshot arrived do not depend on the snapshot.
+    /// Returns whether the embedder must persist a snapshot before it can report `index` as
+    /// applied. Entries that it had received to apply before the snapshot arrived do not depend on
+    /// the snapshot.
     pub(crate) fn needs_unpersisted_snapshot(&self, index: LogIndex) -> bool {
         self.incoming
             .as_ref()
             .is_some_and(|incoming| incoming.forbids(index))
     }
 
-    /// Returns the term of the entry at `index`, or `None` if it was compacted or is after the end of the
-    /// log.
+    /// Returns the term of the entry at `index`, or `None` if it was compacted or is after the end
+    /// of the log.
     pub(crate) fn term(&self, index: LogIndex) -> Result<Option<Term>, StorageError> {
         if index == self.last.index {
             return Ok(Some(self.last.term));
@@ -218,8 +223,8 @@ impl<S: Storage> Log<S> {
             .map_or(LogId::ZERO, |term| LogId { term, index }))
     }
 
-    /// Returns the first of the leader's `entries` that differs from a committed entry at the same index. A
-    /// correct leader never sends such entries (Leader Completeness, Raft 5.4.3).
+    /// Returns the first of the leader's `entries` that differs from a committed entry at the same
+    /// index. A correct leader never sends such entries (Leader Completeness, Raft 5.4.3).
     pub(crate) fn conflict_with_committed(
         &self,
         entries: &Entries,
@@ -238,9 +243,10 @@ impl<S: Storage> Log<S> {
         Ok(None)
     }
 
-    /// Returns the last entry whose index and term are at most those of `limit`, or zero if it was compacted.
-    /// After a rejected append, the follower passes `prev_log`. The leader passes the follower's result, and
-    /// probes at its own result. So one rejection can skip a whole term (Raft 5.3).
+    /// Returns the last entry whose index and term are at most those of `limit`, or zero if it was
+    /// compacted. After a rejected append, the follower passes `prev_log`. The leader passes the
+    /// follower's result, and probes at its own result. So one rejection can skip a whole term
+    /// (Raft 5.3).
     pub(crate) fn latest_not_after(&self, limit: LogId) -> Result<LogId, StorageError> {
         let mut index = limit.index.min(self.last.index);
         loop {
@@ -252,8 +258,9 @@ impl<S: Storage> Log<S> {
         }
     }
 
-    /// Appends a proposal to the log of a leader, which never overwrites an entry (Leader Append-Only).
-    /// Allocates memory before it calls `proposal`, so the new entry is built in place and not copied.
+    /// Appends a proposal to the log of a leader, which never overwrites an entry (Leader
+    /// Append-Only). Allocates memory before it calls `proposal`, so the new entry is built in
+    /// place and not copied.
     pub(crate) fn append_proposal(
         &mut self,
         term: Term,
@@ -278,12 +285,12 @@ impl<S: Storage> Log<S> {
         self.tail.seal();
     }
 
-    /// Appends the leader's entries that this log does not contain yet, and leaves `entries` empty. The log
-    /// must contain the entry before `entries`.
+    /// Appends the leader's entries that this log does not contain yet, and leaves `entries` empty.
+    /// The log must contain the entry before `entries`.
     ///
-    /// If an entry in this log differs from the leader's entry at the same index, removes it and all later
-    /// entries, and returns the last index that remains. Otherwise removes nothing. Even entries after the end
-    /// of `entries` stay, because the leader's message can be old.
+    /// If an entry in this log differs from the leader's entry at the same index, removes it and
+    /// all later entries, and returns the last index that remains. Otherwise removes nothing. Even
+    /// entries after the end of `entries` stay, because the leader's message can be old.
     pub(crate) fn append_from_leader(
         &mut self,
         entries: &mut Entries,
@@ -359,7 +366,8 @@ impl<S: Storage> Log<S> {
         self.commit_index = self.commit_index.max(index);
     }
 
-    /// Returns whether there are entries or a snapshot to persist that the embedder has not received yet.
+    /// Returns whether there are entries or a snapshot to persist that the embedder has not
+    /// received yet.
     pub(crate) fn has_unpersisted(&self) -> bool {
         self.handed_out < self.last.index
             || self
@@ -368,21 +376,22 @@ impl<S: Storage> Log<S> {
                 .is_some_and(|incoming| !incoming.is_handed_out())
     }
 
-    /// Returns the snapshot that the embedder must persist and restore. Returns each snapshot only once.
+    /// Returns the snapshot that the embedder must persist and restore. Returns each snapshot only
+    /// once.
     pub(crate) fn take_snapshot(&mut self) -> Option<Box<Snapshot>> {
         let snapshot = self.incoming.as_mut()?.hand_out()?;
         let index = snapshot.last_included.index;
         self.applying = index;
-        // If the state machine was ahead of its log, the snapshot sets it back. Entries after the snapshot
-        // are applied again once it is restored.
+        // If the state machine was ahead of its log, the snapshot sets it back. Entries after the
+        // snapshot are applied again once it is restored.
         if self.last_applied > index {
             self.last_applied = index.previous();
         }
         Some(snapshot)
     }
 
-    /// Adds to `out` the entries that the embedder has not received to persist yet. Returns their last index,
-    /// or `None` if there are none.
+    /// Adds to `out` the entries that the embedder has not received to persist yet. Returns their
+    /// last index, or `None` if there are none.
     pub(crate) fn take_unpersisted(&mut self, out: &mut Vec<Entries>) -> Option<LogIndex> {
         if self.handed_out >= self.last.index {
             return None;
@@ -399,8 +408,8 @@ impl<S: Storage> Log<S> {
         self.incoming.take_if(|incoming| incoming.persisted(index));
     }
 
-    /// Returns whether a starting node can restore a snapshot that ends with `last_included`. The log must
-    /// contain this entry, and the entry must not be before `last_applied`.
+    /// Returns whether a starting node can restore a snapshot that ends with `last_included`. The
+    /// log must contain this entry, and the entry must not be before `last_applied`.
     pub(crate) fn restores(&self, last_included: LogId) -> Result<bool, StorageError> {
         Ok(last_included.index >= self.last_applied && self.holds(last_included)?)
     }
@@ -421,9 +430,10 @@ impl<S: Storage> Log<S> {
         self.tail.first() <= persisted.min(self.applying) || self.tail.bytes() > max_tail_bytes
     }
 
-    /// Removes each entry from memory if it is persisted, the embedder has received it to apply, and no peer
-    /// needs it (it is before `needed_from`). If more than `max_tail_bytes` remain, removes all persisted
-    /// entries. Does nothing while a snapshot from the leader is not durable yet.
+    /// Removes each entry from memory if it is persisted, the embedder has received it to apply,
+    /// and no peer needs it (it is before `needed_from`). If more than `max_tail_bytes` remain,
+    /// removes all persisted entries. Does nothing while a snapshot from the leader is not durable
+    /// yet.
     pub(crate) fn release(
         &mut self,
         persisted: LogIndex,
@@ -446,7 +456,8 @@ impl<S: Storage> Log<S> {
         self.tail.give_back_buffers();
     }
 
-    /// Returns the size of all uncommitted entries in bytes, or `None` if `Storage` cannot return them now.
+    /// Returns the size of all uncommitted entries in bytes, or `None` if `Storage` cannot return
+    /// them now.
     pub(crate) fn uncommitted_bytes(&self) -> Result<Option<u64>, StorageError> {
         let mut index = self.commit_index.next();
         let mut bytes = 0_u64;
@@ -476,7 +487,8 @@ impl<S: Storage> Log<S> {
         index.next().0 >= self.tail.first().0
     }
 
-    /// Returns whether the log still contains the entries after `index`. If so, the leader can send them.
+    /// Returns whether the log still contains the entries after `index`. If so, the leader can send
+    /// them.
     pub(crate) fn goes_on_from(&self, index: LogIndex) -> Result<bool, StorageError> {
         let is_there = self.goes_on_in_memory_from(index) || index >= self.compacted_through()?;
         Ok(is_there && self.term(index)?.is_some())

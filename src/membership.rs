@@ -1,8 +1,8 @@
 //! The members of a Raft group, and changes of the membership (Raft 6, Thesis 4).
 //!
-//! Owns [`Membership`], which is always valid, and [`ConfState`], the form in which a membership is stored
-//! and sent. Also computes the membership after a change. Knows nothing of logs, terms or roles.
-//! `raft/reconfigure.rs` decides when a change may be proposed and when it takes effect.
+//! Owns [`Membership`], which is always valid, and [`ConfState`], the form in which a membership is
+//! stored and sent. Also computes the membership after a change. Knows nothing of logs, terms or
+//! roles. `raft/reconfigure.rs` decides when a change may be proposed and when it takes effect.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -54,14 +54,15 @@ pub enum MemberChange {
     AddLearner(NodeId),
     /// Removes the node from the group.
     ///
-    /// After the leader has applied the change, it sends no more messages to the removed node. So the removed
-    /// node may never learn about its removal. Stop this node yourself when a remaining member has applied
-    /// the change. After a joint configuration, this is the change that leaves it.
+    /// After the leader has applied the change, it sends no more messages to the removed node. So
+    /// the removed node may never learn about its removal. Stop this node yourself when a remaining
+    /// member has applied the change. After a joint configuration, this is the change that leaves
+    /// it.
     Remove(NodeId),
     /// Changes no member. raft-rs encodes such a change as a change of node 0.
     ///
-    /// [`Transition::Auto`] counts the changes to decide whether a joint configuration is necessary. It counts
-    /// this one too.
+    /// [`Transition::Auto`] counts the changes to decide whether a joint configuration is
+    /// necessary. It counts this one too.
     Nothing,
 }
 
@@ -77,23 +78,26 @@ impl MemberChange {
     }
 }
 
-/// Whether a membership change goes through a joint configuration (Thesis 4.3), and how the group leaves it.
+/// Whether a membership change goes through a joint configuration (Thesis 4.3), and how the group
+/// leaves it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Transition {
     /// Applies a single change in one step. Several changes use a joint configuration, as with
     /// [`Transition::Implicit`].
     #[default]
     Auto,
-    /// Uses a joint configuration. The leader leaves it automatically after the change has been applied.
+    /// Uses a joint configuration. The leader leaves it automatically after the change has been
+    /// applied.
     Implicit,
-    /// Uses a joint configuration. The group stays in it until you propose [`MembershipChange::leave_joint`].
+    /// Uses a joint configuration. The group stays in it until you propose
+    /// [`MembershipChange::leave_joint`].
     Explicit,
 }
 
 /// The message type that raft-rs uses for a membership change: `ConfChange` or `ConfChangeV2`.
 ///
-/// The type has no influence on the protocol. A decoded change keeps its type, so it can be encoded in the
-/// same form again.
+/// The type has no influence on the protocol. A decoded change keeps its type, so it can be encoded
+/// in the same form again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ChangeForm {
     /// `ConfChange`, which changes one member and contains an id that the application has chosen.
@@ -109,8 +113,8 @@ pub enum ChangeForm {
 /// A change of the membership. It is the payload of a log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MembershipChange {
-    /// The changes of single members, which take effect together. An empty list with [`Transition::Auto`]
-    /// means that the group leaves its joint configuration.
+    /// The changes of single members, which take effect together. An empty list with
+    /// [`Transition::Auto`] means that the group leaves its joint configuration.
     pub changes: Vec<MemberChange>,
     /// Whether the change uses a joint configuration.
     pub transition: Transition,
@@ -151,8 +155,8 @@ impl MembershipChange {
         self.changes.len() as u64 * 16 + self.context.len() as u64
     }
 
-    /// Returns whether the leader leaves the joint configuration automatically, or `None` if the change is
-    /// applied in one step, without a joint configuration.
+    /// Returns whether the leader leaves the joint configuration automatically, or `None` if the
+    /// change is applied in one step, without a joint configuration.
     fn joint_auto_leave(&self) -> Option<bool> {
         match self.transition {
             Transition::Auto => (self.changes.len() > 1).then_some(true),
@@ -169,8 +173,8 @@ pub enum MembershipError {
     /// The configuration has no voter.
     #[error("the configuration has members, but no voter; keep at least one voter")]
     NoVoters,
-    /// A node is listed twice, or in two lists that exclude each other, for example as a voter and as a
-    /// learner.
+    /// A node is listed twice, or in two lists that exclude each other, for example as a voter and
+    /// as a learner.
     #[error("node {0} is in the configuration twice, or as both a voter and a learner")]
     Conflict(NodeId),
     /// `learners_next` contains a node that is not a voter of the old configuration.
@@ -179,14 +183,15 @@ pub enum MembershipError {
     /// `auto_leave` is set, but the configuration is not joint.
     #[error("auto_leave is set, but the configuration is not joint")]
     NothingToLeave,
-    /// A change was requested while the configuration is joint. Leave the joint configuration first.
+    /// A change was requested while the configuration is joint. Leave the joint configuration
+    /// first.
     #[error("the configuration is joint; leave it before the next change")]
     AlreadyJoint,
     /// The change is [`MembershipChange::leave_joint`], but the configuration is not joint.
     #[error("the configuration is not joint, so it cannot be left")]
     NotJoint,
-    /// The changes add or remove more than one voter, which is impossible in one step (Thesis 4.1). Use a
-    /// joint configuration: see [`Transition`].
+    /// The changes add or remove more than one voter, which is impossible in one step (Thesis 4.1).
+    /// Use a joint configuration: see [`Transition`].
     #[error("more than one voter would change in one step; use a joint configuration")]
     NeedsJoint,
 }
@@ -199,7 +204,8 @@ pub enum MembershipError {
 pub struct Membership {
     incoming: Vec<NodeId>,
     learners: Vec<NodeId>,
-    /// The old voters of a joint configuration. Boxed to save memory, because such configurations are rare.
+    /// The old voters of a joint configuration. Boxed to save memory, because such configurations
+    /// are rare.
     leaving: Option<Box<Leaving>>,
 }
 
@@ -212,13 +218,15 @@ struct Leaving {
 }
 
 impl Membership {
-    /// Returns the voters, ascending. In a joint configuration, returns the voters of the new configuration.
+    /// Returns the voters, ascending. In a joint configuration, returns the voters of the new
+    /// configuration.
     #[must_use]
     pub fn incoming(&self) -> &[NodeId] {
         &self.incoming
     }
 
-    /// Returns the voters of the old configuration, ascending. Empty if the configuration is not joint.
+    /// Returns the voters of the old configuration, ascending. Empty if the configuration is not
+    /// joint.
     #[must_use]
     #[inline]
     pub fn outgoing(&self) -> &[NodeId] {
@@ -233,8 +241,8 @@ impl Membership {
         &self.learners
     }
 
-    /// Returns the voters of the old configuration that become learners when the group leaves the joint
-    /// configuration, ascending.
+    /// Returns the voters of the old configuration that become learners when the group leaves the
+    /// joint configuration, ascending.
     #[must_use]
     pub fn learners_next(&self) -> &[NodeId] {
         self.leaving
@@ -242,8 +250,8 @@ impl Membership {
             .map_or(&[], |leaving| &leaving.learners_next)
     }
 
-    /// Returns whether the configuration is joint. In this case, a decision needs a majority of the old
-    /// voters and a majority of the new voters.
+    /// Returns whether the configuration is joint. In this case, a decision needs a majority of the
+    /// old voters and a majority of the new voters.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         self.leaving.is_some()
@@ -263,7 +271,8 @@ impl Membership {
         self.incoming.is_empty()
     }
 
-    /// Returns whether the node is a voter. In a joint configuration, includes the old and the new voters.
+    /// Returns whether the node is a voter. In a joint configuration, includes the old and the new
+    /// voters.
     #[must_use]
     #[inline]
     pub fn is_voter(&self, id: NodeId) -> bool {
@@ -288,15 +297,15 @@ impl Membership {
         )
     }
 
-    /// Returns all voters, ascending and without duplicates. In a joint configuration, includes the old and
-    /// the new voters.
+    /// Returns all voters, ascending and without duplicates. In a joint configuration, includes the
+    /// old and the new voters.
     #[must_use]
     pub fn voters(&self) -> Vec<NodeId> {
         sorted(self.incoming.iter().chain(self.outgoing()).copied())
     }
 
-    /// Returns the highest index that a quorum has acknowledged. `acknowledged` must return the last index
-    /// that the given voter has acknowledged.
+    /// Returns the highest index that a quorum has acknowledged. `acknowledged` must return the
+    /// last index that the given voter has acknowledged.
     ///
     /// Returns zero if there are no voters, because a node without a configuration commits nothing.
     #[must_use]
@@ -304,9 +313,9 @@ impl Membership {
         quorum::joint_index(&self.incoming, self.outgoing(), acknowledged).unwrap_or_default()
     }
 
-    /// Returns the highest index that a quorum has acknowledged, and that voters from at least two commit
-    /// groups have acknowledged. In a joint configuration, the old voters and the new voters must each meet
-    /// both conditions. See [`quorum::grouped_index`] for the special cases.
+    /// Returns the highest index that a quorum has acknowledged, and that voters from at least two
+    /// commit groups have acknowledged. In a joint configuration, the old voters and the new voters
+    /// must each meet both conditions. See [`quorum::grouped_index`] for the special cases.
     #[must_use]
     pub fn grouped_index(
         &self,
@@ -329,8 +338,8 @@ impl Membership {
         quorum::joint_vote(&self.incoming, self.outgoing(), |voter| tally.vote(voter))
     }
 
-    /// Returns whether a single voter can be a quorum. If not, the node needs the answer of a peer for every
-    /// decision.
+    /// Returns whether a single voter can be a quorum. If not, the node needs the answer of a peer
+    /// for every decision.
     #[must_use]
     #[inline]
     pub(crate) fn one_may_decide(&self) -> bool {
@@ -346,8 +355,9 @@ impl Membership {
 
     /// Returns the configuration that results when `change` is applied to this configuration.
     ///
-    /// Depending on the change, this method calls [`changed_in_one_step`](Self::changed_in_one_step),
-    /// [`entered_joint`](Self::entered_joint) or [`left_joint`](Self::left_joint).
+    /// Depending on the change, this method calls
+    /// [`changed_in_one_step`](Self::changed_in_one_step), [`entered_joint`](Self::entered_joint)
+    /// or [`left_joint`](Self::left_joint).
     ///
     /// # Errors
     ///
@@ -362,10 +372,11 @@ impl Membership {
         }
     }
 
-    /// Returns the configuration that results when all of these changes are applied in one step, without a
-    /// joint configuration.
+    /// Returns the configuration that results when all of these changes are applied in one step,
+    /// without a joint configuration.
     ///
-    /// Together, the changes can add or remove at most one voter (Thesis 4.1), and any number of learners.
+    /// Together, the changes can add or remove at most one voter (Thesis 4.1), and any number of
+    /// learners.
     ///
     /// # Errors
     ///
@@ -383,9 +394,9 @@ impl Membership {
         Ok(next)
     }
 
-    /// Returns the joint configuration that the group enters to apply these changes (Thesis 4.3). It combines
-    /// the current voters with the voters after the changes. `auto_leave` decides whether the leader leaves
-    /// the joint configuration automatically.
+    /// Returns the joint configuration that the group enters to apply these changes (Thesis 4.3).
+    /// It combines the current voters with the voters after the changes. `auto_leave` decides
+    /// whether the leader leaves the joint configuration automatically.
     ///
     /// # Errors
     ///
@@ -408,8 +419,8 @@ impl Membership {
         Self::try_from(&next)
     }
 
-    /// Returns the configuration after the group has left this joint configuration. It contains the voters of
-    /// the new configuration, the learners, and the old voters that become learners.
+    /// Returns the configuration after the group has left this joint configuration. It contains the
+    /// voters of the new configuration, the learners, and the old voters that become learners.
     ///
     /// # Errors
     ///
@@ -437,7 +448,8 @@ impl Membership {
         gone + come
     }
 
-    /// Returns the membership in the form in which it is stored and sent. All lists are in ascending order.
+    /// Returns the membership in the form in which it is stored and sent. All lists are in
+    /// ascending order.
     #[must_use]
     pub fn to_conf_state(&self) -> ConfState {
         ConfState {

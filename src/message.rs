@@ -1,12 +1,12 @@
-//! The messages that nodes send to each other. [`Message`] contains the sender, the receiver and the
-//! term, and [`Body`] has one variant for each kind of message.
+//! The messages that nodes send to each other. [`Message`] contains the sender, the receiver and
+//! the term, and [`Body`] has one variant for each kind of message.
 //!
-//! Owns the messages of the protocol, with the field names of the Raft paper. `almadia-proto` converts
-//! them to bytes, and the roles in `raft/` process them.
+//! Owns the messages of the protocol, with the field names of the Raft paper. `almadia-proto`
+//! converts them to bytes, and the roles in `raft/` process them.
 //!
-//! A node learns of local events through methods of [`RawNode`](crate::RawNode), not through messages,
-//! so no peer can trigger them. Examples are a request to campaign, and a report that a peer is
-//! unreachable or that a snapshot has arrived.
+//! A node learns of local events through methods of [`RawNode`](crate::RawNode), not through
+//! messages, so no peer can trigger them. Examples are a request to campaign, and a report that a
+//! peer is unreachable or that a snapshot has arrived.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -26,18 +26,18 @@ pub struct Message {
     pub from: NodeId,
     /// The current term of the sender. There are three exceptions:
     ///
-    /// * A pre-vote request contains the term of the planned election. The sender has not entered this
-    ///   term yet.
+    /// * A pre-vote request contains the term of the planned election. The sender has not entered
+    ///   this term yet.
     /// * An answer that grants a pre-vote contains the term of the request.
-    /// * [`Body::Propose`] and [`Body::ReadIndex`] contain zero, because the term of their sender does not
-    ///   matter.
+    /// * [`Body::Propose`] and [`Body::ReadIndex`] contain zero, because the term of their sender
+    ///   does not matter.
     pub term: Term,
     /// The content.
     pub body: Body,
 }
 
-/// The content of a [`Message`]. The enum is exhaustive: if a later version adds a kind of message, a
-/// `match` does not compile until it handles the new kind.
+/// The content of a [`Message`]. The enum is exhaustive: if a later version adds a kind of message,
+/// a `match` does not compile until it handles the new kind.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body {
     /// A candidate asks for a vote (Raft 5.2).
@@ -48,8 +48,8 @@ pub enum Body {
     PreVote(RequestVote),
     /// The answer to [`Body::PreVote`].
     PreVoteResponse(VoteResponse),
-    /// The leader sends entries or a new commit index, or looks for the last entry that both logs have
-    /// in common (Raft 5.3).
+    /// The leader sends entries or a new commit index, or looks for the last entry that both logs
+    /// have in common (Raft 5.3).
     AppendEntries(AppendEntries),
     /// The answer to [`Body::AppendEntries`] and [`Body::InstallSnapshot`].
     AppendEntriesResponse(AppendEntriesResponse),
@@ -57,8 +57,8 @@ pub enum Body {
     Heartbeat(Heartbeat),
     /// The answer to [`Body::Heartbeat`].
     HeartbeatResponse(HeartbeatResponse),
-    /// The leader sends a snapshot, because its log no longer contains the entries that the receiver needs
-    /// (Raft 7).
+    /// The leader sends a snapshot, because its log no longer contains the entries that the
+    /// receiver needs (Raft 7).
     ///
     /// Boxed, so that this rare and large kind does not increase the size of every message.
     InstallSnapshot(Box<Snapshot>),
@@ -66,8 +66,8 @@ pub enum Body {
     TimeoutNow,
     /// Proposals that a node forwards to the leader. Contains at least one proposal.
     Propose(Vec<Proposal>),
-    /// A read that a node forwards to the leader (Thesis 6.4). The leader's answer contains the same
-    /// token, which identifies the read.
+    /// A read that a node forwards to the leader (Thesis 6.4). The leader's answer contains the
+    /// same token, which identifies the read.
     ReadIndex(Token),
     /// The answer to [`Body::ReadIndex`].
     ReadIndexResponse(ReadIndexResponse),
@@ -87,8 +87,8 @@ pub struct RequestVote {
     pub commit: LogId,
     /// The election priority of the candidate.
     pub priority: i64,
-    /// Whether the leader itself has requested this election, as a part of a leader transfer. If so,
-    /// nodes can vote for the candidate although they have a live leader.
+    /// Whether the leader itself has requested this election, as a part of a leader transfer. If
+    /// so, nodes can vote for the candidate although they have a live leader.
     pub leadership_transfer: bool,
 }
 
@@ -99,8 +99,8 @@ pub enum VoteResponse {
     Granted,
     /// The voter refuses its vote.
     Refused {
-        /// The last entry that the voter knows to be committed. [`LogId::ZERO`] if the message does not
-        /// contain it.
+        /// The last entry that the voter knows to be committed. [`LogId::ZERO`] if the message does
+        /// not contain it.
         commit: LogId,
     },
 }
@@ -112,8 +112,8 @@ pub struct AppendEntries {
     pub prev_log: LogId,
     /// The commit index of the leader. It can be higher than the last entry of this message.
     pub leader_commit: LogIndex,
-    /// The entries. Empty if the message only looks for a common entry, or only contains a new commit
-    /// index.
+    /// The entries. Empty if the message only looks for a common entry, or only contains a new
+    /// commit index.
     pub entries: Entries,
 }
 
@@ -131,15 +131,16 @@ pub enum AppendEntriesResponse {
     Rejected {
         /// The index of the rejected `prev_log`.
         prev_index: LogIndex,
-        /// The last entry in the follower's log that can also be in the leader's log. Neither its index
-        /// nor its term is higher than that of `prev_log`. The leader starts at this entry and searches
-        /// backward for the last common entry. [`LogId::ZERO`] if the follower has no such entry.
+        /// The last entry in the follower's log that can also be in the leader's log. Neither its
+        /// index nor its term is higher than that of `prev_log`. The leader starts at this entry
+        /// and searches backward for the last common entry. [`LogId::ZERO`] if the follower has no
+        /// such entry.
         hint: LogId,
         /// The commit index of the follower. Zero if the message does not contain it.
         commit_index: LogIndex,
     },
-    /// The follower requests a snapshot, because its state may be lost or damaged, or because it has just
-    /// joined the group.
+    /// The follower requests a snapshot, because its state may be lost or damaged, or because it
+    /// has just joined the group.
     SnapshotRequested {
         /// The last entry of the follower's log.
         last_log: LogId,
@@ -148,8 +149,8 @@ pub enum AppendEntriesResponse {
         /// The index of an entry that the snapshot must contain. The snapshot can also end later.
         request_index: LogIndex,
     },
-    /// The receiver rejects the message, because the receiver is already in a later term (Raft 5.1).
-    /// [`Message::term`] contains the later term.
+    /// The receiver rejects the message, because the receiver is already in a later term (Raft
+    /// 5.1). [`Message::term`] contains the later term.
     TermOutdated,
 }
 
@@ -166,12 +167,12 @@ pub enum Token {
     Bytes(Bytes),
 }
 
-/// The content of a heartbeat. In the Raft paper, a heartbeat is an empty AppendEntries. Here, it is a
-/// separate message that contains no log position (Deviation D2).
+/// The content of a heartbeat. In the Raft paper, a heartbeat is an empty AppendEntries. Here, it
+/// is a separate message that contains no log position (Deviation D2).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Heartbeat {
-    /// The commit index of the leader, but at most the last index that the receiver has acknowledged.
-    /// Both logs are known to be equal only up to the acknowledged index.
+    /// The commit index of the leader, but at most the last index that the receiver has
+    /// acknowledged. Both logs are known to be equal only up to the acknowledged index.
     pub leader_commit: LogIndex,
     /// The token that the receiver returns in its answer. If a quorum returns the token, the leader
     /// knows that it was still the leader when it sent the heartbeat.
@@ -187,8 +188,8 @@ pub struct HeartbeatResponse {
     pub token: Token,
 }
 
-/// A command or membership change that a node forwards to the leader. The leader assigns a term and an
-/// index to it.
+/// A command or membership change that a node forwards to the leader. The leader assigns a term and
+/// an index to it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposal {
     /// The payload of the new entry.
@@ -198,8 +199,8 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Returns the size of the entry that the leader creates from this proposal, in bytes. The limits
-    /// in [`Config`](crate::Config) apply to this size.
+    /// Returns the size of the entry that the leader creates from this proposal, in bytes. The
+    /// limits in [`Config`](crate::Config) apply to this size.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         Entry::size_bytes_of(&self.payload, &self.context)

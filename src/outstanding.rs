@@ -1,8 +1,9 @@
-//! The sizes of log chunks that wait for an acknowledgement from a peer, the state machine or a quorum.
+//! The sizes of log chunks that wait for an acknowledgement from a peer, the state machine or a
+//! quorum.
 //!
-//! A chunk is a number of consecutive entries, for example those in one message. This module owns the
-//! last index and the size of each chunk, and the sum of the sizes. It does not know the entries, and
-//! callers compare the sum with their limits.
+//! A chunk is a number of consecutive entries, for example those in one message. This module owns
+//! the last index and the size of each chunk, and the sum of the sizes. It does not know the
+//! entries, and callers compare the sum with their limits.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -15,8 +16,8 @@ use crate::types::LogIndex;
 /// The chunks of a log that wait for an acknowledgement, oldest first.
 #[derive(Clone, Default)]
 pub(crate) struct Outstanding {
-    /// The last index of the newest chunk, or zero if no chunk waits. The newest chunk is stored here
-    /// and not in the queue, because usually it is the only one.
+    /// The last index of the newest chunk, or zero if no chunk waits. The newest chunk is stored
+    /// here and not in the queue, because usually it is the only one.
     newest: LogIndex,
     /// The bytes of the newest chunk.
     newest_bytes: u64,

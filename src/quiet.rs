@@ -1,7 +1,7 @@
 //! Facts that let an idle node skip unnecessary work.
 //!
-//! Owns two facts: for how many ticks the node only has to advance its clock, and whether `ready` and
-//! `drive` would find any work. `raw_node.rs` calculates them.
+//! Owns two facts: for how many ticks the node only has to advance its clock, and whether `ready`
+//! and `drive` would find any work. `raw_node.rs` calculates them.
 
 use core::fmt;
 use core::hash::{Hash, Hasher};
@@ -29,9 +29,9 @@ impl Quiet {
         since_last_tick: false,
     };
 
-    /// Returns the facts after an input that caused no work. Keeps `peers_served` and `has_no_ready`,
-    /// because they are still valid. Resets `until` and `since_last_tick`, so the next tick checks for
-    /// work again.
+    /// Returns the facts after an input that caused no work. Keeps `peers_served` and
+    /// `has_no_ready`, because they are still valid. Resets `until` and `since_last_tick`, so the
+    /// next tick checks for work again.
     pub(crate) const fn interrupted(self) -> Self {
         Self {
             until: 0,

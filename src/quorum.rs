@@ -1,12 +1,12 @@
 //! Computes the decisions of a majority of voters, also in a joint configuration.
 //!
-//! Owns the answers to two questions. Up to which index has a quorum acknowledged the log? Is an election
-//! won, lost or undecided? Knows nothing of nodes, roles, logs or membership changes. The functions receive
-//! the voters as slices of ids.
+//! Owns the answers to two questions. Up to which index has a quorum acknowledged the log? Is an
+//! election won, lost or undecided? Knows nothing of nodes, roles, logs or membership changes. The
+//! functions receive the voters as slices of ids.
 //!
-//! In a joint configuration (Thesis 4.3), a majority of the new voters (`incoming`) and a majority of the
-//! old voters (`outgoing`) must agree. An empty list of voters agrees to everything. So a configuration
-//! that is not joint is the same as a joint one without old voters.
+//! In a joint configuration (Thesis 4.3), a majority of the new voters (`incoming`) and a majority
+//! of the old voters (`outgoing`) must agree. An empty list of voters agrees to everything. So a
+//! configuration that is not joint is the same as a joint one without old voters.
 
 use alloc::vec::Vec;
 use core::num::NonZeroU64;
@@ -36,8 +36,8 @@ const ON_STACK: usize = 16;
 /// Up to this number of voters, it is faster to compare every pair of indexes than to sort them.
 const FEW: usize = 7;
 
-/// Returns the largest index that a majority of the voters has reached. `indexes` contains one index for
-/// each voter.
+/// Returns the largest index that a majority of the voters has reached. `indexes` contains one
+/// index for each voter.
 fn largest_of_majority(indexes: &[LogIndex]) -> Option<LogIndex> {
     let needed = majority(indexes.len());
     let is_reached = |index: &&LogIndex| {
@@ -47,8 +47,8 @@ fn largest_of_majority(indexes: &[LogIndex]) -> Option<LogIndex> {
     indexes.iter().filter(is_reached).max().copied()
 }
 
-/// Returns the highest index that a majority of `voters` has acknowledged. `acknowledged` must return the
-/// last index that the given voter has acknowledged.
+/// Returns the highest index that a majority of `voters` has acknowledged. `acknowledged` must
+/// return the last index that the given voter has acknowledged.
 ///
 /// Returns `None` if there are no voters, because an empty list of voters agrees to any index.
 #[must_use]
@@ -93,8 +93,8 @@ fn majority_index_of_many(
     Some(index)
 }
 
-/// Returns the highest index that a majority of `incoming` and a majority of `outgoing` have acknowledged.
-/// Returns `None` if both lists of voters are empty.
+/// Returns the highest index that a majority of `incoming` and a majority of `outgoing` have
+/// acknowledged. Returns `None` if both lists of voters are empty.
 #[must_use]
 pub fn joint_index(
     incoming: &[NodeId],
@@ -118,12 +118,12 @@ pub struct GroupedIndex {
     pub spans_groups: bool,
 }
 
-/// Returns the highest index that meets two conditions: a majority of `voters` has acknowledged it, and
-/// voters from at least two groups have acknowledged it. A group is a set of nodes that can fail
-/// together, for example a zone. Returns `None` if there are no voters.
+/// Returns the highest index that meets two conditions: a majority of `voters` has acknowledged it,
+/// and voters from at least two groups have acknowledged it. A group is a set of nodes that can
+/// fail together, for example a zone. Returns `None` if there are no voters.
 ///
-/// If the voters belong to fewer than two groups, the second condition cannot be met. Then one of these
-/// rules applies instead:
+/// If the voters belong to fewer than two groups, the second condition cannot be met. Then one of
+/// these rules applies instead:
 ///
 /// * If all voters belong to the same group, a majority is sufficient.
 /// * If some or all voters belong to no group, all voters must have acknowledged the index.
@@ -185,7 +185,8 @@ impl CommitGroups {
     }
 }
 
-/// Returns whether `agrees` is true for a majority of `voters`. Returns true if there are no voters.
+/// Returns whether `agrees` is true for a majority of `voters`. Returns true if there are no
+/// voters.
 #[must_use]
 pub fn majority_agrees(voters: &[NodeId], agrees: impl Fn(NodeId) -> bool) -> bool {
     if voters.is_empty() {
@@ -197,8 +198,8 @@ pub fn majority_agrees(voters: &[NodeId], agrees: impl Fn(NodeId) -> bool) -> bo
     agreeing.take(needed).count() == needed
 }
 
-/// Returns the result of an election among `voters`. `vote` must return the vote of the given voter, or
-/// `None` if this voter has not voted. If there are no voters, the election is won.
+/// Returns the result of an election among `voters`. `vote` must return the vote of the given
+/// voter, or `None` if this voter has not voted. If there are no voters, the election is won.
 #[must_use]
 pub fn majority_vote(voters: &[NodeId], vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     if voters.is_empty() {
@@ -247,7 +248,8 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Records a vote. Only the first vote of each voter counts, so a duplicate message changes nothing.
+    /// Records a vote. Only the first vote of each voter counts, so a duplicate message changes
+    /// nothing.
     pub fn record(&mut self, voter: NodeId, granted: bool) {
         if let Err(position) = self.votes.binary_search_by_key(&voter, |&(id, _)| id) {
             self.votes.insert(position, (voter, granted));

@@ -1,8 +1,10 @@
-//! The Raft protocol of one node: the state that all roles share, the current role, and every change of role.
+//! The Raft protocol of one node: the state that all roles share, the current role, and every
+//! change of role.
 //!
-//! Owns the order in which a message is processed. First, `validation.rs` validates it. Then its term is compared
-//! with the node's term (Raft 5.1). Then the code of the current role handles it. Finally, the role may
-//! change. Each role handles its messages in its own file, in one `match`. Only this file assigns the role.
+//! Owns the order in which a message is processed. First, `validation.rs` validates it. Then its
+//! term is compared with the node's term (Raft 5.1). Then the code of the current role handles it.
+//! Finally, the role may change. Each role handles its messages in its own file, in one `match`.
+//! Only this file assigns the role.
 
 mod acknowledge;
 mod adapter;
@@ -57,8 +59,8 @@ pub(crate) struct Raft<S> {
     pub(crate) role: Role,
 }
 
-/// The role of the node, and the state that only this role needs. When the role changes, this state is
-/// dropped.
+/// The role of the node, and the state that only this role needs. When the role changes, this state
+/// is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Role {
     Follower(Follower),
@@ -78,8 +80,8 @@ impl Role {
     }
 }
 
-/// The change of role that follows from a message or a tick. The code of a role returns it, and `raft.rs`
-/// carries it out.
+/// The change of role that follows from a message or a tick. The code of a role returns it, and
+/// `raft.rs` carries it out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     Stay,
@@ -91,7 +93,8 @@ enum Next {
     StepDown,
     /// Start an election, because the election timeout has passed.
     Campaign,
-    /// Start an election at once, because the leader has chosen this node as its successor (Thesis 3.10).
+    /// Start an election at once, because the leader has chosen this node as its successor (Thesis
+    /// 3.10).
     TakeOver,
     /// Start the election, because this node has won the pre-vote.
     StandForElection,
@@ -122,8 +125,8 @@ impl<S: Storage> Raft<S> {
 
     // --- Inputs ---
 
-    /// Processes a message from a peer. Takes entries, proposals and tokens out of the message instead of
-    /// copying them.
+    /// Processes a message from a peer. Takes entries, proposals and tokens out of the message
+    /// instead of copying them.
     pub(crate) fn step(&mut self, message: &mut Message) -> Result<FastPath, StepError> {
         self.core.check_running()?;
         match self.step_fast_path(message) {
@@ -166,8 +169,8 @@ impl<S: Storage> Raft<S> {
             ref mut body,
             ..
         } = message;
-        // The term of a request to the leader does not matter. (raft-rs forwards a transfer request with a
-        // term.)
+        // The term of a request to the leader does not matter. (raft-rs forwards a transfer request
+        // with a term.)
         let is_request_to_leader = matches!(
             body,
             Body::Propose(_) | Body::ReadIndex(_) | Body::TransferLeader { .. }
@@ -178,8 +181,8 @@ impl<S: Storage> Raft<S> {
                     self.answer_outdated(from, body)?;
                     false
                 }
-                // A granted pre-vote contains the term of the planned election. This node is already in
-                // that term, so the pre-vote is outdated.
+                // A granted pre-vote contains the term of the planned election. This node is
+                // already in that term, so the pre-vote is outdated.
                 Ordering::Equal => !matches!(body, Body::PreVoteResponse(VoteResponse::Granted)),
                 Ordering::Greater => self.receive_later_term(from, term, body)?,
             };
@@ -190,8 +193,8 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Processes a message of a later term. Most kinds of message make this node enter that term (Raft 5.1).
-    /// Returns whether the role must handle the message.
+    /// Processes a message of a later term. Most kinds of message make this node enter that term
+    /// (Raft 5.1). Returns whether the role must handle the message.
     fn receive_later_term(
         &mut self,
         from: NodeId,
@@ -240,16 +243,16 @@ impl<S: Storage> Raft<S> {
             && (self.protects_leader_from(candidate) || self.is_busy_voting())
     }
 
-    /// Returns whether this node ignores a vote request from `candidate`, because it has a live leader or is
-    /// the leader itself.
+    /// Returns whether this node ignores a vote request from `candidate`, because it has a live
+    /// leader or is the leader itself.
     ///
-    /// This rule requires `check_quorum`. Without `check_quorum`, a leader that has lost its quorum never
-    /// steps down. A single follower that still hears from this leader could then prevent the election of a
-    /// new one.
+    /// This rule requires `check_quorum`. Without `check_quorum`, a leader that has lost its quorum
+    /// never steps down. A single follower that still hears from this leader could then prevent the
+    /// election of a new one.
     ///
-    /// If `candidate` is the leader that this node follows, it no longer leads. So this node does not ignore
-    /// its request (Deviation D8). But while a lease of any leader may be valid, this node ignores all
-    /// candidates, even its own leader.
+    /// If `candidate` is the leader that this node follows, it no longer leads. So this node does
+    /// not ignore its request (Deviation D8). But while a lease of any leader may be valid, this
+    /// node ignores all candidates, even its own leader.
     fn protects_leader_from(&self, candidate: NodeId) -> bool {
         if self.core.lease_ticks_left() > 0 {
             return true;
@@ -308,7 +311,8 @@ impl<S: Storage> Raft<S> {
         Ok(self.transition(next)?)
     }
 
-    /// Makes this node a follower of the leader that has sent this message. Then processes the message.
+    /// Makes this node a follower of the leader that has sent this message. Then processes the
+    /// message.
     fn follow(&mut self, leader: NodeId, body: &mut Body) -> Result<(), StepError> {
         self.become_follower(self.core.current_term, Some(leader));
         self.dispatch(leader, body)
@@ -355,8 +359,9 @@ impl<S: Storage> Raft<S> {
             Next::Campaign => match self.campaign_after_timeout() {
                 Ok(()) => Ok(()),
                 Err(CampaignError::Halted(halted)) => Err(halted.error),
-                // This node must not campaign now, and tries again after the next timeout. It also forgets
-                // its leader, which was silent for an election timeout: candidates may need this node's vote.
+                // This node must not campaign now, and tries again after the next timeout. It also
+                // forgets its leader, which was silent for an election timeout: candidates may need
+                // this node's vote.
                 Err(refusal) => {
                     self.core.emit(&Event::CampaignRefused(&refusal));
                     self.become_follower(self.core.current_term, None);
@@ -389,7 +394,8 @@ impl<S: Storage> Raft<S> {
         kind: ElectionKind,
         pending_changes: Option<Box<PendingChanges>>,
     ) -> Result<(), CampaignError> {
-        // The voters would ignore a lease that they have confirmed, even if this node has confirmed none.
+        // The voters would ignore a lease that they have confirmed, even if this node has confirmed
+        // none.
         if kind == ElectionKind::Forced && self.core.config.lease_reads {
             return Err(CampaignError::ForcedWithLeases);
         }
@@ -406,11 +412,12 @@ impl<S: Storage> Raft<S> {
         result.map_err(|error| CampaignError::Halted(Halted { error }))
     }
 
-    /// Starts an election at once, because the leader has chosen this node as its successor (Thesis 3.10). No
-    /// pre-votes are necessary. Ignores the lease of the old leader, because that leader has already ended
-    /// its lease.
+    /// Starts an election at once, because the leader has chosen this node as its successor (Thesis
+    /// 3.10). No pre-votes are necessary. Ignores the lease of the old leader, because that leader
+    /// has already ended its lease.
     ///
-    /// If this node must first apply a membership change or restore a snapshot, it campaigns afterwards.
+    /// If this node must first apply a membership change or restore a snapshot, it campaigns
+    /// afterwards.
     fn take_over(&mut self) -> Result<(), StorageError> {
         match self.plan_campaign() {
             Ok(pending_changes) => {
@@ -433,8 +440,8 @@ impl<S: Storage> Raft<S> {
 
     /// Returns an error if this node must not start an election now.
     ///
-    /// For example, a node must have applied the latest committed membership change. Otherwise it does not
-    /// know the current voters (Thesis 4.1).
+    /// For example, a node must have applied the latest committed membership change. Otherwise it
+    /// does not know the current voters (Thesis 4.1).
     fn check_may_campaign(&self) -> Result<(), CampaignError> {
         if matches!(self.role, Role::Leader(_)) {
             return Err(CampaignError::AlreadyLeader);
@@ -466,9 +473,9 @@ impl<S: Storage> Raft<S> {
     /// Becomes a follower. A vote is valid for a whole term, so the node keeps its vote if the term
     /// does not change (Raft 5.2).
     ///
-    /// A message of a later term restarts the election timeout only if it comes from the new leader (Raft
-    /// 5.2). Otherwise a node with a short timeout and a short log could start new terms again and again. It
-    /// would never win, and the timeouts of the other nodes would never expire.
+    /// A message of a later term restarts the election timeout only if it comes from the new leader
+    /// (Raft 5.2). Otherwise a node with a short timeout and a short log could start new terms
+    /// again and again. It would never win, and the timeouts of the other nodes would never expire.
     fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(term >= self.core.current_term, "the term must not decrease");
         let in_new_term = term > self.core.current_term;
@@ -510,17 +517,23 @@ impl<S: Storage> Raft<S> {
 
     /// Becomes the leader of the current term, after a quorum has voted for this node (Raft 5.2).
     fn become_leader(&mut self) -> Result<(), StorageError> {
-        // Otherwise the node could forget its vote in a crash, and elect a second leader of this term.
+        // Otherwise the node could forget its vote in a crash, and elect a second leader of this
+        // term.
         assert!(
             self.core.vote_is_durable(),
             "a leader's own vote must be durable"
         );
-        // Prompt votes show that the disks are fast, so the timeouts return to their usual length (Deviation D14).
+        // Prompt votes show that the disks are fast, so the timeouts return to their usual length
+        // (Deviation D14).
         let election_ticks = self.core.election_elapsed;
-        self.core.adaptive_timeout.begin_to_lead(election_ticks, &self.core.config);
-        // The group has a leader now. From here on, the clock measures the time until the first quorum check.
+        self.core
+            .adaptive_timeout
+            .begin_to_lead(election_ticks, &self.core.config);
+        // The group has a leader now. From here on, the clock measures the time until the first
+        // quorum check.
         self.core.heard_from_leader();
-        // Only a campaign needs the search for uncommitted membership changes. Its result stays in `pending_changes`, and limits what this leader commits.
+        // Only a campaign needs the search for uncommitted membership changes. Its result stays in
+        // `pending_changes`, and limits what this leader commits.
         self.core.change_search = None;
         // Only a leader sends snapshots, so no node could answer a request of this one.
         self.core.snapshot_request = SnapshotRequest::None;
@@ -532,7 +545,8 @@ impl<S: Storage> Raft<S> {
         // The node has already entered this term as a candidate.
         let in_new_term = false;
         self.set_role(Role::Leader(Box::new(leader)), in_new_term);
-        // A caller may wait on this node for the result of a leadership transfer, which any new leader decides.
+        // A caller may wait on this node for the result of a leadership transfer, which any new
+        // leader decides.
         let id = self.core.id();
         self.core.settle_transfer(id);
         Ok(())

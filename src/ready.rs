@@ -16,8 +16,8 @@ use crate::error::{ReadDropped, TransferOutcome};
 use crate::message::{Body, Message};
 use crate::types::{HardState, LogIndex};
 
-/// One batch of work. If you ignore a part of it, you lose data. [`parts`](Self::parts) lets the compiler
-/// check that you handle every part.
+/// One batch of work. If you ignore a part of it, you lose data. [`parts`](Self::parts) lets the
+/// compiler check that you handle every part.
 ///
 /// A program that waits for each write need not process a `Ready` itself. It can call
 /// [`RawNode::drive`](crate::RawNode::drive), which does all of this work in the right order.
@@ -137,35 +137,37 @@ use crate::types::{HardState, LogIndex};
 #[derive(Debug)]
 #[must_use = "a `Ready` contains work that you must do; if you drop it, the node can lose data"]
 pub struct Ready {
-    /// The number of this batch. [`RawNode::persisted`](crate::RawNode::persisted) uses it to acknowledge
-    /// this batch and all earlier ones.
+    /// The number of this batch. [`RawNode::persisted`](crate::RawNode::persisted) uses it to
+    /// acknowledge this batch and all earlier ones.
     pub number: u64,
     /// Messages to send immediately, in this order.
     pub messages: Vec<Message>,
     /// A snapshot from the leader. Replaces the stored log and, when this write is durable, the
     /// state of the state machine.
     pub snapshot: Option<Box<Snapshot>>,
-    /// Entries to write to the log, as runs of consecutive entries. They replace the existing entries from
-    /// the first new index on.
+    /// Entries to write to the log, as runs of consecutive entries. They replace the existing
+    /// entries from the first new index on.
     pub entries: Vec<Entries>,
-    /// The hard state to store, if it has changed. Before a membership change is applied, the node can also
-    /// repeat it with [`must_sync`](Self::must_sync).
+    /// The hard state to store, if it has changed. Before a membership change is applied, the node
+    /// can also repeat it with [`must_sync`](Self::must_sync).
     pub hard_state: Option<HardState>,
     /// Whether the write needs an fsync.
     ///
-    /// If `false`, the write changes at most the commit index. A crash is allowed to undo such a write,
-    /// unless a later write is durable.
+    /// If `false`, the write changes at most the commit index. A crash is allowed to undo such a
+    /// write, unless a later write is durable.
     ///
-    /// Even if no fsync is needed, keep the old hard state on the disk until the new one is durable. The
-    /// hard state also contains the vote, which must survive every crash.
+    /// Even if no fsync is needed, keep the old hard state on the disk until the new one is
+    /// durable. The hard state also contains the vote, which must survive every crash.
     pub must_sync: bool,
     /// Messages to send when the writes of this `Ready` and of all earlier ones are durable.
     pub messages_after_persist: Vec<Message>,
     /// Entries to apply in order, as runs of consecutive entries. They need not wait for any write.
     /// Empty if there is a `snapshot`.
     pub committed_entries: Vec<Entries>,
-    /// The results of reads that were requested by [`RawNode::read_index`](crate::RawNode::read_index) or
-    /// [`RawNode::lease_read`](crate::RawNode::lease_read), in the order in which they became available.
+    /// The results of reads that were requested by
+    /// [`RawNode::read_index`](crate::RawNode::read_index) or
+    /// [`RawNode::lease_read`](crate::RawNode::lease_read), in the order in which they became
+    /// available.
     pub read_states: Vec<ReadState>,
     /// The results of transfers that were requested by
     /// [`RawNode::transfer_leader`](crate::RawNode::transfer_leader).
@@ -173,12 +175,12 @@ pub struct Ready {
     /// A peer needs a snapshot that contains at least the entry at this index, and
     /// [`Storage::snapshot`](crate::Storage::snapshot) has none.
     ///
-    /// Create a snapshot of the applied state, and make it available through that method. The node asks
-    /// the storage again when the peer answers a heartbeat. So you can ignore the request while the
-    /// stored log lacks the last applied entry, or while you write a received snapshot.
+    /// Create a snapshot of the applied state, and make it available through that method. The node
+    /// asks the storage again when the peer answers a heartbeat. So you can ignore the request
+    /// while the stored log lacks the last applied entry, or while you write a received snapshot.
     pub snapshot_wanted: Option<LogIndex>,
-    /// The index that the state machine reaches when `committed_entries` are applied or `snapshot` is
-    /// restored. `None` if this batch contains neither.
+    /// The index that the state machine reaches when `committed_entries` are applied or `snapshot`
+    /// is restored. `None` if this batch contains neither.
     pub(crate) applies_to: Option<LogIndex>,
     /// Whether the embedder had unfinished work from earlier batches when this batch was created.
     pub(crate) is_ahead: bool,
@@ -188,10 +190,11 @@ pub struct Ready {
 
 /// A value that identifies the node that created a `Ready`. Clones of a node have the same value.
 ///
-/// The node id is not sufficient: on a host with many groups, the nodes of all groups may have the same id.
+/// The node id is not sufficient: on a host with many groups, the nodes of all groups may have the
+/// same id.
 ///
-/// The value does not affect the behavior of a node. So comparisons of nodes must ignore it, and `==`
-/// returns `true` for any two values. To check whether two values belong to the same node, use
+/// The value does not affect the behavior of a node. So comparisons of nodes must ignore it, and
+/// `==` returns `true` for any two values. To check whether two values belong to the same node, use
 /// [`is_same`](Self::is_same).
 #[derive(Clone, Copy)]
 pub(crate) struct Origin(usize);
@@ -227,11 +230,11 @@ impl Hash for Origin {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
-/// All parts of a [`Ready`], as [`Ready::parts`] returns them. You can move the parts out, or change them in
-/// place.
+/// All parts of a [`Ready`], as [`Ready::parts`] returns them. You can move the parts out, or
+/// change them in place.
 ///
-/// This struct has no private fields. If a later release adds a part, a pattern that names every field does
-/// not compile any more, so you cannot overlook the new part.
+/// This struct has no private fields. If a later release adds a part, a pattern that names every
+/// field does not compile any more, so you cannot overlook the new part.
 #[derive(Debug)]
 #[allow(
     missing_docs,
@@ -260,21 +263,21 @@ pub struct ReadState {
     /// The context that was passed to [`RawNode::read_index`](crate::RawNode::read_index) or
     /// [`RawNode::lease_read`](crate::RawNode::lease_read).
     pub context: Bytes,
-    /// The index that the state machine must have applied before it serves the read, or the reason why the
-    /// read was dropped.
+    /// The index that the state machine must have applied before it serves the read, or the reason
+    /// why the read was dropped.
     pub outcome: Result<LogIndex, ReadDropped>,
 }
 
 impl Ready {
-    /// Returns the index to report to [`RawNode::applied`](crate::RawNode::applied) when this batch is
-    /// applied. `None` if there is nothing to apply.
+    /// Returns the index to report to [`RawNode::applied`](crate::RawNode::applied) when this batch
+    /// is applied. `None` if there is nothing to apply.
     #[must_use]
     pub const fn applies_to(&self) -> Option<LogIndex> {
         self.applies_to
     }
 
-    /// Returns all parts. A pattern that names every part lets the compiler check that you handle all of
-    /// them:
+    /// Returns all parts. A pattern that names every part lets the compiler check that you handle
+    /// all of them:
     ///
     /// ```
     /// # use almadia::{Config, MemStorage, NodeId, RawNode, ReadyParts};
@@ -345,8 +348,8 @@ impl Ready {
         Box::new(Self::empty(origin))
     }
 
-    /// Returns whether this `Ready` contains messages, results of reads or transfers, or a request for a
-    /// snapshot. The node can add this content before the embedder requests the `Ready`.
+    /// Returns whether this `Ready` contains messages, results of reads or transfers, or a request
+    /// for a snapshot. The node can add this content before the embedder requests the `Ready`.
     fn holds_anything(&self) -> bool {
         // Usually all of them are empty. Then a single comparison is enough.
         let lengths = self.messages.len()
@@ -359,8 +362,8 @@ impl Ready {
 
     /// Removes the vote requests and pre-vote requests of earlier elections.
     ///
-    /// Otherwise, a node that receives many ticks at once would send the requests of every election that has
-    /// timed out in the meantime.
+    /// Otherwise, a node that receives many ticks at once would send the requests of every election
+    /// that has timed out in the meantime.
     pub(crate) fn withdraw_vote_requests(&mut self) {
         let stays =
             |message: &Message| !matches!(message.body, Body::PreVote(_) | Body::RequestVote(_));
@@ -373,7 +376,8 @@ impl Ready {
         !self.must_sync && self.hard_state.is_none() && self.applies_to.is_none()
     }
 
-    /// Removes all content that the embedder has not taken out, so that the node can use this batch again.
+    /// Removes all content that the embedder has not taken out, so that the node can use this batch
+    /// again.
     #[inline]
     fn clear(&mut self) {
         self.must_sync = false;
@@ -391,8 +395,8 @@ impl Ready {
             self.transfer_outcomes.clear();
             self.snapshot_wanted = None;
         }
-        // The result is at least as large as the largest capacity. Usually all capacities are small.
-        // Then a single comparison is enough.
+        // The result is at least as large as the largest capacity. Usually all capacities are
+        // small. Then a single comparison is enough.
         let capacities = self.messages.capacity()
             | self.messages_after_persist.capacity()
             | self.entries.capacity()
@@ -415,11 +419,12 @@ impl Ready {
     }
 }
 
-/// The next `Ready`, to which the node adds content until the embedder requests it. When the embedder
-/// returns a `Ready`, the node empties it and uses it again. So a steady load allocates no memory for it.
+/// The next `Ready`, to which the node adds content until the embedder requests it. When the
+/// embedder returns a `Ready`, the node empties it and uses it again. So a steady load allocates no
+/// memory for it.
 ///
-/// Comparisons and the debug output of a node use only the content of the next `Ready`, not its unused
-/// memory.
+/// Comparisons and the debug output of a node use only the content of the next `Ready`, not its
+/// unused memory.
 #[derive(Default)]
 pub(crate) struct NextReady(Option<Box<Ready>>);
 
@@ -482,8 +487,8 @@ impl NextReady {
     }
 }
 
-/// The parts of the next `Ready` that the node can fill before the embedder requests it: messages, results
-/// of reads and transfers, and the request for a snapshot.
+/// The parts of the next `Ready` that the node can fill before the embedder requests it: messages,
+/// results of reads and transfers, and the request for a snapshot.
 type Content<'a> = (
     [&'a [Message]; 2],
     &'a [ReadState],

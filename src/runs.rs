@@ -1,9 +1,9 @@
-//! Entries in memory, grouped into runs. A run is a batch of consecutive entries that several owners
-//! can share without a copy.
+//! Entries in memory, grouped into runs. A run is a batch of consecutive entries that several
+//! owners can share without a copy.
 //!
-//! Owns the runs of a part of a log. The log keeps its latest entries in this form, and `MemStorage`
-//! keeps all its entries in it. This module does not know which entries are committed, persisted or no
-//! longer needed: the callers decide this.
+//! Owns the runs of a part of a log. The log keeps its latest entries in this form, and
+//! `MemStorage` keeps all its entries in it. This module does not know which entries are committed,
+//! persisted or no longer needed: the callers decide this.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -40,8 +40,8 @@ impl Run {
         self.entries.part_within(begin, end, max_bytes)
     }
 
-    /// Returns the position of this index in the run. For an index before the run, returns 0. For an
-    /// index after the run, returns the length of the run.
+    /// Returns the position of this index in the run. For an index before the run, returns 0. For
+    /// an index after the run, returns the length of the run.
     fn offset(&self, index: LogIndex) -> usize {
         usize::try_from(index.since(self.first))
             .unwrap_or(usize::MAX)
@@ -53,8 +53,8 @@ impl Run {
 /// including, `next`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Runs {
-    /// The index of the first entry. If there are no entries, the index that the next new entry will
-    /// have.
+    /// The index of the first entry. If there are no entries, the index that the next new entry
+    /// will have.
     first: LogIndex,
     /// The index that the next new entry will have.
     next: LogIndex,
@@ -94,8 +94,8 @@ impl Runs {
         self.bytes = 0;
     }
 
-    /// Adds a run at the end. `first` is the index of the first entry in the new run. It must be the
-    /// index directly after the last existing entry.
+    /// Adds a run at the end. `first` is the index of the first entry in the new run. It must be
+    /// the index directly after the last existing entry.
     #[inline]
     pub(crate) fn push_run(&mut self, first: LogIndex, entries: Entries) {
         assert!(first == self.next, "a run must start at the next index");
@@ -106,8 +106,8 @@ impl Runs {
         self.runs.push_back(Run { first, entries });
     }
 
-    /// Drops all entries from `index` on. The next new entry then gets this index, even if `index` is
-    /// before the first entry.
+    /// Drops all entries from `index` on. The next new entry then gets this index, even if `index`
+    /// is before the first entry.
     pub(crate) fn truncate_from(&mut self, index: LogIndex) {
         if index <= self.first {
             self.restart_at(index);
@@ -145,11 +145,11 @@ impl Runs {
         }
     }
 
-    /// Moves whole runs from `self` to `out`, beginning with the run at index `first`. Moves nothing if
-    /// `self` does not begin at this index.
+    /// Moves whole runs from `self` to `out`, beginning with the run at index `first`. Moves
+    /// nothing if `self` does not begin at this index.
     ///
-    /// Stops before a run that ends after `last`, or that would make the total size exceed `max_bytes`.
-    /// Returns the index after the moved entries, and their size.
+    /// Stops before a run that ends after `last`, or that would make the total size exceed
+    /// `max_bytes`. Returns the index after the moved entries, and their size.
     #[inline(always)]
     pub(crate) fn give_away(
         &mut self,
@@ -179,8 +179,8 @@ impl Runs {
         (next, bytes)
     }
 
-    /// Undoes [`give_away`](Self::give_away) for one run. Ignores a run that does not end directly before the
-    /// first entry.
+    /// Undoes [`give_away`](Self::give_away) for one run. Ignores a run that does not end directly
+    /// before the first entry.
     pub(crate) fn take_back(&mut self, entries: Entries) {
         let first = entries.first_id().map(|id| id.index);
         if let Some(first) = first.filter(|&first| first + entries.count() == self.first) {
@@ -195,8 +195,8 @@ impl Runs {
         give_back_all(&mut self.runs);
     }
 
-    /// Drops all entries up to and including `index`, which must not be after the last entry. Shortens
-    /// a run that also contains later entries.
+    /// Drops all entries up to and including `index`, which must not be after the last entry.
+    /// Shortens a run that also contains later entries.
     pub(crate) fn cut_through(&mut self, index: LogIndex) {
         let in_use = self.runs.len();
         self.drop_runs_through(index);
@@ -209,9 +209,9 @@ impl Runs {
         give_back_unused(&mut self.runs, in_use);
     }
 
-    /// Shortens `run` to the entries from index `first` up to, but not including, index `next`. Also
-    /// corrects the total size in `self.bytes`. The caller must have taken `run` out of `self.runs`,
-    /// and puts it back after this call.
+    /// Shortens `run` to the entries from index `first` up to, but not including, index `next`.
+    /// Also corrects the total size in `self.bytes`. The caller must have taken `run` out of
+    /// `self.runs`, and puts it back after this call.
     fn narrow(&mut self, run: &mut Run, first: LogIndex, next: LogIndex) {
         self.bytes -= run.entries.size_bytes();
         run.entries.narrow(run.offset(first), run.offset(next));
@@ -230,10 +230,10 @@ impl Runs {
         Some(entry.id.term)
     }
 
-    /// Reads the entries from `first` to `last`, which must all be in `self`, and adds them to `out`.
-    /// Stops before the size of the added entries exceeds `max_bytes`. But if `out` is empty, adds at
-    /// least one entry, even if this entry exceeds the limit. Returns the index after the added
-    /// entries, and their size.
+    /// Reads the entries from `first` to `last`, which must all be in `self`, and adds them to
+    /// `out`. Stops before the size of the added entries exceeds `max_bytes`. But if `out` is
+    /// empty, adds at least one entry, even if this entry exceeds the limit. Returns the index
+    /// after the added entries, and their size.
     #[inline]
     pub(crate) fn read(
         &self,
@@ -281,8 +281,8 @@ impl Runs {
     /// Returns the entries from `first` on as one run, because a message contains only one run. The
     /// result is limited to `max_bytes`, but contains at least one entry.
     ///
-    /// Usually, the entries are already in one run, which is shared. Otherwise they are copied into a
-    /// new run.
+    /// Usually, the entries are already in one run, which is shared. Otherwise they are copied into
+    /// a new run.
     #[inline]
     pub(crate) fn read_one_run(&self, first: LogIndex, max_bytes: u64) -> Entries {
         let Some(run) = self.run_holding(first) else {

@@ -1,11 +1,12 @@
-//! Serialization of ids, log positions, the hard state and memberships with serde. (Feature `serde`.)
+//! Serialization of ids, log positions, the hard state and memberships with serde. (Feature
+//! `serde`.)
 //!
 //! Owns the names of serialized fields and variants. The names are part of the public API, because
 //! files and messages of embedders contain them. `tests/serialization.rs` has JSON examples.
 //!
-//! The structs and enums below only describe the serialized formats, and no values of them exist. For
-//! example, `LogIdForm` describes the format of `LogId`. If a field or a variant is missing here, the
-//! code does not compile.
+//! The structs and enums below only describe the serialized formats, and no values of them exist.
+//! For example, `LogIdForm` describes the format of `LogId`. If a field or a variant is missing
+//! here, the code does not compile.
 
 use alloc::borrow::Cow;
 use alloc::string::String;

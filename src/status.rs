@@ -1,7 +1,7 @@
 //! The state of a node at one moment, for monitoring and debugging.
 //!
-//! Owns [`Status`], and [`BasicStatus`], which needs no allocation. Both contain copies of the node's
-//! values, so a caller cannot change the node through them.
+//! Owns [`Status`], and [`BasicStatus`], which needs no allocation. Both contain copies of the
+//! node's values, so a caller cannot change the node through them.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -39,8 +39,8 @@ impl fmt::Display for RoleKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Timers {
-    /// The time since this node heard from a leader, granted a vote or started an election. On a leader:
-    /// the time since the last quorum check.
+    /// The time since this node heard from a leader, granted a vote or started an election. On a
+    /// leader: the time since the last quorum check.
     pub election_elapsed_ticks: u32,
     /// The random value of `election_elapsed_ticks` at which this node starts an election.
     pub election_timeout_ticks: u32,
@@ -66,21 +66,22 @@ pub struct BasicStatus {
     pub commit_index: LogIndex,
     /// The last index that was reported as applied (*lastApplied*).
     ///
-    /// After a restart, this index can be higher than the commit index, until the leader sends a new
-    /// commit index.
+    /// After a restart, this index can be higher than the commit index, until the leader sends a
+    /// new commit index.
     pub last_applied: LogIndex,
     /// The last entry of the log, which may not be persisted yet.
     pub last_log: LogId,
     /// The index up to which the log is durable on this node.
     pub persisted_index: LogIndex,
-    /// The node to which this leader is transferring its leadership, if there is one. Always `None` on
-    /// other nodes.
+    /// The node to which this leader is transferring its leadership, if there is one. Always `None`
+    /// on other nodes.
     pub transferee: Option<NodeId>,
-    /// Whether only one voter is known to have stored the data of the newest committed entry, although
-    /// the group has several voters.
+    /// Whether only one voter is known to have stored the data of the newest committed entry,
+    /// although the group has several voters.
     ///
-    /// Only the leader of a group with witnesses can report `true`. Witnesses are voters that store no
-    /// data. If the voter with the only copy fails now, the group has no leader until it returns.
+    /// Only the leader of a group with witnesses can report `true`. Witnesses are voters that store
+    /// no data. If the voter with the only copy fails now, the group has no leader until it
+    /// returns.
     pub single_copy: bool,
 }
 

@@ -1,7 +1,7 @@
 //! The interface to the embedder's disk: how the node reads the log.
 //!
-//! Owns the [`Storage`] trait, its contract and its errors. Knows nothing of roles or messages. The node only
-//! reads. The embedder writes, when a [`Ready`](crate::Ready) requests it.
+//! Owns the [`Storage`] trait, its contract and its errors. Knows nothing of roles or messages. The
+//! node only reads. The embedder writes, when a [`Ready`](crate::Ready) requests it.
 
 mod memory;
 
@@ -21,11 +21,12 @@ use crate::types::{HardState, LogId, LogIndex, NodeId, Term};
 /// The state that a node reads when it starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct InitialState {
-    /// The last hard state that was persisted, or the default value if no hard state was persisted yet.
+    /// The last hard state that was persisted, or the default value if no hard state was persisted
+    /// yet.
     pub hard_state: HardState,
-    /// The membership as of [`Config::applied`](crate::Config::applied), the last entry that the state machine
-    /// contains. But if the log begins with a later snapshot, the membership as of that snapshot. Empty if the
-    /// node does not know the members of its group yet.
+    /// The membership as of [`Config::applied`](crate::Config::applied), the last entry that the
+    /// state machine contains. But if the log begins with a later snapshot, the membership as of
+    /// that snapshot. Empty if the node does not know the members of its group yet.
     pub conf_state: ConfState,
 }
 
@@ -51,10 +52,10 @@ pub struct EntriesRequest {
     pub last: LogIndex,
     /// The maximum size of the answer, in bytes.
     ///
-    /// The answer stops before the total [`Entry::size_bytes`](crate::Entry::size_bytes) of its entries
-    /// exceeds this limit, but contains at least one entry. The answer is also allowed to stop earlier. If an
-    /// answer exceeds the limit, the node ignores the additional entries, but reading them has already used
-    /// memory.
+    /// The answer stops before the total [`Entry::size_bytes`](crate::Entry::size_bytes) of its
+    /// entries exceeds this limit, but contains at least one entry. The answer is also allowed to
+    /// stop earlier. If an answer exceeds the limit, the node ignores the additional entries, but
+    /// reading them has already used memory.
     pub max_bytes: u64,
     /// The purpose of the request.
     pub purpose: Purpose,
@@ -90,20 +91,22 @@ pub struct Acknowledged {
 /// # Contract
 ///
 /// * The log is a run of entries from [`first_index`](Self::first_index) to
-///   [`last_index`](Self::last_index) without a hole. If there is a snapshot before the log, it ends at
-///   `first_index - 1`. An empty log has `last_index == first_index - 1`.
+///   [`last_index`](Self::last_index) without a hole. If there is a snapshot before the log, it
+///   ends at `first_index - 1`. An empty log has `last_index == first_index - 1`.
 /// * An answer reflects every write that was acknowledged through
-///   [`RawNode::persisted`](crate::RawNode::persisted), [`RawNode::advance`](crate::RawNode::advance) or
-///   [`RawNode::drive`](crate::RawNode::drive). It may also reflect later writes.
-/// * All data returned at startup is durable, also the commit index. The node relies on this when it answers
-///   its peers, and when it applies membership changes. If the previous process wrote data without an fsync, the
-///   operating system can still lose this data. So sync existing files when you open the store.
-/// * Only the embedder changes the storage. The embedder appends the entries of a `Ready`: they replace
-///   the existing entries from the first new index on. The embedder also installs the snapshot of a
-///   `Ready`, and compacts the log.
+///   [`RawNode::persisted`](crate::RawNode::persisted),
+///   [`RawNode::advance`](crate::RawNode::advance) or [`RawNode::drive`](crate::RawNode::drive). It
+///   may also reflect later writes.
+/// * All data returned at startup is durable, also the commit index. The node relies on this when
+///   it answers its peers, and when it applies membership changes. If the previous process wrote
+///   data without an fsync, the operating system can still lose this data. So sync existing files
+///   when you open the store.
+/// * Only the embedder changes the storage. The embedder appends the entries of a `Ready`: they
+///   replace the existing entries from the first new index on. The embedder also installs the
+///   snapshot of a `Ready`, and compacts the log.
 /// * You may compact the log up to an entry if three conditions are met: the entry is applied, a
-///   durable snapshot contains it, and the durable commit index is not before it. You need not tell the
-///   node about the compaction.
+///   durable snapshot contains it, and the durable commit index is not before it. You need not tell
+///   the node about the compaction.
 /// * Methods return errors; they do not panic.
 ///
 /// A node stops if its `Storage` fails or breaks this contract, and reports the reason: see
@@ -123,12 +126,13 @@ pub trait Storage {
     /// # Errors
     ///
     /// * [`StorageError::Compacted`] if `first` is below [`first_index`](Self::first_index).
-    /// * [`StorageError::TemporarilyUnavailable`] if the entries must be fetched first. The node asks again
-    ///   later.
+    /// * [`StorageError::TemporarilyUnavailable`] if the entries must be fetched first. The node
+    ///   asks again later.
     /// * Any other error if the entries cannot be read. The node stops.
     fn entries(&self, request: &EntriesRequest) -> Result<Entries, StorageError>;
 
-    /// Returns the term of the entry at `index`, which is between `first_index - 1` and `last_index`.
+    /// Returns the term of the entry at `index`, which is between `first_index - 1` and
+    /// `last_index`.
     ///
     /// # Errors
     ///
@@ -137,8 +141,8 @@ pub trait Storage {
     /// * Any other error if the term cannot be read.
     fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
 
-    /// Returns the index of the first entry in the log. If the log is empty, returns the index that its
-    /// next entry will have.
+    /// Returns the index of the first entry in the log. If the log is empty, returns the index that
+    /// its next entry will have.
     ///
     /// # Errors
     ///
@@ -152,39 +156,40 @@ pub trait Storage {
     /// Returns an error if the index cannot be read.
     fn last_index(&self) -> Result<LogIndex, StorageError>;
 
-    /// Returns a snapshot of an applied state, for the peer `to`. The snapshot contains at least the
-    /// entry at `request_index`.
+    /// Returns a snapshot of an applied state, for the peer `to`. The snapshot contains at least
+    /// the entry at `request_index`.
     ///
-    /// The snapshot contains the membership as of its last entry. If this membership does not contain
-    /// `to`, the node asks again with a higher `request_index`.
+    /// The snapshot contains the membership as of its last entry. If this membership does not
+    /// contain `to`, the node asks again with a higher `request_index`.
     ///
     /// If no existing snapshot contains the entry at `request_index`, create a new one. Until it is
-    /// available, return [`StorageError::TemporarilyUnavailable`]. The node then requests a snapshot
-    /// from the run loop: see [`Ready::snapshot_wanted`](crate::Ready::snapshot_wanted) and
-    /// [`Duties::create_snapshot`](crate::Duties::create_snapshot).
+    /// available, return [`StorageError::TemporarilyUnavailable`]. The node then requests a
+    /// snapshot from the run loop: see [`Ready::snapshot_wanted`](crate::Ready::snapshot_wanted)
+    /// and [`Duties::create_snapshot`](crate::Duties::create_snapshot).
     ///
-    /// After a restart, [`RawNode::drive`](crate::RawNode::drive) may ask for the snapshot with which
-    /// the log begins, to restore the state machine. In this case, `to` is the id of this node, and you
-    /// must return the snapshot immediately.
+    /// After a restart, [`RawNode::drive`](crate::RawNode::drive) may ask for the snapshot with
+    /// which the log begins, to restore the state machine. In this case, `to` is the id of this
+    /// node, and you must return the snapshot immediately.
     ///
     /// # Errors
     ///
-    /// * [`StorageError::TemporarilyUnavailable`] while the snapshot is being created. The node asks
-    ///   again later.
+    /// * [`StorageError::TemporarilyUnavailable`] while the snapshot is being created. The node
+    ///   asks again later.
     /// * Any other error if it is impossible to create a snapshot. The node stops.
     fn snapshot(&self, request_index: LogIndex, to: NodeId) -> Result<Snapshot, StorageError>;
 
-    /// Receives the last entry, the term and the vote that the embedder has acknowledged as durable. The node
-    /// calls this method after each acknowledgement. The default does nothing.
+    /// Receives the last entry, the term and the vote that the embedder has acknowledged as
+    /// durable. The node calls this method after each acknowledgement. The default does nothing.
     ///
-    /// A storage can use this to detect a run loop that acknowledges a write without storing it. Check that
-    /// the storage contains the entry, the term and the vote in `acknowledged`. If the embedder has already
-    /// written more, the storage can contain later values instead.
+    /// A storage can use this to detect a run loop that acknowledges a write without storing it.
+    /// Check that the storage contains the entry, the term and the vote in `acknowledged`. If the
+    /// embedder has already written more, the storage can contain later values instead.
     ///
     /// # Errors
     ///
-    /// Return [`StorageError::Contract`] if acknowledged data is missing. The node then stops before it counts
-    /// its own vote or commits entries. Messages that depend on the missing data may already have been sent.
+    /// Return [`StorageError::Contract`] if acknowledged data is missing. The node then stops
+    /// before it counts its own vote or commits entries. Messages that depend on the missing data
+    /// may already have been sent.
     fn acknowledged(&self, acknowledged: &Acknowledged) -> Result<(), StorageError> {
         let _ = acknowledged;
         Ok(())
@@ -225,7 +230,8 @@ macro_rules! forward_storage {
     )*};
 }
 
-// A node can own its storage through a pointer. So the type of the storage can be chosen at run time.
+// A node can own its storage through a pointer. So the type of the storage can be chosen at run
+// time.
 forward_storage!(Box<T>, Arc<T>, &T);
 
 /// The reason why a [`Storage`] did not return the requested data.

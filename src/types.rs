@@ -1,14 +1,15 @@
 //! Basic values: node ids, terms, log positions and the hard state.
 //!
-//! Owns the plain values of Figure 2 of the Raft paper. Depends on no other module, so this file is a
-//! good start if you read the code.
+//! Owns the plain values of Figure 2 of the Raft paper. Depends on no other module, so this file is
+//! a good start if you read the code.
 
 use core::fmt;
 use core::num::{NonZeroU64, ParseIntError};
 use core::ops::Add;
 use core::str::FromStr;
 
-/// The id of a node. It must be unique within the group, and must never be used again for another node.
+/// The id of a node. It must be unique within the group, and must never be used again for another
+/// node.
 ///
 /// Zero is not a valid id. If there may be no node, as in *votedFor* of the paper, the type is
 /// `Option<NodeId>`.
@@ -59,8 +60,8 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A term, which is the logical clock of Raft (Raft 5.1). Term zero means that no election has taken
-/// place yet.
+/// A term, which is the logical clock of Raft (Raft 5.1). Term zero means that no election has
+/// taken place yet.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(pub u64);
 
@@ -112,16 +113,16 @@ impl LogIndex {
         Self(self.0.saturating_sub(1))
     }
 
-    /// Returns the distance from `earlier` to this position. Returns zero if `earlier` is not before
-    /// this position.
+    /// Returns the distance from `earlier` to this position. Returns zero if `earlier` is not
+    /// before this position.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// Returns the position that is `count` entries later. If this position would be too large for a `u64`,
-/// returns the largest `u64`.
+/// Returns the position that is `count` entries later. If this position would be too large for a
+/// `u64`, returns the largest `u64`.
 impl Add<u64> for LogIndex {
     type Output = Self;
 
@@ -142,10 +143,11 @@ impl fmt::Display for LogIndex {
     }
 }
 
-/// The term and index of an entry. Together they identify one entry forever (Log Matching, Raft 5.3).
+/// The term and index of an entry. Together they identify one entry forever (Log Matching, Raft
+/// 5.3).
 ///
-/// Do not change the order of the fields: the derived `Ord` must compare `term` before `index`. Then
-/// the log whose last entry has the greater id is the more up-to-date one (Raft 5.4.1).
+/// Do not change the order of the fields: the derived `Ord` must compare `term` before `index`.
+/// Then the log whose last entry has the greater id is the more up-to-date one (Raft 5.4.1).
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogId {
     /// The term in which a leader created the entry.
@@ -172,8 +174,8 @@ impl LogId {
 
     /// Returns whether this value is a valid position in a log.
     ///
-    /// A valid position is either [`LogId::ZERO`], or a term and an index that are both above zero and
-    /// do not exceed their maximum.
+    /// A valid position is either [`LogId::ZERO`], or a term and an index that are both above zero
+    /// and do not exceed their maximum.
     #[must_use]
     pub const fn is_position(self) -> bool {
         (self.term.0 == 0) == (self.index.0 == 0)
@@ -199,17 +201,19 @@ impl fmt::Display for LogId {
 ///
 /// The term and the vote must never be lost, because the node could then vote twice in one term.
 ///
-/// The commit index is less important. It allows a restarted node to apply entries before it hears from
-/// the leader. A crash is allowed to undo a write that contains only a new commit index, unless a later
-/// write is durable.
+/// The commit index is less important. It allows a restarted node to apply entries before it hears
+/// from the leader. A crash is allowed to undo a write that contains only a new commit index,
+/// unless a later write is durable.
 ///
-/// If only the later write remained, the node could campaign with an outdated membership. For example:
+/// If only the later write remained, the node could campaign with an outdated membership. For
+/// example:
 ///
-/// * Write 1 stores that an entry is committed. This entry makes the group enter a joint configuration.
+/// * Write 1 stores that an entry is committed. This entry makes the group enter a joint
+///   configuration.
 /// * Write 2 stores the next entry, which makes the group leave this configuration.
 /// * A crash undoes write 1, but not write 2.
-/// * After the restart, the node does not know that the first entry is committed. So it still uses the
-///   membership before the change.
+/// * After the restart, the node does not know that the first entry is committed. So it still uses
+///   the membership before the change.
 /// * The node could then win an election with the votes of nodes that are no longer voters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HardState {

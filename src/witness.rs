@@ -11,16 +11,17 @@ use crate::entry::{Entries, Entry, Payload, Snapshot};
 use crate::message::{Body, Message};
 use crate::types::{HardState, LogIndex};
 
-/// The marker that replaces data which a witness does not store. An entry without its payload has this
-/// marker as its context. A snapshot without its content has this marker as its data.
+/// The marker that replaces data which a witness does not store. An entry without its payload has
+/// this marker as its context. A snapshot without its content has this marker as its data.
 const MARKER: &[u8] = b"almadia: witness";
 
 /// The highest bit of a stored commit index. A witness sets this bit to mark its hard state. Real
-/// indexes never contain the bit, because they are at most [`LogIndex::MAX`]. If all bits of a stored
-/// index are set, this is not a marker: the index is damaged.
+/// indexes never contain the bit, because they are at most [`LogIndex::MAX`]. If all bits of a
+/// stored index are set, this is not a marker: the index is damaged.
 const WITNESS_BIT: u64 = !LogIndex::MAX.0;
 
-/// Returns whether this payload and this context mark an entry whose payload was removed for a witness.
+/// Returns whether this payload and this context mark an entry whose payload was removed for a
+/// witness.
 #[inline]
 pub(crate) fn is_marker(payload: &Payload, context: &Bytes) -> bool {
     // Most contexts have a different length.
@@ -42,8 +43,8 @@ impl Entry {
         is_marker(&self.payload, &self.context)
     }
 
-    /// Returns whether this entry contains data that a witness does not store: a command or a context.
-    /// Witnesses store membership changes, so the result for a change is `false`.
+    /// Returns whether this entry contains data that a witness does not store: a command or a
+    /// context. Witnesses store membership changes, so the result for a change is `false`.
     fn has_data(&self) -> bool {
         match &self.payload {
             Payload::Data(data) if data.is_empty() && self.context.is_empty() => false,
@@ -79,8 +80,8 @@ impl Entries {
 }
 
 impl Snapshot {
-    /// Removes the content of the state machine from this snapshot, because a witness does not store
-    /// it. Keeps the position and the membership.
+    /// Removes the content of the state machine from this snapshot, because a witness does not
+    /// store it. Keeps the position and the membership.
     pub fn remove_data(&mut self) {
         self.data = Bytes::from_static(MARKER);
     }
@@ -98,8 +99,8 @@ impl Message {
     /// snapshots.
     ///
     /// Call this method in the transport for each message to a peer that has identified itself as a
-    /// witness. It only saves bandwidth, because a witness also removes the data itself. Do not call it
-    /// for other peers: they reject such a message with
+    /// witness. It only saves bandwidth, because a witness also removes the data itself. Do not
+    /// call it for other peers: they reject such a message with
     /// [`StepError::PayloadMissing`](crate::StepError::PayloadMissing).
     pub fn remove_payloads(&mut self) {
         match &mut self.body {
@@ -124,8 +125,8 @@ impl Message {
 impl HardState {
     /// Returns whether this hard state was written by a witness.
     ///
-    /// A witness sets the highest bit of the stored commit index. No valid index contains this bit. So
-    /// a data node recognizes the log of a witness, and cannot start from it by mistake. Use
+    /// A witness sets the highest bit of the stored commit index. No valid index contains this bit.
+    /// So a data node recognizes the log of a witness, and cannot start from it by mistake. Use
     /// [`committed`](Self::committed) to read the index without this bit.
     #[must_use]
     pub const fn is_of_witness(self) -> bool {

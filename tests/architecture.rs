@@ -186,12 +186,18 @@ fn the_papers_name_only_files_that_exist() {
 /// Cargo does not find the tests of these packages by itself, so a file without a `mod` line would never run.
 #[test]
 fn every_file_of_tests_is_in_a_test_program() {
-    for package in ["", "proto", "harness", "crates/host", "crates/store"] {
-        let folder = root().join(package).join("tests");
-        let mut program = fs::read_to_string(folder.join("main.rs")).expect("the test program");
-        // The host has a second program, in a package with a library.
-        program += &fs::read_to_string(folder.join("behaviour.rs")).unwrap_or_default();
-        let is_root = |name: &str| ["main", "behaviour", "lib"].contains(&name);
+    for (folder, root_module) in [
+        ("tests", "main"),
+        ("tests/host", "behaviour"),
+        ("proto/tests", "main"),
+        ("harness/tests", "main"),
+        ("crates/host/tests", "main"),
+        ("crates/store/tests", "main"),
+    ] {
+        let folder = root().join(folder);
+        let program = folder.join(root_module).with_extension("rs");
+        let program = fs::read_to_string(program).expect("the test program");
+        let is_root = |name: &str| [root_module, "lib"].contains(&name);
         for entry in fs::read_dir(&folder).expect("the folder can be read") {
             let path = entry.expect("the entry can be read").path();
             let is_module = path.extension().is_some_and(|it| it == "rs")

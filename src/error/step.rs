@@ -35,8 +35,8 @@ pub enum StepError {
     FromThisNode,
     /// The sender is not a member of the group, and only members may send this kind of message.
     ///
-    /// This is normal for a while after a node was removed, because the removed node may not know about
-    /// its removal yet.
+    /// This is normal for a while after a node was removed, because the removed node may not know
+    /// about its removal yet.
     #[error(
         "node {from} has sent {kind}, but is not a member of the group; if it was removed, stop it"
     )]
@@ -68,9 +68,10 @@ pub enum StepError {
         /// The entry that precedes the entries of the message.
         prev_log: LogId,
     },
-    /// The leader has sent an entry that contradicts an entry that is committed on this node. A correct
-    /// leader never does this. Either messages of two groups are mixed up, or a node has lost its log.
-    /// Only beside nodes of raft-rs or of almadia 0.1.1, it can also be a late message of a replaced leader.
+    /// The leader has sent an entry that contradicts an entry that is committed on this node. A
+    /// correct leader never does this. Either messages of two groups are mixed up, or a node has
+    /// lost its log. Only beside nodes of raft-rs or of almadia 0.1.1, it can also be a late
+    /// message of a replaced leader.
     #[error(
         "entry {entry} contradicts an entry that this node has committed (commit index {commit_index}); \
          {CHECK_NODES}"
@@ -82,8 +83,8 @@ pub enum StepError {
         commit_index: LogIndex,
     },
     /// The leader has committed entries that are missing on this node, although this node has
-    /// acknowledged them. So this node has lost the end of its log. Send `reply`, so that the leader
-    /// sends the missing entries again.
+    /// acknowledged them. So this node has lost the end of its log. Send `reply`, so that the
+    /// leader sends the missing entries again.
     #[error(
         "the leader has committed index {leader_commit}, but the log of this node ends at {last_log}: \
          its end was lost; send the reply in this error, and replace this node"
@@ -112,8 +113,8 @@ pub enum StepError {
         /// The last index of this node's log.
         last_index: LogIndex,
     },
-    /// Another node claims to be the leader of a term that already has a leader. The known leader is
-    /// this node, or a node from which this node has received messages.
+    /// Another node claims to be the leader of a term that already has a leader. The known leader
+    /// is this node, or a node from which this node has received messages.
     #[error("node {from} claims to lead term {term}, which has another leader; {CHECK_NODES}")]
     SecondLeader {
         /// The other node.
@@ -124,7 +125,8 @@ pub enum StepError {
     /// The message should contain forwarded proposals, but contains none.
     #[error("the message must contain a proposal, but contains none")]
     NoProposals,
-    /// This node has rejected the proposals that a peer has forwarded to it. The value is the reason.
+    /// This node has rejected the proposals that a peer has forwarded to it. The value is the
+    /// reason.
     #[error("this node has rejected the forwarded proposals: {0}")]
     Propose(ProposeError),
     /// This node has rejected a read that a peer has forwarded to it. The value is the reason.
@@ -140,16 +142,16 @@ pub enum StepError {
         /// The sender.
         from: NodeId,
     },
-    /// The message contains an entry without its payload, or a snapshot without its data. Only witnesses
-    /// accept such messages, and this node is not a witness. The sender's transport has called
-    /// [`Message::remove_payloads`] by mistake.
+    /// The message contains an entry without its payload, or a snapshot without its data. Only
+    /// witnesses accept such messages, and this node is not a witness. The sender's transport has
+    /// called [`Message::remove_payloads`] by mistake.
     #[error(
         "the message contains {position} without its data, but this node is not a witness; call \
          Message::remove_payloads only for witnesses"
     )]
     PayloadMissing {
-        /// The log id of the first entry whose payload is missing. If the data of a snapshot is missing,
-        /// this is the log id of the last entry in the snapshot.
+        /// The log id of the first entry whose payload is missing. If the data of a snapshot is
+        /// missing, this is the log id of the last entry in the snapshot.
         position: LogId,
     },
 }
@@ -161,8 +163,8 @@ impl From<StorageError> for StepError {
 }
 
 impl StepError {
-    /// Returns the answer that you must send to the peer in spite of the error, or `None` if there is
-    /// none.
+    /// Returns the answer that you must send to the peer in spite of the error, or `None` if there
+    /// is none.
     #[must_use]
     pub fn into_reply(self) -> Option<Message> {
         if let Self::CommitBeyondLog { reply, .. } = self {

@@ -7,8 +7,8 @@ use tracing::{error, info, warn};
 use super::{Event, Observer};
 use crate::types::NodeId;
 
-/// An observer that passes every [`Event`] to the current subscriber of the `tracing` crate. (Feature
-/// `tracing`.)
+/// An observer that passes every [`Event`] to the current subscriber of the `tracing` crate.
+/// (Feature `tracing`.)
 ///
 /// | level | events |
 /// |---|---|

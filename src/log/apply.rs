@@ -1,6 +1,7 @@
 //! Committed entries on their way to the state machine.
 //!
-//! Owns which entries the embedder receives next to apply, and the limit of those that it has not reported as applied.
+//! Owns which entries the embedder receives next to apply, and the limit of those that it has not
+//! reported as applied.
 
 use alloc::vec::Vec;
 
@@ -10,8 +11,9 @@ use crate::storage::{Purpose, Storage, StorageError};
 use crate::types::LogIndex;
 
 impl<S: Storage> Log<S> {
-    /// Returns the last index that can be applied now: the commit index, but at most `persisted`. Returns
-    /// zero while a snapshot must still be persisted or restored, because all later entries depend on it.
+    /// Returns the last index that can be applied now: the commit index, but at most `persisted`.
+    /// Returns zero while a snapshot must still be persisted or restored, because all later entries
+    /// depend on it.
     pub(super) fn may_apply_to(&self, persisted: LogIndex) -> LogIndex {
         if self.incoming.is_some() || self.last_applied < self.before_first.index {
             return LogIndex::ZERO;
@@ -19,16 +21,17 @@ impl<S: Storage> Log<S> {
         self.commit_index.min(persisted)
     }
 
-    /// Returns whether the embedder can receive more entries to apply. The total size of the entries that it
-    /// has received, but not reported as applied, is limited to about `max_bytes`.
+    /// Returns whether the embedder can receive more entries to apply. The total size of the
+    /// entries that it has received, but not reported as applied, is limited to about `max_bytes`.
     pub(crate) fn has_unapplied(&self, persisted: LogIndex, max_bytes: u64) -> bool {
         let has_room = self.outstanding.is_empty() || self.outstanding.bytes() < max_bytes;
         has_room && !self.apply_waits && self.applying < self.may_apply_to(persisted)
     }
 
-    /// Adds to `out` the next entries to apply, and returns their last index and total size. There must be at
-    /// least one. Returns `None` if `Storage` cannot return them now. Moves entries up to `unneeded` out of the
-    /// log's memory if possible. Later entries also stay in this memory, which `out` shares.
+    /// Adds to `out` the next entries to apply, and returns their last index and total size. There
+    /// must be at least one. Returns `None` if `Storage` cannot return them now. Moves entries up
+    /// to `unneeded` out of the log's memory if possible. Later entries also stay in this memory,
+    /// which `out` shares.
     #[inline(always)]
     pub(crate) fn take_unapplied(
         &mut self,
@@ -77,7 +80,8 @@ impl<S: Storage> Log<S> {
         self.apply_waits
     }
 
-    /// Lets the node ask `Storage` again for the next entries to apply, because they may be available now.
+    /// Lets the node ask `Storage` again for the next entries to apply, because they may be
+    /// available now.
     pub(crate) const fn ask_again(&mut self) {
         self.apply_waits = false;
     }
@@ -91,7 +95,8 @@ impl<S: Storage> Log<S> {
         self.outstanding.add(last, bytes);
     }
 
-    /// Returns whether the embedder has received entries to apply, but has not reported them as applied.
+    /// Returns whether the embedder has received entries to apply, but has not reported them as
+    /// applied.
     pub(crate) fn is_applying(&self) -> bool {
         !self.outstanding.is_empty()
     }
@@ -101,13 +106,14 @@ impl<S: Storage> Log<S> {
         self.incoming.is_none() && self.last_applied < self.before_first.index
     }
 
-    /// Returns whether the embedder has received a batch of entries that ends before `index`, but has not
-    /// reported this batch as applied.
+    /// Returns whether the embedder has received a batch of entries that ends before `index`, but
+    /// has not reported this batch as applied.
     pub(crate) fn awaits_earlier(&self, index: LogIndex) -> bool {
         self.outstanding.oldest().is_some_and(|last| last < index)
     }
 
-    /// Notes that the entries up to `index` are applied. This makes room for more: see `has_unapplied`.
+    /// Notes that the entries up to `index` are applied. This makes room for more: see
+    /// `has_unapplied`.
     pub(crate) fn free_outstanding(&mut self, index: LogIndex) {
         self.outstanding.free_through(index);
     }

@@ -11,8 +11,8 @@ use crate::membership::MembershipChange;
 use crate::storage::{Storage, StorageError};
 use crate::types::{LogId, LogIndex};
 
-/// A search for the changes that are neither committed nor applied. It can be continued, because a `Storage`
-/// that reads in the background may never have all entries at once.
+/// A search for the changes that are neither committed nor applied. It can be continued, because a
+/// `Storage` that reads in the background may never have all entries at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ChangeSearch {
     /// The last entry that was read.
@@ -23,15 +23,15 @@ pub(crate) struct ChangeSearch {
 }
 
 impl<S: Storage> Log<S> {
-    /// Returns whether a committed membership change is not applied yet. If so, the node must not campaign.
-    /// If `Storage` cannot return an entry now, the entry counts as a change.
+    /// Returns whether a committed membership change is not applied yet. If so, the node must not
+    /// campaign. If `Storage` cannot return an entry now, the entry counts as a change.
     pub(crate) fn has_unapplied_change(&self) -> Result<bool, StorageError> {
         let change = self.find_change(self.last_applied.next(), self.commit_index, |_| true)?;
         Ok(change.is_some())
     }
 
-    /// Returns the index of the first membership change that is not applied yet and for which `is_wanted`
-    /// returns true.
+    /// Returns the index of the first membership change that is not applied yet and for which
+    /// `is_wanted` returns true.
     pub(crate) fn find_unapplied_change(
         &self,
         is_wanted: impl Fn(&MembershipChange) -> bool,
@@ -45,8 +45,8 @@ impl<S: Storage> Log<S> {
         Ok(change.is_some())
     }
 
-    /// Searches as far as `Storage` can return the entries now. Continues an `earlier` search, unless its
-    /// entries were replaced.
+    /// Searches as far as `Storage` can return the entries now. Continues an `earlier` search,
+    /// unless its entries were replaced.
     pub(crate) fn search_changes(
         &self,
         earlier: Option<&ChangeSearch>,
@@ -75,8 +75,8 @@ impl<S: Storage> Log<S> {
         }
     }
 
-    /// Undoes [`take_unapplied`](Self::take_unapplied) from the change at `index` on. Returns the last index
-    /// and the total size of the earlier entries, if there are any.
+    /// Undoes [`take_unapplied`](Self::take_unapplied) from the change at `index` on. Returns the
+    /// last index and the total size of the earlier entries, if there are any.
     #[cold]
     pub(crate) fn put_back(
         &mut self,
@@ -94,10 +94,10 @@ impl<S: Storage> Log<S> {
         (!taken.is_empty()).then_some((self.applying, bytes))
     }
 
-    /// Searches the entries from `index` to `last` for a membership change for which `is_wanted` returns
-    /// true. Returns the index of the first one. If `Storage` cannot return an entry now, returns the index
-    /// of this entry, because it could be such a change. The caller must have called [`seal`](Self::seal)
-    /// after the last proposal.
+    /// Searches the entries from `index` to `last` for a membership change for which `is_wanted`
+    /// returns true. Returns the index of the first one. If `Storage` cannot return an entry now,
+    /// returns the index of this entry, because it could be such a change. The caller must have
+    /// called [`seal`](Self::seal) after the last proposal.
     pub(crate) fn find_change(
         &self,
         mut index: LogIndex,

@@ -1,7 +1,7 @@
 //! Reads entries of the log: from memory if they are there, otherwise from `Storage`.
 //!
-//! Owns the calls of `Storage::entries`, and checks the entries that it returns. Does not know which entries
-//! are committed, or for what the caller needs them.
+//! Owns the calls of `Storage::entries`, and checks the entries that it returns. Does not know
+//! which entries are committed, or for what the caller needs them.
 
 use alloc::vec::Vec;
 
@@ -13,8 +13,8 @@ use crate::types::{LogId, LogIndex, Term};
 /// The number of bytes that a search reads at once.
 const SCAN_STRIDE_BYTES: u64 = 1 << 20;
 
-/// The error for a data node whose storage returns an entry without its payload. Only a witness, which
-/// stores no data, may have such entries.
+/// The error for a data node whose storage returns an entry without its payload. Only a witness,
+/// which stores no data, may have such entries.
 const PAYLOAD_MISSING: StorageError =
     StorageError::Contract("the log of a data node contains an entry without its payload");
 
@@ -64,8 +64,8 @@ impl<S: Storage> Log<S> {
         self.applying.next() < self.tail.first() && self.applying < self.may_apply_to(LogIndex::MAX)
     }
 
-    /// Notes that the embedder has read the committed entries up to `index` itself. Returns the last of them, if
-    /// the embedder had not received it.
+    /// Notes that the embedder has read the committed entries up to `index` itself. Returns the
+    /// last of them, if the embedder had not received it.
     pub(crate) fn skip_committed(&mut self, index: LogIndex) -> Option<LogIndex> {
         let index = self.may_apply_to(index);
         (index > self.applying).then(|| {
@@ -74,8 +74,8 @@ impl<S: Storage> Log<S> {
         })
     }
 
-    /// Reads the entries after `prev_log`, to send them to a peer. The result is limited to `max_bytes`, but
-    /// contains at least one entry.
+    /// Reads the entries after `prev_log`, to send them to a peer. The result is limited to
+    /// `max_bytes`, but contains at least one entry.
     pub(crate) fn fetch(
         &mut self,
         prev_log: LogId,
@@ -92,8 +92,8 @@ impl<S: Storage> Log<S> {
         Ok(fetched)
     }
 
-    /// Reads entries from `first` on, so that the node can examine them, for example to find a membership
-    /// change. The caller must have called [`seal`](Self::seal) after the last proposal.
+    /// Reads entries from `first` on, so that the node can examine them, for example to find a
+    /// membership change. The caller must have called [`seal`](Self::seal) after the last proposal.
     pub(super) fn scan(&self, first: LogIndex) -> Result<Fetched, StorageError> {
         self.fetch_sealed(first, SCAN_STRIDE_BYTES, Purpose::Scan)
     }
@@ -122,8 +122,8 @@ impl<S: Storage> Log<S> {
         self.fetch_stored(first, max_bytes, purpose)
     }
 
-    /// Reads entries that are not in memory from `Storage`. If they reach the first entry in memory, also
-    /// adds entries from memory.
+    /// Reads entries that are not in memory from `Storage`. If they reach the first entry in
+    /// memory, also adds entries from memory.
     fn fetch_stored(
         &self,
         first: LogIndex,
@@ -154,8 +154,8 @@ impl<S: Storage> Log<S> {
         max_bytes: u64,
         purpose: Purpose,
     ) -> Result<Fetched, StorageError> {
-        // `Storage` may not contain the entries of the tail yet, or may contain older entries at the
-        // same indexes.
+        // `Storage` may not contain the entries of the tail yet, or may contain older entries at
+        // the same indexes.
         let last = last.min(self.tail.first().previous());
         let request = EntriesRequest::new(first, last, max_bytes, purpose);
         let entries = match self.storage.entries(&request) {

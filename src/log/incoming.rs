@@ -1,7 +1,8 @@
 //! A snapshot from the leader that has replaced the log of this node, but is not durable yet.
 //!
-//! Records whether the embedder has received the snapshot. Also decides which indexes the embedder must not
-//! report as applied before the snapshot is durable. Knows nothing of the log that the snapshot replaces.
+//! Records whether the embedder has received the snapshot. Also decides which indexes the embedder
+//! must not report as applied before the snapshot is durable. Knows nothing of the log that the
+//! snapshot replaces.
 
 use alloc::boxed::Box;
 
@@ -13,16 +14,18 @@ pub(crate) struct Incoming {
     snapshot: Snapshot,
     handed_out: bool,
     /// The indexes that the embedder must not report as applied yet. Usually, this is the guard of
-    /// `snapshot`. There is one exception: the embedder was still persisting an earlier snapshot when
-    /// `snapshot` arrived. Then this is the guard of the earlier snapshot, until that snapshot is durable.
+    /// `snapshot`. There is one exception: the embedder was still persisting an earlier snapshot
+    /// when `snapshot` arrived. Then this is the guard of the earlier snapshot, until that snapshot
+    /// is durable.
     guard: Guard,
 }
 
-/// The indexes that the embedder must not report as applied until a snapshot is durable: the last index of
-/// the snapshot, and all later ones. The state at these indexes depends on the snapshot.
+/// The indexes that the embedder must not report as applied until a snapshot is durable: the last
+/// index of the snapshot, and all later ones. The state at these indexes depends on the snapshot.
 ///
-/// There is one exception: entries that the embedder had already received to apply when the snapshot arrived.
-/// They do not depend on the snapshot, so the embedder can report them as applied at any time.
+/// There is one exception: entries that the embedder had already received to apply when the
+/// snapshot arrived. They do not depend on the snapshot, so the embedder can report them as applied
+/// at any time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Guard {
     index: LogIndex,
@@ -31,9 +34,9 @@ struct Guard {
 }
 
 impl Incoming {
-    /// Creates the state of `snapshot`, which has just arrived. `earlier` is the state of the snapshot that
-    /// arrived before it, if that one is not durable yet. `applying` is the last index that the embedder has
-    /// received to apply.
+    /// Creates the state of `snapshot`, which has just arrived. `earlier` is the state of the
+    /// snapshot that arrived before it, if that one is not durable yet. `applying` is the last
+    /// index that the embedder has received to apply.
     pub(crate) fn new(snapshot: Snapshot, earlier: Option<&Self>, applying: LogIndex) -> Self {
         let guard = Guard {
             index: snapshot.last_included.index,
@@ -47,7 +50,8 @@ impl Incoming {
         }
     }
 
-    /// Returns whether the embedder is persisting this snapshot, or the earlier one to which `guard` belongs.
+    /// Returns whether the embedder is persisting this snapshot, or the earlier one to which
+    /// `guard` belongs.
     fn is_being_persisted(&self) -> bool {
         self.handed_out || self.guard.index != self.snapshot.last_included.index
     }
@@ -61,8 +65,8 @@ impl Incoming {
         (!self.handed_out).then_some(&self.snapshot)
     }
 
-    /// Returns the snapshot that the embedder must persist, or `None` if an earlier call has already returned
-    /// it.
+    /// Returns the snapshot that the embedder must persist, or `None` if an earlier call has
+    /// already returned it.
     pub(crate) fn hand_out(&mut self) -> Option<Box<Snapshot>> {
         if self.handed_out {
             return None;
@@ -71,14 +75,15 @@ impl Incoming {
         Some(Box::new(self.snapshot.clone()))
     }
 
-    /// Returns whether the embedder must not report `index` as applied yet, because the state at this index
-    /// depends on a snapshot that is not durable.
+    /// Returns whether the embedder must not report `index` as applied yet, because the state at
+    /// this index depends on a snapshot that is not durable.
     pub(crate) fn forbids(&self, index: LogIndex) -> bool {
         index >= self.guard.index && index > self.guard.applying_before
     }
 
-    /// Notes that a snapshot with the last index `index` is durable. This can be an earlier snapshot than the
-    /// one in this struct. Returns whether the snapshot in this struct is durable now.
+    /// Notes that a snapshot with the last index `index` is durable. This can be an earlier
+    /// snapshot than the one in this struct. Returns whether the snapshot in this struct is durable
+    /// now.
     pub(crate) fn persisted(&mut self, index: LogIndex) -> bool {
         let own = self.snapshot.last_included.index;
         if index >= self.guard.index {

@@ -1,8 +1,8 @@
 //! The latest entries of the log, which are still in memory.
 //!
 //! Owns these entries in runs, which are immutable sequences that can be shared without a copy. New
-//! proposals are collected after the last run, until they are combined into a run too. Does not know
-//! which entries are committed or persisted, or when an entry can be removed from memory.
+//! proposals are collected after the last run, until they are combined into a run too. Does not
+//! know which entries are committed or persisted, or when an entry can be removed from memory.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -16,8 +16,8 @@ use crate::types::{LogIndex, Term};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Tail {
     runs: Runs,
-    /// The entries that were proposed since the last call of [`seal`](Self::seal). They follow the last
-    /// run.
+    /// The entries that were proposed since the last call of [`seal`](Self::seal). They follow the
+    /// last run.
     open: Vec<Entry>,
 }
 
@@ -29,14 +29,15 @@ impl Tail {
         }
     }
 
-    /// Returns the index of the first entry in memory. If there is none, returns the index of the next
-    /// new entry.
+    /// Returns the index of the first entry in memory. If there is none, returns the index of the
+    /// next new entry.
     pub(super) const fn first(&self) -> LogIndex {
         self.runs.first()
     }
 
-    /// Appends a proposed entry. Its `index` must directly follow the last index of the log. The next
-    /// call of [`seal`](Self::seal) combines all entries that were added in this way into one run.
+    /// Appends a proposed entry. Its `index` must directly follow the last index of the log. The
+    /// next call of [`seal`](Self::seal) combines all entries that were added in this way into one
+    /// run.
     pub(super) fn push(&mut self, index: LogIndex, entry: impl FnOnce() -> Entry) {
         let next = self.runs.next() + self.open.len() as u64;
         assert!(index == next, "a proposed entry must have the next index");
@@ -74,8 +75,8 @@ impl Tail {
         empty(&mut self.open);
     }
 
-    /// Returns all entries in memory as runs. The caller must have called [`seal`](Self::seal) after the
-    /// last proposal.
+    /// Returns all entries in memory as runs. The caller must have called [`seal`](Self::seal)
+    /// after the last proposal.
     #[inline]
     pub(super) fn sealed(&self) -> &Runs {
         assert!(
@@ -85,8 +86,8 @@ impl Tail {
         &self.runs
     }
 
-    /// Combines the latest proposals into a run, and returns all runs, so that the caller can change
-    /// them.
+    /// Combines the latest proposals into a run, and returns all runs, so that the caller can
+    /// change them.
     #[inline]
     pub(super) fn sealed_mut(&mut self) -> &mut Runs {
         self.seal();

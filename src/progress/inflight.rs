@@ -1,7 +1,7 @@
 //! The append messages that were sent to one peer, and that the peer has not acknowledged.
 //!
-//! Owns the decision whether the leader must wait before it sends more. This depends on the number of
-//! messages and on their size in bytes.
+//! Owns the decision whether the leader must wait before it sends more. This depends on the number
+//! of messages and on their size in bytes.
 
 use crate::outstanding::Outstanding;
 use crate::types::LogIndex;
@@ -23,15 +23,17 @@ impl Inflight {
         self.0.bytes()
     }
 
-    /// Returns whether the leader must wait for an acknowledgement, because one of these limits is reached.
-    /// Returns `false` if there are no unacknowledged messages, so that one message can always be sent.
+    /// Returns whether the leader must wait for an acknowledgement, because one of these limits is
+    /// reached. Returns `false` if there are no unacknowledged messages, so that one message can
+    /// always be sent.
     #[must_use]
     #[inline]
     pub fn is_full(&self, max_messages: usize, max_bytes: u64) -> bool {
         !self.0.is_empty() && (self.messages() >= max_messages || self.bytes() >= max_bytes)
     }
 
-    /// Adds a message. `last` is the index of its last entry, and `bytes` is the size of its entries.
+    /// Adds a message. `last` is the index of its last entry, and `bytes` is the size of its
+    /// entries.
     #[inline]
     pub(crate) fn add(&mut self, last: LogIndex, bytes: u64) {
         self.0.add(last, bytes);

@@ -1,7 +1,8 @@
 //! Acknowledgements from the embedder: writes that are durable, and entries that are applied.
 //!
-//! Owns the consequences of an acknowledgement: a candidate's own vote counts, entries are committed, and
-//! memory is released. Rejects an acknowledgement of work that the embedder has not received.
+//! Owns the consequences of an acknowledgement: a candidate's own vote counts, entries are
+//! committed, and memory is released. Rejects an acknowledgement of work that the embedder has not
+//! received.
 
 use alloc::boxed::Box;
 
@@ -14,15 +15,16 @@ use crate::storage::{Acknowledged, Storage, StorageError};
 use crate::types::LogIndex;
 
 impl<S: Storage> Core<S> {
-    /// Keeps the memory of a `Ready` for the next one. Drops the `Ready` instead if another node has created
-    /// it.
+    /// Keeps the memory of a `Ready` for the next one. Drops the `Ready` instead if another node
+    /// has created it.
     pub(crate) fn recycle(&mut self, ready: Box<Ready>) {
         if ready.origin.is_same(self.origin) {
             self.next_ready.recycle(ready);
         }
     }
 
-    /// Stops counting the size of the entries that the embedder has received. They remain unapplied.
+    /// Stops counting the size of the entries that the embedder has received. They remain
+    /// unapplied.
     pub(crate) fn allow_more_committed(&mut self) {
         if self.log.is_applying() {
             let applying = self.log.applying();
@@ -31,8 +33,8 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Notes that the state machine contains everything up to `index`. If this includes a snapshot that was
-    /// not restored before, the membership of the snapshot takes effect.
+    /// Notes that the state machine contains everything up to `index`. If this includes a snapshot
+    /// that was not restored before, the membership of the snapshot takes effect.
     pub(super) fn restored_through(&mut self, index: LogIndex) {
         if let Some(membership) = self.unapplied.restored(index) {
             self.membership = membership;
@@ -40,10 +42,10 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Notes that the embedder has reported everything up to `index` as applied. Returns the index up to
-    /// which entries really count as applied. Usually, this is `index`. It is lower if the embedder has not
-    /// passed a membership change to `apply_conf_change` yet. Called only if a change, a snapshot or a read
-    /// waits for this report.
+    /// Notes that the embedder has reported everything up to `index` as applied. Returns the index
+    /// up to which entries really count as applied. Usually, this is `index`. It is lower if the
+    /// embedder has not passed a membership change to `apply_conf_change` yet. Called only if a
+    /// change, a snapshot or a read waits for this report.
     #[cold]
     fn note_reported(&mut self, index: LogIndex) -> LogIndex {
         self.restored_through(index);
@@ -70,11 +72,12 @@ impl<S: Storage> Core<S> {
 }
 
 impl<S: Storage> Raft<S> {
-    /// Processes a `Ready` that the embedder returns: its write is durable, and its committed entries are
-    /// applied.
+    /// Processes a `Ready` that the embedder returns: its write is durable, and its committed
+    /// entries are applied.
     ///
-    /// Returns an error if the `Ready` contains work that this node has not handed out. In this case,
-    /// nothing is acknowledged. Otherwise returns whether anything was waiting for this acknowledgement.
+    /// Returns an error if the `Ready` contains work that this node has not handed out. In this
+    /// case, nothing is acknowledged. Otherwise returns whether anything was waiting for this
+    /// acknowledgement.
     pub(crate) fn done(&mut self, ready: Box<Ready>) -> Result<bool, AcknowledgeError> {
         self.core.check_running()?;
         let (number, applies_to) = (ready.number, ready.applies_to);
@@ -103,8 +106,8 @@ impl<S: Storage> Raft<S> {
         Ok(is_news)
     }
 
-    /// Reports [`Event::ReadySkipped`] if the embedder has acknowledged the `Ready` with this number, but
-    /// not all work of the earlier ones.
+    /// Reports [`Event::ReadySkipped`] if the embedder has acknowledged the `Ready` with this
+    /// number, but not all work of the earlier ones.
     #[cold]
     fn report_skipped(&self, number: u64, applies_to: Option<LogIndex>) {
         if self.core.durability.awaits_earlier(number)
@@ -182,8 +185,8 @@ impl<S: Storage> Raft<S> {
         Ok(result.map_err(|error| Halted { error })?)
     }
 
-    /// Counts all entries up to `index` as applied. The membership changes among them must already be in
-    /// effect.
+    /// Counts all entries up to `index` as applied. The membership changes among them must already
+    /// be in effect.
     pub(super) fn count_as_applied(&mut self, index: LogIndex) -> Result<(), StorageError> {
         self.core.log.applied_to(index);
         let next = match &mut self.role {
@@ -210,7 +213,8 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    // Not inlined, because there is usually nothing to release: applied entries have been moved out.
+    // Not inlined, because there is usually nothing to release: applied entries have been moved
+    // out.
     #[inline(never)]
     fn release(&mut self, persisted: LogIndex, max_tail_bytes: u64) {
         let needed_from = self.needed_from();
@@ -219,8 +223,8 @@ impl<S: Storage> Raft<S> {
             .release(persisted, needed_from, max_tail_bytes);
     }
 
-    /// Returns the index of the first entry that a peer still needs from the memory of this node. If there
-    /// is none, returns the index after the end of the log.
+    /// Returns the index of the first entry that a peer still needs from the memory of this node.
+    /// If there is none, returns the index after the end of the log.
     pub(super) fn needed_from(&self) -> LogIndex {
         match &self.role {
             Role::Leader(leader) if self.core.log.is_in_memory() => leader.needed_from(&self.core),

@@ -1,7 +1,7 @@
 //! Requests that only `almadia-raft` makes, because programs for raft-rs rely on them.
 //!
-//! Owns reads that end with the leadership, memberships that the caller computes, and commits without a quorum. The
-//! last two are outside the proof.
+//! Owns reads that end with the leadership, memberships that the caller computes, and commits
+//! without a quorum. The last two are outside the proof.
 
 use alloc::vec::Vec;
 use core::mem::take;

@@ -1,9 +1,10 @@
-//! Longer timeouts for groups whose disks are slower than an election timeout (Raft 5.6, Deviation D14).
+//! Longer timeouts for groups whose disks are slower than an election timeout (Raft 5.6, Deviation
+//! D14).
 //!
-//! Owns the evidence of slow disks, and the additional time that follows from it. There are three kinds of
-//! evidence: repeated slow writes of the own vote, an answer that arrives after the node has stopped waiting, and a
-//! series of split votes. Silence is no evidence, so a partition does not make the timeouts grow. Leases do not
-//! depend on this file.
+//! Owns the evidence of slow disks, and the additional time that follows from it. There are three
+//! kinds of evidence: repeated slow writes of the own vote, an answer that arrives after the node
+//! has stopped waiting, and a series of split votes. Silence is no evidence, so a partition does
+//! not make the timeouts grow. Leases do not depend on this file.
 
 use core::mem::take;
 
@@ -13,7 +14,8 @@ use crate::types::Term;
 /// Evidence expires after this number of timeouts.
 const TIMEOUTS: u8 = 4;
 
-/// This number of split votes in a row shows that requests need longer than the random part of the timeout.
+/// This number of split votes in a row shows that requests need longer than the random part of the
+/// timeout.
 const SPLITS: u8 = 6;
 
 /// The most that slow writes of the own vote prove, in election timeouts.
@@ -22,16 +24,18 @@ const MAX_OF_WRITE: u32 = 8;
 /// The longest estimate, in election timeouts.
 const MAX: u32 = 128;
 
-/// The most votes that leave the evidence as it is. With each of them, a candidate that cannot win delays an election.
+/// The most votes that leave the evidence as it is. With each of them, a candidate that cannot win
+/// delays an election.
 const MAX_FREE_VOTES: u32 = 16;
 
 /// What a node has learned about slow disks since its group last worked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct AdaptiveTimeout {
-    /// The estimated duration of a write. It outlasts its evidence, so that the next late answer doubles it.
+    /// The estimated duration of a write. It outlasts its evidence, so that the next late answer
+    /// doubles it.
     write_ticks: u32,
-    /// For how long the own vote has been on its way to the disk. On a leader: for how long no quorum has
-    /// answered.
+    /// For how long the own vote has been on its way to the disk. On a leader: for how long no
+    /// quorum has answered.
     waited_ticks: u32,
     /// The length of the wait before this one.
     previous_ticks: u32,
@@ -39,8 +43,8 @@ pub(crate) struct AdaptiveTimeout {
     timeouts_left: u8,
     /// The number of further votes for other nodes that do not count like timeouts.
     free_votes: u8,
-    /// The term of the last timeout. Answers up to this term are late. Zero after the first of them, so that
-    /// a burst of delayed messages counts once.
+    /// The term of the last timeout. Answers up to this term are late. Zero after the first of
+    /// them, so that a burst of delayed messages counts once.
     timed_out_in: Term,
     /// Whether another node has campaigned in the same term as this one, since the last timeout.
     has_rival: bool,
@@ -60,8 +64,8 @@ impl AdaptiveTimeout {
         self.waited_ticks = 0;
     }
 
-    /// Notes a vote for another node. It counts like a timeout. Otherwise a candidate that cannot win, and has
-    /// shorter timeouts, could restart the clock of this node for ever.
+    /// Notes a vote for another node. It counts like a timeout. Otherwise a candidate that cannot
+    /// win, and has shorter timeouts, could restart the clock of this node for ever.
     pub(super) const fn grant_vote(&mut self) {
         match self.free_votes.checked_sub(1) {
             Some(left) => self.free_votes = left,
@@ -93,8 +97,8 @@ impl AdaptiveTimeout {
         }
     }
 
-    /// Returns whether the write of the vote is slow. After a very long time, the embedder has more likely
-    /// omitted its report, and only a further `Ready` can reveal that.
+    /// Returns whether the write of the vote is slow. After a very long time, the embedder has more
+    /// likely omitted its report, and only a further `Ready` can reveal that.
     pub(super) const fn is_write_slow(&self, config: &Config) -> bool {
         let timeout = config.election_timeout_ticks;
         timeout / 2 < self.waited_ticks && self.waited_ticks <= timeout.saturating_mul(MAX_OF_WRITE)
@@ -118,15 +122,16 @@ impl AdaptiveTimeout {
         }
     }
 
-    /// Notes a vote request for this or the previous term of this candidate. A run loop that skips ticks during
-    /// its writes provides no other evidence if all voters write at the same time.
+    /// Notes a vote request for this or the previous term of this candidate. A run loop that skips
+    /// ticks during its writes provides no other evidence if all voters write at the same time.
     pub(super) const fn note_rival(&mut self) {
         // Elections that the embedder starts prove nothing.
         self.has_rival = self.timed_out_in.0 > 0 || self.write_ticks > 0;
     }
 
-    /// Returns the time in which a rival can still win, and reach this node with its first append. This takes three
-    /// steps: two messages, and a write of its voters, whose disks are probably like that of this node (Deviation D16).
+    /// Returns the time in which a rival can still win, and reach this node with its first append.
+    /// This takes three steps: two messages, and a write of its voters, whose disks are probably
+    /// like that of this node (Deviation D16).
     pub(super) fn wait_for_rival(&self, config: &Config) -> u32 {
         let step = (config.election_timeout_ticks / 10).max(1);
         // The first tick can come at once, which costs a fourth step.
@@ -153,16 +158,17 @@ impl AdaptiveTimeout {
         let doubled = self.write_ticks.saturating_mul(2);
         self.write_ticks = doubled.clamp(timeout, timeout.saturating_mul(MAX));
         self.timeouts_left = TIMEOUTS;
-        // Another fast node campaigns at each timeout, until it gets a late answer too. This evidence has to last
-        // so long. Otherwise the two nodes take turns at disturbing each other.
+        // Another fast node campaigns at each timeout, until it gets a late answer too. This
+        // evidence has to last so long. Otherwise the two nodes take turns at disturbing each
+        // other.
         if config.campaigns_at_random() {
             let votes = (self.write_ticks / timeout).min(MAX_FREE_VOTES);
             self.free_votes = u8::try_from(votes).unwrap_or(u8::MAX);
         }
     }
 
-    /// Notes the result of a quorum check, and returns whether the leader continues. A peer that waits for
-    /// its disk in `drive` answers no heartbeat, so the leader allows for two writes.
+    /// Notes the result of a quorum check, and returns whether the leader continues. A peer that
+    /// waits for its disk in `drive` answers no heartbeat, so the leader allows for two writes.
     pub(super) const fn keeps_leading(&mut self, has_quorum: bool, config: &Config) -> bool {
         if has_quorum {
             self.timeouts_left = match self.waited_ticks {
@@ -177,8 +183,8 @@ impl AdaptiveTimeout {
         self.has_evidence() && self.waited_ticks <= self.write_ticks.saturating_mul(2)
     }
 
-    /// Returns the additional time of an election: one to three writes. Without a random part of this size, all
-    /// voters would campaign before the first vote request can leave.
+    /// Returns the additional time of an election: one to three writes. Without a random part of
+    /// this size, all voters would campaign before the first vote request can leave.
     pub(super) fn extension(&self, draw: u64, config: &Config) -> u32 {
         if config.has_fixed_timeout() {
             return self.write_ticks;

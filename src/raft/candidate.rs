@@ -1,7 +1,7 @@
 //! The candidate roles: first the pre-vote (Thesis 9.6), then the election (Raft 5.2).
 //!
-//! Owns the count of pre-votes and votes, and the order of rivals after a split vote. Returns the result as a
-//! [`Next`]. Does not know how a node follows or leads.
+//! Owns the count of pre-votes and votes, and the order of rivals after a split vote. Returns the
+//! result as a [`Next`]. Does not know how a node follows or leads.
 
 use super::Next;
 use super::core::Core;
@@ -64,7 +64,8 @@ impl PreCandidate {
         }
     }
 
-    /// Processes a message of the current term, or a granted pre-vote, which contains the next term.
+    /// Processes a message of the current term, or a granted pre-vote, which contains the next
+    /// term.
     pub(super) fn step<S: Storage>(
         &mut self,
         core: &mut Core<S>,
@@ -95,8 +96,8 @@ impl Candidate {
         is_writing || core.vote_result(&self.tally) == VoteResult::Won
     }
 
-    /// Starts an election in the current term. The node has just entered this term, and has voted for
-    /// itself.
+    /// Starts an election in the current term. The node has just entered this term, and has voted
+    /// for itself.
     pub(super) fn start<S: Storage>(
         core: &mut Core<S>,
         leadership_transfer: bool,
@@ -109,8 +110,8 @@ impl Candidate {
         })
     }
 
-    /// Notes the request of another candidate of this term (Deviation D16). All rivals compute the same order.
-    /// It begins with the log, so that they can vote for the first one.
+    /// Notes the request of another candidate of this term (Deviation D16). All rivals compute the
+    /// same order. It begins with the log, so that they can vote for the first one.
     fn note_rival<S: Storage>(&mut self, core: &Core<S>, from: NodeId, request: &RequestVote) {
         let own = (core.log.last(), core.config.priority, core.id());
         if own < (request.last_log, request.priority, from) {
@@ -145,9 +146,9 @@ impl Candidate {
 
     /// Returns the change of role that follows from the votes that have arrived.
     ///
-    /// Deviation D1: a node leads only after its own term and vote are durable, even if it needs no other
-    /// vote. Otherwise it could lead, lose its vote in a crash, and lead the same term again with a
-    /// different log.
+    /// Deviation D1: a node leads only after its own term and vote are durable, even if it needs no
+    /// other vote. Otherwise it could lead, lose its vote in a crash, and lead the same term again
+    /// with a different log.
     pub(super) fn outcome<S: Storage>(&self, core: &Core<S>) -> Next {
         match core.vote_result(&self.tally) {
             VoteResult::Won if core.vote_is_durable() => Next::Lead,

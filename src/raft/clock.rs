@@ -1,8 +1,8 @@
 //! The clock of a node, which counts ticks.
 //!
-//! Owns this clock, and the time since the node heard from a leader (Raft 5.2). On an idle node, a tick only
-//! advances the clock, so one call can advance it by many ticks. Each role decides what happens when a
-//! timeout expires. Requests that wait for an answer count their own ticks.
+//! Owns this clock, and the time since the node heard from a leader (Raft 5.2). On an idle node, a
+//! tick only advances the clock, so one call can advance it by many ticks. Each role decides what
+//! happens when a timeout expires. Requests that wait for an answer count their own ticks.
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
@@ -35,8 +35,8 @@ impl<S: Storage> Raft<S> {
         self.finish(result)
     }
 
-    /// Advances the clock by `ticks`. Processes single ticks only when the node has work. Passes over the
-    /// time in between in one step.
+    /// Advances the clock by `ticks`. Processes single ticks only when the node has work. Passes
+    /// over the time in between in one step.
     pub(crate) fn tick_many(&mut self, ticks: u32) -> Result<(), Halted> {
         self.core.check_running()?;
         let mut left = ticks;
@@ -67,7 +67,8 @@ impl<S: Storage> Raft<S> {
         self.core.ticks_until_election(self.retry_at())
     }
 
-    /// Returns the value of the clock at which this node campaigns early after a split vote (Deviation D16).
+    /// Returns the value of the clock at which this node campaigns early after a split vote
+    /// (Deviation D16).
     const fn retry_at(&self) -> Option<u32> {
         match &self.role {
             Role::Follower(follower) => follower.retry_at,
@@ -76,8 +77,8 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Keeps the time of an early campaign, although `step_down` restarts the clock. The rivals of a candidate
-    /// that has lost may have lost too.
+    /// Keeps the time of an early campaign, although `step_down` restarts the clock. The rivals of
+    /// a candidate that has lost may have lost too.
     pub(super) fn keeping_retry(&mut self, step_down: fn(&mut Self)) {
         let elapsed = self.core.election_elapsed;
         let ticks_left = self.retry_at().map(|it| it.saturating_sub(elapsed));
@@ -87,15 +88,16 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Returns `true` if a tick on an idle node does nothing except advance the clock. Returns `false`, for
-    /// example, while a read waits, because each read counts the ticks until its timeout.
+    /// Returns `true` if a tick on an idle node does nothing except advance the clock. Returns
+    /// `false`, for example, while a read waits, because each read counts the ticks until its
+    /// timeout.
     pub(crate) fn only_the_clock_counts(&self) -> bool {
         let hands_over = matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some());
         !hands_over && !self.core.counts_ticks() && !self.clock_is_paused()
     }
 
-    /// Returns whether the clock stands still, because an election waits until the vote of this node is
-    /// durable. Another election would not help, because it would wait for the same disk.
+    /// Returns whether the clock stands still, because an election waits until the vote of this
+    /// node is durable. Another election would not help, because it would wait for the same disk.
     fn clock_is_paused(&self) -> bool {
         let is_in_election = match &self.role {
             Role::Follower(follower) => follower.leader.is_none() && self.core.voted_for.is_some(),
@@ -105,14 +107,15 @@ impl<S: Storage> Raft<S> {
         is_in_election && !self.core.vote_is_durable()
     }
 
-    /// Returns whether this node takes part in no further election, because the write of its vote is slow.
-    /// Otherwise candidates could add writes faster than the disk completes them.
+    /// Returns whether this node takes part in no further election, because the write of its vote
+    /// is slow. Otherwise candidates could add writes faster than the disk completes them.
     pub(super) fn is_busy_voting(&self) -> bool {
         self.clock_is_paused() && self.core.adaptive_timeout.is_write_slow(&self.core.config)
     }
 
-    /// Sets the clock and the election timeout, which then also holds after a split vote. Returns false if the
-    /// node depends on the true time: a leader for its quorum check, and any node for leases.
+    /// Sets the clock and the election timeout, which then also holds after a split vote. Returns
+    /// false if the node depends on the true time: a leader for its quorum check, and any node for
+    /// leases.
     pub(crate) const fn set_election_clock(&mut self, elapsed: u32, timeout: u32) -> bool {
         let is_free = !self.core.config.lease_reads && !matches!(self.role, Role::Leader(_));
         if is_free {
@@ -127,7 +130,8 @@ impl<S: Storage> Raft<S> {
         is_free
     }
 
-    /// Keeps the clock at zero during these ticks if the own vote is not durable yet. Returns whether it has done so.
+    /// Keeps the clock at zero during these ticks if the own vote is not durable yet. Returns
+    /// whether it has done so.
     fn pause_clock(&mut self, ticks: u32) -> bool {
         let is_paused = self.clock_is_paused();
         if is_paused {
@@ -139,7 +143,8 @@ impl<S: Storage> Raft<S> {
         is_paused
     }
 
-    /// Advances the clock by `ticks`. The caller has checked that the node has no work during this time.
+    /// Advances the clock by `ticks`. The caller has checked that the node has no work during this
+    /// time.
     fn skip(&mut self, ticks: u32) {
         self.core.skip(ticks);
         self.pause_clock(ticks);
@@ -184,8 +189,8 @@ impl<S: Storage> Core<S> {
         .fold(u32::MAX, u32::min)
     }
 
-    /// Returns whether a tick does more than advance the clock. This is the case if a request counts its own
-    /// ticks until a timeout, or if the node must ask `Storage` again at every tick.
+    /// Returns whether a tick does more than advance the clock. This is the case if a request
+    /// counts its own ticks until a timeout, or if the node must ask `Storage` again at every tick.
     fn counts_ticks(&self) -> bool {
         self.log.waits_to_ask()
             || self.reads.are_waiting()
@@ -193,7 +198,8 @@ impl<S: Storage> Core<S> {
             || self.unapplied.ticks_until_action().is_some()
     }
 
-    /// Advances the clock by `ticks`. The caller has checked that the node has no work during this time.
+    /// Advances the clock by `ticks`. The caller has checked that the node has no work during this
+    /// time.
     fn skip(&mut self, ticks: u32) {
         self.move_clock(ticks);
         self.reads.skip(ticks);
@@ -215,16 +221,16 @@ impl<S: Storage> Core<S> {
         passed
     }
 
-    /// Returns the number of ticks for which this node still refuses its vote to candidates of lower
-    /// priority, if it hears from no leader.
+    /// Returns the number of ticks for which this node still refuses its vote to candidates of
+    /// lower priority, if it hears from no leader.
     pub(super) const fn priority_ticks_left(&self) -> u32 {
         self.priorities_count_until
             .saturating_sub(self.election_elapsed)
     }
 
-    /// Returns the number of ticks for which priorities influence votes after the node has heard from a
-    /// leader: three times the longest election timeout. If no node of high priority has won an election
-    /// during this time, probably none of them can win.
+    /// Returns the number of ticks for which priorities influence votes after the node has heard
+    /// from a leader: three times the longest election timeout. If no node of high priority has won
+    /// an election during this time, probably none of them can win.
     const fn priority_ticks(&self) -> u32 {
         const ROUNDS: u32 = 3;
         self.config
@@ -232,8 +238,8 @@ impl<S: Storage> Core<S> {
             .saturating_mul(ROUNDS)
     }
 
-    /// Returns the number of ticks for which this node must not vote, because it may have confirmed the lease
-    /// of a leader. It may have done so even before a restart.
+    /// Returns the number of ticks for which this node must not vote, because it may have confirmed
+    /// the lease of a leader. It may have done so even before a restart.
     pub(crate) const fn lease_ticks_left(&self) -> u32 {
         if self.config.lease_reads {
             let since_leader = self.priority_ticks() - self.priority_ticks_left();
@@ -245,9 +251,9 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Restarts the clock, and chooses a new random election timeout. The random part depends only on the
-    /// seed, the node's id, the term and the number of failed elections. So a copy of a node has the same
-    /// timeouts as the original.
+    /// Restarts the clock, and chooses a new random election timeout. The random part depends only
+    /// on the seed, the node's id, the term and the number of failed elections. So a copy of a node
+    /// has the same timeouts as the original.
     pub(crate) fn restart_election_clock(&mut self) {
         self.restart_clock();
         self.retry = CampaignRetry::AfterFetch;
@@ -270,8 +276,8 @@ impl<S: Storage> Core<S> {
             })
     }
 
-    /// Returns the election timeout for slow disks. The extension has a random number of its own, because a narrow
-    /// range of timeouts has too few values to end a series of split votes.
+    /// Returns the election timeout for slow disks. The extension has a random number of its own,
+    /// because a narrow range of timeouts has too few values to end a series of split votes.
     #[cold]
     fn extended_timeout(&self) -> u32 {
         let extension = self
@@ -280,7 +286,8 @@ impl<S: Storage> Core<S> {
         self.randomized_election_timeout.saturating_add(extension)
     }
 
-    /// `retry_at` can end the timeout early after a split vote, unless the disks are slow (Deviation D16).
+    /// `retry_at` can end the timeout early after a split vote, unless the disks are slow
+    /// (Deviation D16).
     pub(super) fn ticks_until_election(&self, retry_at: Option<u32>) -> u32 {
         if self.retry == CampaignRetry::AtNextTick && self.vote_is_durable() {
             return 0;
@@ -293,14 +300,15 @@ impl<S: Storage> Core<S> {
         timeout.saturating_sub(self.election_elapsed)
     }
 
-    /// Returns the number of ticks until a pre-candidate asks again. This disturbs no election, and late
-    /// pre-votes still count. So slow disks do not extend this time.
+    /// Returns the number of ticks until a pre-candidate asks again. This disturbs no election, and
+    /// late pre-votes still count. So slow disks do not extend this time.
     pub(super) const fn ticks_until_pre_vote(&self) -> u32 {
         self.randomized_election_timeout
             .saturating_sub(self.election_elapsed)
     }
 
-    /// Returns to the usual timeouts when the leader has committed an entry, so that a failover is fast.
+    /// Returns to the usual timeouts when the leader has committed an entry, so that a failover is
+    /// fast.
     pub(super) fn reset_adaptive_timeout(&mut self) -> Result<(), StorageError> {
         if self.adaptive_timeout.has_evidence()
             && self.log.term(self.log.commit_index())? == Some(self.current_term)
@@ -332,8 +340,8 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Notes that this node has heard from a leader. Also called when the node starts, because the node may
-    /// have answered a leader just before it stopped.
+    /// Notes that this node has heard from a leader. Also called when the node starts, because the
+    /// node may have answered a leader just before it stopped.
     pub(crate) const fn heard_from_leader(&mut self) {
         self.priorities_count_until = self.priority_ticks();
         self.election_elapsed = 0;

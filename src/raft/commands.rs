@@ -1,7 +1,7 @@
 //! Requests and reports of the embedder: proposals, reads, transfers, campaigns.
 //!
-//! Decides whether this node processes a request itself or sends it to the leader. Changes of the role are
-//! in `raft.rs`.
+//! Decides whether this node processes a request itself or sends it to the leader. Changes of the
+//! role are in `raft.rs`.
 
 use bytes::Bytes;
 
@@ -17,8 +17,8 @@ use crate::storage::{Purpose, Storage};
 use crate::types::{LogId, LogIndex, NodeId};
 
 impl<S: Storage> Raft<S> {
-    /// Appends a proposal to the log if this node leads. On success, moves the payload and the context
-    /// out of the arguments.
+    /// Appends a proposal to the log if this node leads. On success, moves the payload and the
+    /// context out of the arguments.
     pub(crate) fn propose(
         &mut self,
         payload: &mut Payload,
@@ -62,8 +62,8 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Requests the index that the state machine must have applied before it serves a read. A follower
-    /// forwards the request to the leader.
+    /// Requests the index that the state machine must have applied before it serves a read. A
+    /// follower forwards the request to the leader.
     pub(crate) fn read_index(&mut self, context: Bytes) -> Result<(), ReadError> {
         self.core.check_running()?;
         if self.core.config.witness {
@@ -88,7 +88,8 @@ impl<S: Storage> Raft<S> {
     }
 
     /// If this node is the leader and has a valid lease, answers the read at once. Otherwise calls
-    /// `read_index`. The leader then answers the read only after a quorum has answered its heartbeats.
+    /// `read_index`. The leader then answers the read only after a quorum has answered its
+    /// heartbeats.
     pub(crate) fn lease_read(&mut self, context: Bytes) -> Result<(), ReadError> {
         self.core.check_running()?;
         match &self.role {
@@ -152,8 +153,8 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Forgets the leader, because the embedder knows that it has failed. Does nothing while a lease of the
-    /// leader may be valid. Returns whether there was a leader to forget.
+    /// Forgets the leader, because the embedder knows that it has failed. Does nothing while a
+    /// lease of the leader may be valid. Returns whether there was a leader to forget.
     pub(crate) fn forget_leader(&mut self) -> bool {
         let is_bound = self.core.lease_ticks_left() > 0;
         match &mut self.role {
@@ -227,8 +228,8 @@ impl<S: Storage> Raft<S> {
             .is_some()
     }
 
-    /// Changes the commit groups. If a leader can commit more entries with the new groups, it does so
-    /// immediately.
+    /// Changes the commit groups. If a leader can commit more entries with the new groups, it does
+    /// so immediately.
     pub(crate) fn change_groups(&mut self, change: impl FnOnce(&mut CommitGroups)) {
         let attributes = self.core.attributes.get_or_insert_default();
         change(&mut attributes.groups);

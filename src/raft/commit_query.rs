@@ -1,14 +1,17 @@
 //! How a node learns without a leader that a membership change is committed (Deviation D13).
 //!
-//! A change takes effect when it is applied. So the node with the best log can wait for voters that the group no
-//! longer needs, or can be unaware of its own vote. Owns the rules that end these states:
+//! A change takes effect when it is applied. So the node with the best log can wait for voters that
+//! the group no longer needs, or can be unaware of its own vote. Owns the rules that end these
+//! states:
 //!
 //! * Vote requests and refusals contain the commit index of their sender.
-//! * A node that cannot win, or cannot campaign, exchanges commit indexes with all members. This is a commit query.
+//! * A node that cannot win, or cannot campaign, exchanges commit indexes with all members. This is
+//!   a commit query.
 //! * A leader takes no commit index from a peer. So it steps down if it needs one.
 //!
-//! The invariant: if a quorum of the newest applied membership can communicate, and one of its nodes has applied this
-//! membership, then each of its nodes whose log has the change learns of the commit. No rule changes who gets a vote.
+//! The invariant: if a quorum of the newest applied membership can communicate, and one of its
+//! nodes has applied this membership, then each of its nodes whose log has the change learns of the
+//! commit. No rule changes who gets a vote.
 
 use super::core::Core;
 use super::leader::Leader;
@@ -23,13 +26,13 @@ use crate::types::{LogIndex, Term};
 const ROUNDS_BEFORE_QUERY: u32 = 2;
 
 impl<S: Storage> Raft<S> {
-    /// Learns the commit index of a peer from its vote request or refused vote. The message contains
-    /// the index and the term of the last entry that the peer knows to be committed. If this node's log
-    /// contains the same entry, raises the commit index to it.
+    /// Learns the commit index of a peer from its vote request or refused vote. The message
+    /// contains the index and the term of the last entry that the peer knows to be committed. If
+    /// this node's log contains the same entry, raises the commit index to it.
     ///
-    /// Without this rule, an election can block (etcd#12359). For example, a voter was removed, but the only
-    /// node that can win does not know that its removal is committed. This node would then wait for the vote
-    /// of the removed voter.
+    /// Without this rule, an election can block (etcd#12359). For example, a voter was removed, but
+    /// the only node that can win does not know that its removal is committed. This node would then
+    /// wait for the vote of the removed voter.
     pub(super) fn learn_commit(&mut self, message: &Message) -> Result<(), StorageError> {
         let (Body::RequestVote(RequestVote { commit, .. })
         | Body::PreVote(RequestVote { commit, .. })
@@ -59,16 +62,17 @@ impl<S: Storage> Raft<S> {
         }
         self.core.log.commit_to(commit.index);
         let stands = matches!(self.role, Role::Candidate(_) | Role::PreCandidate(_));
-        // A node must not campaign before it has applied the latest committed membership (Thesis 4.1).
+        // A node must not campaign before it has applied the latest committed membership (Thesis
+        // 4.1).
         if stands && self.core.log.has_unapplied_change()? {
             self.become_follower(self.core.current_term, None);
         }
         Ok(())
     }
 
-    /// Enters the term of the sender, so that this node can use its commit index (Deviation D13). Returns
-    /// false if the node stays in an earlier term: a correct leader of that term may lack these entries
-    /// (Leader Completeness).
+    /// Enters the term of the sender, so that this node can use its commit index (Deviation D13).
+    /// Returns false if the node stays in an earlier term: a correct leader of that term may lack
+    /// these entries (Leader Completeness).
     fn reach_term_of_commit(
         &mut self,
         message: &Message,
@@ -95,7 +99,8 @@ impl<S: Storage> Raft<S> {
 }
 
 impl Leader {
-    /// Returns whether a peer has reported the commit of a change that this leader has not committed yet.
+    /// Returns whether a peer has reported the commit of a change that this leader has not
+    /// committed yet.
     pub(super) fn has_outdated_members<S: Storage>(
         &self,
         core: &mut Core<S>,
@@ -116,21 +121,23 @@ impl<S: Storage> Core<S> {
             .would_commit_change(index.min(self.log.last_index()))
     }
 
-    /// Sends a commit query if elections fail while the log has an uncommitted change (Thesis 4.1). Only a learner may know
-    /// that it is committed.
+    /// Sends a commit query if elections fail while the log has an uncommitted change (Thesis 4.1).
+    /// Only a learner may know that it is committed.
     pub(super) fn query_commit_if_stuck(&mut self) -> Result<(), StorageError> {
         if self.failed_rounds % (ROUNDS_BEFORE_QUERY + 1) < ROUNDS_BEFORE_QUERY
             || self.log.find_unapplied_change(|_| true)?.is_none()
         {
             return Ok(());
         }
-        // The refusals can overtake granted pre-votes. So the query counts as a round, and the next one has none.
+        // The refusals can overtake granted pre-votes. So the query counts as a round, and the next
+        // one has none.
         self.failed_rounds = self.failed_rounds.saturating_add(1);
         self.send_commit_query()
     }
 
-    /// Sends a commit query in place of a campaign. A witness can be the only node that knows of a commit, and its peers
-    /// may not know the witness yet. A node without a vote can have its own promotion in its log.
+    /// Sends a commit query in place of a campaign. A witness can be the only node that knows of a
+    /// commit, and its peers may not know the witness yet. A node without a vote can have its own
+    /// promotion in its log.
     pub(super) fn query_commit_without_campaign(
         &mut self,
         refusal: &CampaignError,
@@ -150,8 +157,8 @@ impl<S: Storage> Core<S> {
         self.send_commit_query()
     }
 
-    /// Sends all members a pre-vote request that names only the committed part of the log. Each member with a longer
-    /// log refuses it, and a refusal contains the commit index.
+    /// Sends all members a pre-vote request that names only the committed part of the log. Each
+    /// member with a longer log refuses it, and a refusal contains the commit index.
     fn send_commit_query(&mut self) -> Result<(), StorageError> {
         if self.current_term >= Term::MAX {
             return Ok(());

@@ -1,8 +1,9 @@
 //! The state and the rules that all roles share (Figure 2).
 //!
-//! Owns the term, the vote, the log, the membership and the outgoing messages. Owns the receiver's side of
-//! AppendEntries, Heartbeat and InstallSnapshot (Raft 5.3, 7). Decides whether a message waits for the disk.
-//! `votes.rs` handles votes, `clock.rs` handles ticks and timeouts, and only `raft.rs` changes the role.
+//! Owns the term, the vote, the log, the membership and the outgoing messages. Owns the receiver's
+//! side of AppendEntries, Heartbeat and InstallSnapshot (Raft 5.3, 7). Decides whether a message
+//! waits for the disk. `votes.rs` handles votes, `clock.rs` handles ticks and timeouts, and only
+//! `raft.rs` changes the role.
 
 use ::core::mem::take;
 use alloc::boxed::Box;
@@ -29,20 +30,21 @@ use crate::ready::{NextReady, Origin, Ready};
 use crate::storage::{Storage, StorageError};
 use crate::types::{HardState, LogId, LogIndex, NodeId, Term};
 
-/// Whether this node wants a snapshot from the leader, and has asked for it. A node wants a snapshot to join
-/// its group, or because the embedder has requested one.
+/// Whether this node wants a snapshot from the leader, and has asked for it. A node wants a
+/// snapshot to join its group, or because the embedder has requested one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum SnapshotRequest {
     None,
     /// The node wants a snapshot, but has not asked the leader of the current term.
     Waiting,
-    /// The node has asked the leader of the current term for a snapshot that contains at least this index.
-    /// The log does not grow beyond this index before the snapshot arrives.
+    /// The node has asked the leader of the current term for a snapshot that contains at least this
+    /// index. The log does not grow beyond this index before the snapshot arrives.
     Asked(LogIndex),
 }
 
 impl SnapshotRequest {
-    /// Returns the index that the requested snapshot must contain, if the node has asked the current leader.
+    /// Returns the index that the requested snapshot must contain, if the node has asked the
+    /// current leader.
     const fn asked(self) -> Option<LogIndex> {
         match self {
             Self::None | Self::Waiting => None,
@@ -50,7 +52,8 @@ impl SnapshotRequest {
         }
     }
 
-    /// Makes the node ask for the snapshot again, because the leader of the new term has no request yet.
+    /// Makes the node ask for the snapshot again, because the leader of the new term has no request
+    /// yet.
     pub(super) const fn ask_again(&mut self) {
         if let Self::Asked(_) = self {
             *self = Self::Waiting;
@@ -80,9 +83,10 @@ pub(crate) struct Core<S> {
     pub(crate) handed_out: HardState,
     pub(crate) next_ready: NextReady,
     pub(super) origin: Origin,
-    /// Ticks since this node heard from a leader, granted a vote or started an election. On a leader:
-    /// ticks since the last quorum check. This is the only clock of the node, and most deadlines are
-    /// values of this clock. Only requests that wait for an answer count their own ticks.
+    /// Ticks since this node heard from a leader, granted a vote or started an election. On a
+    /// leader: ticks since the last quorum check. This is the only clock of the node, and most
+    /// deadlines are values of this clock. Only requests that wait for an answer count their own
+    /// ticks.
     pub(crate) election_elapsed: u32,
     /// The value of `election_elapsed` at which the next election is due.
     pub(crate) randomized_election_timeout: u32,
@@ -90,15 +94,15 @@ pub(crate) struct Core<S> {
     /// one changes the next timeout.
     pub(crate) failed_rounds: u32,
     pub(super) adaptive_timeout: AdaptiveTimeout,
-    /// After a message from a leader, this node refuses its vote to candidates of lower priority for some
-    /// time. This period ends when `election_elapsed` reaches this value.
+    /// After a message from a leader, this node refuses its vote to candidates of lower priority
+    /// for some time. This period ends when `election_elapsed` reaches this value.
     pub(super) priorities_count_until: u32,
     pub(crate) reads: Reads,
     pub(crate) transfers: Transfers,
     pub(crate) snapshot_request: SnapshotRequest,
     pub(crate) halted: Option<Box<Halted>>,
-    /// Whether `drive` is running. If this is still `true` when the embedder calls the node again, a method
-    /// of the embedder's `Duties` has panicked.
+    /// Whether `drive` is running. If this is still `true` when the embedder calls the node again,
+    /// a method of the embedder's `Duties` has panicked.
     pub(super) is_driving: bool,
     pub(super) observer: ObserverHandle,
 }
@@ -115,7 +119,8 @@ impl<S: Storage> Core<S> {
             return Err(StorageError::Contract("the hard state's term is out of range").into());
         }
         let membership = Membership::try_from(&initial.conf_state)?;
-        // A node without a membership joins the group through a snapshot, which contains the membership.
+        // A node without a membership joins the group through a snapshot, which contains the
+        // membership.
         let snapshot_request = if membership.is_empty() && !config.membership_from_log {
             SnapshotRequest::Waiting
         } else {
@@ -214,8 +219,8 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Notes the leader of the current term, and sends the waiting reads to it. If this node was waiting for
-    /// the result of a leadership transfer, reports this result.
+    /// Notes the leader of the current term, and sends the waiting reads to it. If this node was
+    /// waiting for the result of a leadership transfer, reports this result.
     pub(super) fn leader_found(&mut self, leader: NodeId) {
         let term = self.current_term;
         self.change_search = None;
@@ -235,8 +240,8 @@ impl<S: Storage> Core<S> {
         self.next_ready.open(self.origin)
     }
 
-    /// Queues a message that depends on no write, and so can be sent immediately. `body` creates the content
-    /// directly in the queue, without a copy: see [`push_made`].
+    /// Queues a message that depends on no write, and so can be sent immediately. `body` creates
+    /// the content directly in the queue, without a copy: see [`push_made`].
     pub(crate) fn send(&mut self, to: NodeId, body: impl FnOnce() -> Body) {
         let (from, term) = (self.id(), self.current_term);
         push_message(&mut self.next_ready().messages, to, from, term, body);
@@ -248,8 +253,8 @@ impl<S: Storage> Core<S> {
         push_message(&mut self.next_ready().messages, to, from, Term::ZERO, body);
     }
 
-    /// Queues a message that depends on the current term and vote, and on the log up to `log_through`. It is
-    /// sent once all of these are durable.
+    /// Queues a message that depends on the current term and vote, and on the log up to
+    /// `log_through`. It is sent once all of these are durable.
     pub(super) fn send_once_durable(
         &mut self,
         to: NodeId,
@@ -270,8 +275,8 @@ impl<S: Storage> Core<S> {
 
     // --- The receiver's side of replication ---
 
-    /// Processes AppendEntries from the leader of the current term (Figure 2). `validation.rs` has checked
-    /// that the entries are well-formed and do not contradict committed entries.
+    /// Processes AppendEntries from the leader of the current term (Figure 2). `validation.rs` has
+    /// checked that the entries are well-formed and do not contradict committed entries.
     pub(crate) fn on_append_entries(
         &mut self,
         leader: NodeId,
@@ -301,8 +306,8 @@ impl<S: Storage> Core<S> {
         let commit = self.log.commit_index();
         if prev.index < commit {
             if last_new.index <= commit {
-                // This is an old message: all its entries are committed here. The leader has every entry that
-                // is committed here (Deviation D3).
+                // This is an old message: all its entries are committed here. The leader has every
+                // entry that is committed here (Deviation D3).
                 self.accept(leader, commit);
                 return Ok(());
             }
@@ -326,9 +331,9 @@ impl<S: Storage> Core<S> {
         self.take_entries(leader, entries, last_new, leader_commit)
     }
 
-    /// Appends the leader's entries that this log does not contain yet, and acknowledges the log up to
-    /// `last_new`. Commits the entries up to `leader_commit`, but at most up to `last_new`. The log must
-    /// contain the entry before `entries`.
+    /// Appends the leader's entries that this log does not contain yet, and acknowledges the log up
+    /// to `last_new`. Commits the entries up to `leader_commit`, but at most up to `last_new`. The
+    /// log must contain the entry before `entries`.
     pub(super) fn take_entries(
         &mut self,
         leader: NodeId,
@@ -340,15 +345,16 @@ impl<S: Storage> Core<S> {
             self.durability.truncated_to(kept);
             self.emit(&Event::LogTruncated { kept });
         }
-        // Entries after `last_new` may differ from the leader's, so they are not committed (Figure 2).
+        // Entries after `last_new` may differ from the leader's, so they are not committed (Figure
+        // 2).
         self.log.commit_to(leader_commit.min(last_new.index));
         self.accept(leader, last_new.index);
         Ok(())
     }
 
-    /// Processes Heartbeat from the leader of the current term. The leader knows that both logs are equal up
-    /// to the commit index in the heartbeat, so this node can commit up to this index. `validation.rs` has checked
-    /// that the log reaches this index.
+    /// Processes Heartbeat from the leader of the current term. The leader knows that both logs are
+    /// equal up to the commit index in the heartbeat, so this node can commit up to this index.
+    /// `validation.rs` has checked that the log reaches this index.
     pub(crate) fn on_heartbeat(&mut self, leader: NodeId, heartbeat: &mut Heartbeat) {
         self.log.commit_to(heartbeat.leader_commit);
         let commit_index = self.log.commit_index();
@@ -378,7 +384,8 @@ impl<S: Storage> Core<S> {
         } else if last.index <= commit {
             self.accept(leader, commit);
         } else if self.log.holds(last)? {
-            // The log already contains everything in the snapshot, and keeps the entries after it (Raft 7).
+            // The log already contains everything in the snapshot, and keeps the entries after it
+            // (Raft 7).
             self.log.commit_to(last.index);
             self.accept(leader, last.index);
         } else {
@@ -398,20 +405,22 @@ impl<S: Storage> Core<S> {
         let last_included = last;
         self.emit(&Event::SnapshotAccepted { last_included });
         self.unapplied.await_restored(last.index, membership);
-        // The embedder need not report this index again. But the node may have started with other members.
+        // The embedder need not report this index again. But the node may have started with other
+        // members.
         if self.log.last_applied() == last.index {
             self.restored_through(last.index);
         }
         self.accept(leader, last.index);
     }
 
-    /// Asks the leader for a snapshot, if this node wants one. After the request, the log does not grow until
-    /// the snapshot arrives. So the snapshot contains every entry that this node has acknowledged.
+    /// Asks the leader for a snapshot, if this node wants one. After the request, the log does not
+    /// grow until the snapshot arrives. So the snapshot contains every entry that this node has
+    /// acknowledged.
     ///
-    /// A node that joins the group asks at once. Any other node waits until the last entry in its log is from
-    /// the current term. Then the leader has the same entries, and can commit all of them, including those
-    /// from older terms (Raft 5.4.2). Otherwise the leader might never have a suitable snapshot, because a
-    /// snapshot contains only committed entries.
+    /// A node that joins the group asks at once. Any other node waits until the last entry in its
+    /// log is from the current term. Then the leader has the same entries, and can commit all of
+    /// them, including those from older terms (Raft 5.4.2). Otherwise the leader might never have a
+    /// suitable snapshot, because a snapshot contains only committed entries.
     pub(super) fn ask_for_snapshot(&mut self, leader: NodeId) {
         match self.snapshot_request {
             SnapshotRequest::None => {}
@@ -440,8 +449,8 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Returns whether this node is new to its group: it has no membership and no log. It cannot apply
-    /// membership changes, so it accepts no entries before it has a snapshot (Deviation D10).
+    /// Returns whether this node is new to its group: it has no membership and no log. It cannot
+    /// apply membership changes, so it accepts no entries before it has a snapshot (Deviation D10).
     fn must_join(&self) -> bool {
         self.awaits_membership() && self.log.last() == LogId::ZERO
     }

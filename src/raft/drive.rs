@@ -1,8 +1,9 @@
 //! The implementation of `RawNode::drive`: the run loop of a node that waits for its disk.
 //!
-//! Owns the order in which the methods of the embedder's [`Duties`] are called. Messages wait for the write
-//! that they depend on. Entries are applied once they are durable. Reads are answered once their index is
-//! applied. Other modules decide which work is due. Their decisions are the same as for a `Ready`.
+//! Owns the order in which the methods of the embedder's [`Duties`] are called. Messages wait for
+//! the write that they depend on. Entries are applied once they are durable. Reads are answered
+//! once their index is applied. Other modules decide which work is due. Their decisions are the
+//! same as for a `Ready`.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -57,8 +58,9 @@ impl<S: Storage> Raft<S> {
             if self.core.unapplied.has_reads() || self.core.next_ready.is_due() {
                 self.core.deliver_results(duties)?;
             }
-            // Without output, no peer needs a message: the log and the commit index have not changed.
-            // Exceptions are new peers, and witnesses that waited for this node's own write.
+            // Without output, no peer needs a message: the log and the commit index have not
+            // changed. Exceptions are new peers, and witnesses that waited for this node's own
+            // write.
             if !self.core.has_output() && !has_new_peers && !self.owes_witness() {
                 self.release_memory();
                 return Ok(());
@@ -67,8 +69,8 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Persists all data that is due. Then does the work that depends on this write: restores a
-    /// snapshot, counts this node's own vote, and commits entries. With `syncs_commit`, the commit index
-    /// needs an fsync too.
+    /// snapshot, counts this node's own vote, and commits entries. With `syncs_commit`, the commit
+    /// index needs an fsync too.
     fn write(
         &mut self,
         duties: &mut (impl Duties<S> + ?Sized),
@@ -104,8 +106,8 @@ impl<S: Storage> Raft<S> {
         self.count_as_applied(index)
     }
 
-    /// Restores the state machine from the snapshot at the start of the log. This is necessary if the node
-    /// was stopped after this snapshot had been stored, but before it had been restored.
+    /// Restores the state machine from the snapshot at the start of the log. This is necessary if
+    /// the node was stopped after this snapshot had been stored, but before it had been restored.
     #[cold]
     fn restore_snapshot_of_log(
         &mut self,
@@ -143,9 +145,9 @@ impl<S: Storage> Raft<S> {
         self.count_as_applied(last.index)
     }
 
-    /// Persists all data that is due, and applies committed entries that are durable. Returns whether they
-    /// contained membership changes. These can need a second write, which makes their commit durable
-    /// (Deviation D12).
+    /// Persists all data that is due, and applies committed entries that are durable. Returns
+    /// whether they contained membership changes. These can need a second write, which makes their
+    /// commit durable (Deviation D12).
     fn write_and_apply(
         &mut self,
         duties: &mut (impl Duties<S> + ?Sized),
@@ -192,9 +194,9 @@ impl<S: Storage> Raft<S> {
         Ok(has_changes)
     }
 
-    /// Applies entries with membership changes. Each call of [`Duties::apply`] contains at most one change,
-    /// as its last entry. So the embedder can store the new membership together with the state after that
-    /// entry.
+    /// Applies entries with membership changes. Each call of [`Duties::apply`] contains at most one
+    /// change, as its last entry. So the embedder can store the new membership together with the
+    /// state after that entry.
     #[cold]
     fn apply_with_changes(
         &mut self,
@@ -242,8 +244,8 @@ fn has_change(run: &Entries) -> bool {
 }
 
 impl<S: Storage> Core<S> {
-    /// Stops the node if a method of the embedder's `Duties` has panicked. After a panic, the node does not
-    /// know which data is durable.
+    /// Stops the node if a method of the embedder's `Duties` has panicked. After a panic, the node
+    /// does not know which data is durable.
     pub(super) fn check_duties(&mut self) -> Result<(), Halted> {
         if self.is_driving {
             return Err(self.halt(StorageError::Contract("a duty panicked")));
@@ -251,8 +253,8 @@ impl<S: Storage> Core<S> {
         Ok(())
     }
 
-    /// Sends the messages that depend on no write. Then persists all data that is due as one write, and
-    /// sends the messages that depend on this write.
+    /// Sends the messages that depend on no write. Then persists all data that is due as one write,
+    /// and sends the messages that depend on this write.
     ///
     /// Returns `None` if there was nothing to write, or no fsync. Otherwise returns
     /// `Some(Some(snapshot))` if the write contained a snapshot, and `Some(None)` if it did not.
@@ -288,7 +290,8 @@ impl<S: Storage> Core<S> {
             };
             duties.persist(self.log.storage_mut(), write)?;
         }
-        // If nothing was written, these messages have waited for an earlier `Ready`, which is durable now.
+        // If nothing was written, these messages have waited for an earlier `Ready`, which is
+        // durable now.
         send(duties, &mut ready.messages_after_persist);
         if !must_sync {
             return Ok(None);
@@ -301,9 +304,10 @@ impl<S: Storage> Core<S> {
         Ok(Some(snapshot))
     }
 
-    /// Adds committed entries to the next `Ready`, so that the embedder can apply them. Returns their last
-    /// index, or `None` if `Storage` cannot return them now. The entries before index `needed_from` leave
-    /// the memory of the log. Later entries remain there, because peers may still need them.
+    /// Adds committed entries to the next `Ready`, so that the embedder can apply them. Returns
+    /// their last index, or `None` if `Storage` cannot return them now. The entries before index
+    /// `needed_from` leave the memory of the log. Later entries remain there, because peers may
+    /// still need them.
     fn take_committed(&mut self, needed_from: LogIndex) -> Result<Option<LogIndex>, StorageError> {
         let max_bytes = self.config.max_committed_bytes_per_ready;
         let persisted = self.durability.log();
@@ -324,8 +328,8 @@ impl<S: Storage> Core<S> {
         changes.all(|it| it.index() <= limit)
     }
 
-    /// Passes the results of reads and transfers to the embedder. Also requests a snapshot if a peer needs
-    /// one.
+    /// Passes the results of reads and transfers to the embedder. Also requests a snapshot if a
+    /// peer needs one.
     fn deliver_results(
         &mut self,
         duties: &mut (impl Duties<S> + ?Sized),
@@ -349,8 +353,8 @@ impl<S: Storage> Core<S> {
             self.report_transfer(&outcome);
             duties.end_transfer(outcome);
         }
-        // No snapshot beyond the applied index can be created yet. If a peer needs such a snapshot, the
-        // leader tries again when the peer answers a heartbeat.
+        // No snapshot beyond the applied index can be created yet. If a peer needs such a snapshot,
+        // the leader tries again when the peer answers a heartbeat.
         let wanted = self.next_ready().snapshot_wanted.take();
         if wanted.is_some_and(|at_least| at_least <= applied) {
             let snapshot = Snapshot {

@@ -1,16 +1,17 @@
 //! The record of which parts of this node's state are durable.
 //!
-//! Owns the writes that the embedder has received but not acknowledged yet, and the state that each of them
-//! makes durable. Does not know which actions wait for these writes: see the table in `lib.rs`.
+//! Owns the writes that the embedder has received but not acknowledged yet, and the state that each
+//! of them makes durable. Does not know which actions wait for these writes: see the table in
+//! `lib.rs`.
 //!
-//! The embedder acknowledges writes in order. While a write is pending, the node can replace an entry of this
-//! write. The acknowledgement of the write does not count for the new entry, even if both entries are equal
-//! (A-B-A). For example:
+//! The embedder acknowledges writes in order. While a write is pending, the node can replace an
+//! entry of this write. The acknowledgement of the write does not count for the new entry, even if
+//! both entries are equal (A-B-A). For example:
 //!
 //! * Write 1 contains entry A at index 5.
 //! * While write 1 is pending, the node replaces A with B (write 2), and then B with A (write 3).
-//! * Write 1 is acknowledged. But write 2 will still replace A with B on the disk. So the entry at index 5
-//!   is durable only after write 3.
+//! * Write 1 is acknowledged. But write 2 will still replace A with B on the disk. So the entry at
+//!   index 5 is durable only after write 3.
 
 use alloc::collections::VecDeque;
 
@@ -27,8 +28,8 @@ pub(crate) type Vote = (Term, Option<NodeId>);
 pub(crate) struct Write {
     /// The number of the `Ready`.
     pub(crate) number: u64,
-    /// The index up to which the log is durable after this write. Zero if the write does not change the
-    /// log.
+    /// The index up to which the log is durable after this write. Zero if the write does not change
+    /// the log.
     pub(crate) log_through: LogIndex,
     /// The last index of the snapshot in this write, if there is one.
     pub(crate) snapshot: Option<LogIndex>,
@@ -52,8 +53,8 @@ pub(crate) struct Durability {
 }
 
 impl Durability {
-    /// Creates the record for a node that starts. All data that the node has read from its storage is
-    /// durable.
+    /// Creates the record for a node that starts. All data that the node has read from its storage
+    /// is durable.
     pub(crate) const fn at_start(log: LogIndex, vote: Vote, commit_index: LogIndex) -> Self {
         Self {
             writes: VecDeque::new(),
@@ -88,7 +89,8 @@ impl Durability {
         }
     }
 
-    /// Notes that the change at this index waits until [`change_limit`](Self::change_limit) reaches it.
+    /// Notes that the change at this index waits until [`change_limit`](Self::change_limit) reaches
+    /// it.
     pub(crate) const fn withhold_change(&mut self, index: LogIndex) {
         self.awaited_change = index;
     }
@@ -120,8 +122,9 @@ impl Durability {
         self.writes.push_back(write);
     }
 
-    /// Notes a write that `drive` has already completed. Now the given vote and commit index are durable. If
-    /// the write has changed the log, the log is durable up to `log_through`. No other write may be pending.
+    /// Notes a write that `drive` has already completed. Now the given vote and commit index are
+    /// durable. If the write has changed the log, the log is durable up to `log_through`. No other
+    /// write may be pending.
     #[inline]
     pub(crate) fn written(
         &mut self,
@@ -134,8 +137,8 @@ impl Durability {
         self.commit_index = commit_index;
     }
 
-    /// Notes that all entries after `index` were removed from the log. The writes that are pending now can
-    /// make the log durable only up to `index`.
+    /// Notes that all entries after `index` were removed from the log. The writes that are pending
+    /// now can make the log durable only up to `index`.
     pub(crate) fn truncated_to(&mut self, index: LogIndex) {
         self.log = self.log.min(index);
         for write in &mut self.writes {
@@ -158,8 +161,8 @@ impl Durability {
         Ok(())
     }
 
-    /// Notes that the writes up to this number are durable. If they include snapshots, returns the last index
-    /// of the latest one.
+    /// Notes that the writes up to this number are durable. If they include snapshots, returns the
+    /// last index of the latest one.
     #[inline]
     pub(crate) fn acknowledge(
         &mut self,

@@ -1,4 +1,5 @@
-//! Reasons for missing progress: no leader, an uncommitted entry, or a peer that receives no entries.
+//! Reasons for missing progress: no leader, an uncommitted entry, or a peer that receives no
+//! entries.
 //!
 //! Owns the code that finds these reasons. Their types are in `src/explain.rs`. Does not change the
 //! state of the node.
@@ -86,8 +87,8 @@ impl<S: Storage> Raft<S> {
         is_running && all_applied && role_rests && !needs_time && !self.has_ready()
     }
 
-    /// Returns the index of the first entry that this node or a peer still needs from the log of this
-    /// node.
+    /// Returns the index of the first entry that this node or a peer still needs from the log of
+    /// this node.
     pub(crate) fn needed_log_start(&self) -> LogIndex {
         // The node could not start from a log that begins after the stored commit index.
         let unneeded = self.core.durability.commit_index();
@@ -104,8 +105,8 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Returns whether the log contains, or may contain, a membership change that has not taken effect
-    /// yet.
+    /// Returns whether the log contains, or may contain, a membership change that has not taken
+    /// effect yet.
     pub(crate) fn has_pending_change(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => leader.change_is_pending(&self.core),
@@ -115,8 +116,8 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Returns the number of reads that wait for their index. On a leader, includes reads that peers
-    /// have requested.
+    /// Returns the number of reads that wait for their index. On a leader, includes reads that
+    /// peers have requested.
     pub(crate) fn pending_reads(&self) -> usize {
         let of_peers = match &self.role {
             Role::Leader(leader) => leader.rounds.requests(),

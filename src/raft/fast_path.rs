@@ -1,4 +1,5 @@
-//! A fast path for the most frequent messages: new entries from the known leader, and their acknowledgements.
+//! A fast path for the most frequent messages: new entries from the known leader, and their
+//! acknowledgements.
 //!
 //! Owns the conditions for the fast path. The most important ones are:
 //!
@@ -6,8 +7,8 @@
 //! * New entries come from the known leader, and begin directly after the end of the log.
 //! * An acknowledgement comes from a known peer that is in the state `Replicate`.
 //!
-//! All other messages take the slow path through `validation.rs` and the roles. For a message on the fast path, the
-//! slow path would have the same result.
+//! All other messages take the slow path through `validation.rs` and the roles. For a message on
+//! the fast path, the slow path would have the same result.
 
 use super::core::{Core, SnapshotRequest};
 use super::leader::Leader;
@@ -22,11 +23,12 @@ use crate::types::{LogIndex, NodeId};
 pub(crate) enum FastPath {
     /// The fast path does not handle this message, and has changed nothing.
     NotTaken,
-    /// The fast path has processed the message, which contained nothing new. So the node has no new work.
+    /// The fast path has processed the message, which contained nothing new. So the node has no new
+    /// work.
     NoNewWork,
-    /// The fast path has processed the message, and the node may have new work. The node has taken out the
-    /// entries, if there were any. So the message owns no memory any more, and the caller can skip its
-    /// destructor.
+    /// The fast path has processed the message, and the node may have new work. The node has taken
+    /// out the entries, if there were any. So the message owns no memory any more, and the caller
+    /// can skip its destructor.
     MayHaveWork,
 }
 
@@ -68,7 +70,8 @@ impl<S: Storage> Raft<S> {
 }
 
 impl<S: Storage> Core<S> {
-    /// Appends entries from the known leader if they begin directly after the end of the log (Raft 5.3).
+    /// Appends entries from the known leader if they begin directly after the end of the log (Raft
+    /// 5.3).
     fn continue_log(
         &mut self,
         leader: NodeId,
@@ -93,8 +96,8 @@ impl<S: Storage> Core<S> {
 }
 
 impl Leader {
-    /// Processes an acknowledgement from a peer (Figure 2). Leaves it to the slow path if the peer is not in
-    /// the state `Replicate`, or if a leader transfer is in progress.
+    /// Processes an acknowledgement from a peer (Figure 2). Leaves it to the slow path if the peer
+    /// is not in the state `Replicate`, or if a leader transfer is in progress.
     fn count_acknowledgement<S: Storage>(
         &mut self,
         core: &mut Core<S>,
@@ -113,8 +116,8 @@ impl Leader {
             return FastPath::NotTaken;
         }
         progress.heard_of_commit(commit_index);
-        // If witnesses are known, an acknowledgement without news also matters: a witness may wait for a peer
-        // that was silent.
+        // If witnesses are known, an acknowledgement without news also matters: a witness may wait
+        // for a peer that was silent.
         if match_index <= progress.match_index && !core.knows_witnesses() {
             return FastPath::NoNewWork;
         }

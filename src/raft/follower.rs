@@ -1,7 +1,7 @@
 //! A follower answers leaders and candidates, and campaigns if it hears from neither (Raft 5.2).
 //!
-//! Owns the state that only a follower has: its leader. Does not know how a node wins an election or
-//! replicates its log.
+//! Owns the state that only a follower has: its leader. Does not know how a node wins an election
+//! or replicates its log.
 
 use super::core::Core;
 use super::{Next, validation};
@@ -14,11 +14,12 @@ use crate::types::{LogIndex, NodeId};
 pub(crate) struct Follower {
     /// The leader of the current term. `None` if this node has not heard from it yet.
     pub(crate) leader: Option<NodeId>,
-    /// The end of the log when the leader chose this node as its successor, if the node cannot campaign yet.
-    /// The node must first apply a membership change or restore a snapshot. Then it campaigns at once.
+    /// The end of the log when the leader chose this node as its successor, if the node cannot
+    /// campaign yet. The node must first apply a membership change or restore a snapshot. Then it
+    /// campaigns at once.
     pub(super) chosen_at: Option<LogIndex>,
-    /// The value of the clock at which this node campaigns early, because it has lost a split vote in which it
-    /// outranked its rivals (Deviation D16).
+    /// The value of the clock at which this node campaigns early, because it has lost a split vote
+    /// in which it outranked its rivals (Deviation D16).
     pub(super) retry_at: Option<u32>,
 }
 
@@ -31,8 +32,8 @@ impl Follower {
         }
     }
 
-    /// Returns whether this node campaigns as soon as it may. A leader appends no entries during a transfer,
-    /// so a longer log shows that the transfer has ended.
+    /// Returns whether this node campaigns as soon as it may. A leader appends no entries during a
+    /// transfer, so a longer log shows that the transfer has ended.
     pub(super) fn is_to_take_over<S: Storage>(&self, core: &Core<S>) -> bool {
         self.chosen_at == Some(core.log.last_index())
     }
@@ -110,8 +111,8 @@ impl Follower {
         Ok(Next::Stay)
     }
 
-    /// Notes that this node has heard from its leader. Returns an error if this node knows another leader
-    /// in this term, because a term has only one leader (Election Safety, Raft 5.2).
+    /// Notes that this node has heard from its leader. Returns an error if this node knows another
+    /// leader in this term, because a term has only one leader (Election Safety, Raft 5.2).
     fn hear<S: Storage>(&mut self, core: &mut Core<S>, from: NodeId) -> Result<(), StepError> {
         match self.leader {
             Some(leader) if leader != from => Err(StepError::SecondLeader {

@@ -1,8 +1,8 @@
 //! Assertions about the state of a node. They also run in release builds.
 //!
-//! Owns the assertions that concern several modules. A failed assertion is a bug in this crate, and the
-//! node must stop before it causes damage. No input from a peer, an embedder or a `Storage` may make an
-//! assertion fail.
+//! Owns the assertions that concern several modules. A failed assertion is a bug in this crate, and
+//! the node must stop before it causes damage. No input from a peer, an embedder or a `Storage` may
+//! make an assertion fail.
 
 use super::{Raft, Role};
 use crate::storage::Storage;

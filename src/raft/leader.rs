@@ -1,9 +1,9 @@
-//! A leader accepts proposals, counts acknowledgements, commits entries, and checks that it still has a
-//! quorum.
+//! A leader accepts proposals, counts acknowledgements, commits entries, and checks that it still
+//! has a quorum.
 //!
-//! Owns the state that only a leader has: the progress of every peer, and the total size of the uncommitted
-//! entries. `replication.rs` creates the messages to peers, and `reconfigure.rs` changes the membership. A
-//! node that steps down drops all of this state.
+//! Owns the state that only a leader has: the progress of every peer, and the total size of the
+//! uncommitted entries. `replication.rs` creates the messages to peers, and `reconfigure.rs`
+//! changes the membership. A node that steps down drops all of this state.
 
 use ::core::cell::Cell;
 use ::core::iter;
@@ -29,39 +29,41 @@ use crate::storage::{Storage, StorageError};
 use crate::types::{LogId, LogIndex, NodeId, Term};
 use crate::witness::is_marker;
 
-/// Up to this number of peers, a linear search by id is faster than a binary search. The processor cannot
-/// predict the branches of a binary search.
+/// Up to this number of peers, a linear search by id is faster than a binary search. The processor
+/// cannot predict the branches of a binary search.
 const FEW: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Leader {
     /// All members except this node, in ascending order of id.
     pub(crate) peers: Vec<(NodeId, Progress)>,
-    /// How many ticks of a heartbeat interval had already passed when the clock last restarted at zero. The
-    /// leader adds this number to the clock, so that the restart does not delay the next heartbeats.
+    /// How many ticks of a heartbeat interval had already passed when the clock last restarted at
+    /// zero. The leader adds this number to the clock, so that the restart does not delay the next
+    /// heartbeats.
     heartbeat_phase: u32,
     /// Whether the leader sends heartbeats with its next output.
     pub(super) heartbeat_due: bool,
-    /// The index of this leader's first entry in its term. The leader cannot commit entries before this
-    /// index by counting their acknowledgements (Raft 5.4.2).
+    /// The index of this leader's first entry in its term. The leader cannot commit entries before
+    /// this index by counting their acknowledgements (Raft 5.4.2).
     pub(super) term_start: LogIndex,
-    /// The last index at which there may be a membership change in the log. The leader accepts a new change
-    /// only when this index is committed and applied (Raft 6).
+    /// The last index at which there may be a membership change in the log. The leader accepts a
+    /// new change only when this index is committed and applied (Raft 6).
     pub(crate) pending_change: LogIndex,
     pub(super) transfer: Option<Box<Transfer>>,
     pub(super) rounds: Rounds,
-    /// The index and size of each uncommitted proposal of this term. If there are uncommitted entries from
-    /// earlier terms, they are combined into one record, which comes first.
+    /// The index and size of each uncommitted proposal of this term. If there are uncommitted
+    /// entries from earlier terms, they are combined into one record, which comes first.
     pub(super) uncommitted: Outstanding,
 }
 
 impl Leader {
-    /// Creates the state of a new leader, and appends an entry of its own term. All older entries are
-    /// committed together with this entry (Raft 8). The leader does not know the logs of its peers yet.
+    /// Creates the state of a new leader, and appends an entry of its own term. All older entries
+    /// are committed together with this entry (Raft 8). The leader does not know the logs of its
+    /// peers yet.
     ///
-    /// Voters that have voted for this leader count as active in the first quorum check. Otherwise the
-    /// leader could step down before its peers can answer, if a round trip takes as long as the election
-    /// timeout.
+    /// Voters that have voted for this leader count as active in the first quorum check. Otherwise
+    /// the leader could step down before its peers can answer, if a round trip takes as long as the
+    /// election timeout.
     pub(super) fn start<S: Storage>(
         core: &mut Core<S>,
         votes: &Tally,
@@ -149,8 +151,8 @@ impl Leader {
         Ok(Next::Stay)
     }
 
-    /// Returns the number of ticks since the current heartbeat interval began. The intervals continue even
-    /// while there are no peers.
+    /// Returns the number of ticks since the current heartbeat interval began. The intervals
+    /// continue even while there are no peers.
     pub(crate) fn ticks_since_heartbeat<S: Storage>(&self, core: &Core<S>) -> u32 {
         let ticks = u64::from(self.heartbeat_phase) + u64::from(core.election_elapsed);
         let since = ticks % u64::from(core.config.heartbeat_interval_ticks);
@@ -169,8 +171,8 @@ impl Leader {
         heartbeat.min(quorum).min(transfer)
     }
 
-    /// Returns whether a quorum has answered since the last quorum check (Thesis 6.2). Also resets the
-    /// record of answers for the next check.
+    /// Returns whether a quorum has answered since the last quorum check (Thesis 6.2). Also resets
+    /// the record of answers for the next check.
     fn check_quorum<S: Storage>(&mut self, core: &Core<S>) -> bool {
         let active = core.membership.has_quorum(|voter| {
             voter == core.id() || self.progress(voter).is_some_and(Progress::recently_active)
@@ -222,8 +224,8 @@ impl Leader {
                     .map_err(StepError::Transfer)?;
                 return Ok(self.hand_over_if_ready(core)?);
             }
-            // Votes that are no longer needed, answers to requests from before this node led, and a request
-            // to campaign, which this node has already done.
+            // Votes that are no longer needed, answers to requests from before this node led, and a
+            // request to campaign, which this node has already done.
             Body::RequestVoteResponse(_)
             | Body::PreVoteResponse(_)
             | Body::ReadIndexResponse(_)
@@ -247,7 +249,8 @@ impl Leader {
                 let Some(progress) = self.progress_mut(from) else {
                     return Ok(());
                 };
-                // Checked only while the peer needs a snapshot, because the check may read from the storage.
+                // Checked only while the peer needs a snapshot, because the check may read from the
+                // storage.
                 let log_reaches = !matches!(progress.state, ProgressState::Snapshot { .. })
                     || core.log.goes_on_from(match_index)?;
                 progress.heard_of_commit(commit_index);
@@ -263,9 +266,9 @@ impl Leader {
                 commit_index,
             } => {
                 check_ack(core, prev_index.max(hint.index).max(commit_index))?;
-                // The peer names the last entry up to which both logs can be equal. The comparison with
-                // this log may find an earlier entry. If the peer has no such entry, its hint contains
-                // no term.
+                // The peer names the last entry up to which both logs can be equal. The comparison
+                // with this log may find an earlier entry. If the peer has no such entry, its hint
+                // contains no term.
                 let agree_at_most = if hint.term == Term::ZERO {
                     hint.index
                 } else {
@@ -324,9 +327,9 @@ impl Leader {
         Ok(())
     }
 
-    /// Commits all entries up to the last one that is durable on a quorum (Raft 5.3). Commits nothing if
-    /// this entry is from an earlier term (Raft 5.4.2). This node itself counts only for entries that are
-    /// durable on its own disk.
+    /// Commits all entries up to the last one that is durable on a quorum (Raft 5.3). Commits
+    /// nothing if this entry is from an earlier term (Raft 5.4.2). This node itself counts only for
+    /// entries that are durable on its own disk.
     pub(super) fn commit<S: Storage>(&mut self, core: &mut Core<S>) {
         let index = self.quorum_index(core);
         if index < self.term_start {
@@ -381,9 +384,9 @@ impl Leader {
         core.membership.grouped_index(acknowledged, group)
     }
 
-    /// Returns whether voters from at least two groups have persisted all committed entries. Returns `None`
-    /// if group commit is disabled. Also returns `None` before the first commit in this term, because the
-    /// leader does not know yet which entries its peers have stored.
+    /// Returns whether voters from at least two groups have persisted all committed entries.
+    /// Returns `None` if group commit is disabled. Also returns `None` before the first commit in
+    /// this term, because the leader does not know yet which entries its peers have stored.
     pub(super) fn is_commit_grouped<S: Storage>(&self, core: &Core<S>) -> Option<bool> {
         let attributes = core.attributes.as_ref();
         let attributes = attributes.filter(|it| it.groups.are_in_force)?;
@@ -394,7 +397,8 @@ impl Leader {
         Some(grouped.spans_groups && grouped.index >= core.log.commit_index())
     }
 
-    /// Appends all of these proposals to the log (Figure 2). If one of them must be rejected, appends none.
+    /// Appends all of these proposals to the log (Figure 2). If one of them must be rejected,
+    /// appends none.
     pub(super) fn propose_all<S: Storage>(
         &mut self,
         core: &mut Core<S>,
@@ -419,8 +423,8 @@ impl Leader {
         Ok(())
     }
 
-    /// Appends a proposal to the log, and returns its log id. Moves the payload and the context out of
-    /// the arguments.
+    /// Appends a proposal to the log, and returns its log id. Moves the payload and the context out
+    /// of the arguments.
     pub(super) fn propose<S: Storage>(
         &mut self,
         core: &mut Core<S>,
@@ -457,8 +461,8 @@ impl Leader {
         id
     }
 
-    /// Checks whether the leader can accept all of these proposals. Each item is a payload and the size of
-    /// its entry.
+    /// Checks whether the leader can accept all of these proposals. Each item is a payload and the
+    /// size of its entry.
     fn check_proposals<'a, S: Storage>(
         &self,
         core: &Core<S>,

@@ -1,8 +1,9 @@
-//! Creates each [`Ready`]: the results since the last one, the state to write, and the entries to apply.
+//! Creates each [`Ready`]: the results since the last one, the state to write, and the entries to
+//! apply.
 //!
-//! Decides when there is a `Ready` and what it contains. Also owns the rule that messages wait for the
-//! write that they depend on. Does not depend on the role, with one exception: a leader creates its
-//! messages only when the embedder requests a `Ready`.
+//! Decides when there is a `Ready` and what it contains. Also owns the rule that messages wait for
+//! the write that they depend on. Does not depend on the role, with one exception: a leader creates
+//! its messages only when the embedder requests a `Ready`.
 
 use alloc::boxed::Box;
 
@@ -60,13 +61,13 @@ impl<S: Storage> Core<S> {
         self.handed_out.commit_index != self.log.commit_index()
     }
 
-    /// Returns the index up to which the embedder can apply committed entries. Usually, this is the end
-    /// of the durable log. The configuration can allow the embedder to apply a number of later entries
-    /// before they are durable.
+    /// Returns the index up to which the embedder can apply committed entries. Usually, this is the
+    /// end of the durable log. The configuration can allow the embedder to apply a number of later
+    /// entries before they are durable.
     ///
-    /// If the node waits for a snapshot with the members of its group, returns zero, so that the embedder
-    /// receives no entries. The entries could contain membership changes, which cannot be applied to an
-    /// unknown membership.
+    /// If the node waits for a snapshot with the members of its group, returns zero, so that the
+    /// embedder receives no entries. The entries could contain membership changes, which cannot be
+    /// applied to an unknown membership.
     ///
     /// A membership change waits for a write (Thesis 4.1, Deviation D12).
     #[inline(always)]
@@ -80,20 +81,21 @@ impl<S: Storage> Core<S> {
         self.durability.log() + self.config.max_apply_unpersisted_entries
     }
 
-    /// Returns whether the next entry to apply waits until the current term is durable. After a restart, an
-    /// applied entry in the log counts as committed, so the node must still have the term of that commit
-    /// (Leader Completeness, Deviation D13). An entry of the current term need not wait, because
-    /// no disk has it without its term.
+    /// Returns whether the next entry to apply waits until the current term is durable. After a
+    /// restart, an applied entry in the log counts as committed, so the node must still have the
+    /// term of that commit (Leader Completeness, Deviation D13). An entry of the current term need
+    /// not wait, because no disk has it without its term.
     fn awaits_term(&self) -> bool {
         self.durability.vote().0 < self.current_term
             && !self.log.applies_next_from(self.current_term)
     }
 
-    /// Adds the next entries to apply to `ready`. Removes the durable ones among them from the memory of
-    /// the log. But entries from index `needed_from` on stay in this memory, because peers may still
-    /// need them.
+    /// Adds the next entries to apply to `ready`. Removes the durable ones among them from the
+    /// memory of the log. But entries from index `needed_from` on stay in this memory, because
+    /// peers may still need them.
     ///
-    /// Stops before a membership change that waits for a write. Requests an fsync if that is the write of its commit.
+    /// Stops before a membership change that waits for a write. Requests an fsync if that is the
+    /// write of its commit.
     fn take_unapplied(
         &mut self,
         ready: &mut Ready,
@@ -119,8 +121,8 @@ impl<S: Storage> Core<S> {
         Ok(())
     }
 
-    /// Fills `ready` with the state that the embedder must persist: a snapshot, entries, and the hard
-    /// state.
+    /// Fills `ready` with the state that the embedder must persist: a snapshot, entries, and the
+    /// hard state.
     fn take_unpersisted(&mut self, ready: &mut Ready) {
         ready.snapshot = self.log.take_snapshot();
         let snapshot_index = ready

@@ -1,13 +1,16 @@
-//! Elections of a node whose log has several membership changes beyond its commit index (Deviation D15).
+//! Elections of a node whose log has several membership changes beyond its commit index (Deviation
+//! D15).
 //!
-//! A leader proposes a change only after the previous one is committed (Thesis 4.1), and a node stores entries
-//! together with their commit index. So a log usually has at most one such change, and the quorums of the node overlap
-//! all quorums in use. But programs for raft-rs store the commit index separately, and can lose it. Then the
-//! node may be several memberships behind its group.
+//! A leader proposes a change only after the previous one is committed (Thesis 4.1), and a node
+//! stores entries together with their commit index. So a log usually has at most one such change,
+//! and the quorums of the node overlap all quorums in use. But programs for raft-rs store the
+//! commit index separately, and can lose it. Then the node may be several memberships behind its
+//! group.
 //!
-//! The earlier changes need not be committed, because a leader can be configured to overlap changes. So the
-//! node assumes neither. It needs the votes of a quorum in each membership that the earlier changes can
-//! produce. As the leader, it then commits these changes one by one, each with the membership before it.
+//! The earlier changes need not be committed, because a leader can be configured to overlap
+//! changes. So the node assumes neither. It needs the votes of a quorum in each membership that the
+//! earlier changes can produce. As the leader, it then commits these changes one by one, each with
+//! the membership before it.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -34,7 +37,8 @@ pub(crate) struct PendingChanges {
     memberships: Vec<Membership>,
 }
 
-/// Whether a node repeats a campaign that has waited until `Storage` returns the uncommitted entries.
+/// Whether a node repeats a campaign that has waited until `Storage` returns the uncommitted
+/// entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum CampaignRetry {
     /// When a fetch completes an unfinished search, if there is one.
@@ -49,8 +53,8 @@ impl<S: Storage> Core<S> {
         self.log.last_index().since(self.log.commit_index()) > 1
     }
 
-    /// Continues the search as far as `Storage` can return the entries now. Returns `None` if the log is too
-    /// short for several uncommitted changes.
+    /// Continues the search as far as `Storage` can return the entries now. Returns `None` if the
+    /// log is too short for several uncommitted changes.
     fn search_further(&self) -> Result<Option<Box<ChangeSearch>>, StorageError> {
         if !self.may_have_several_changes() {
             return Ok(None);
@@ -59,7 +63,8 @@ impl<S: Storage> Core<S> {
         Ok(Some(Box::new(search)))
     }
 
-    /// Continues the search after a fetch. If a campaign has waited for it, the next tick repeats the campaign.
+    /// Continues the search after a fetch. If a campaign has waited for it, the next tick repeats
+    /// the campaign.
     pub(super) fn resume_search(&mut self) -> Result<(), StorageError> {
         let is_waiting = |core: &Self| {
             core.change_search
@@ -158,7 +163,8 @@ impl<S: Storage> Core<S> {
         result
     }
 
-    /// Returns the last index that a leader may commit with its current membership, if there is a limit.
+    /// Returns the last index that a leader may commit with its current membership, if there is a
+    /// limit.
     #[inline]
     pub(super) fn commit_limit(&self) -> Option<LogIndex> {
         self.pending_changes.as_ref()?.changes.first().copied()
@@ -176,7 +182,8 @@ impl<S: Storage> Core<S> {
 }
 
 impl<S: Storage> Raft<S> {
-    /// Returns an error if this node must not start an election now. Otherwise returns its pending changes, if any.
+    /// Returns an error if this node must not start an election now. Otherwise returns its pending
+    /// changes, if any.
     pub(super) fn plan_campaign(&self) -> Result<Option<Box<PendingChanges>>, CampaignError> {
         self.check_may_campaign()?;
         let search = self
@@ -186,8 +193,9 @@ impl<S: Storage> Raft<S> {
         self.core.pending_changes_of(search.as_deref())
     }
 
-    /// Starts the usual election. But a single voter commits the first of its pending changes instead, because no
-    /// other node can lead without this change. Its embedder may need the entry to reach the new voter.
+    /// Starts the usual election. But a single voter commits the first of its pending changes
+    /// instead, because no other node can lead without this change. Its embedder may need the entry
+    /// to reach the new voter.
     pub(super) fn campaign_after_timeout(&mut self) -> Result<(), CampaignError> {
         self.check_may_campaign()?;
         let core = &mut self.core;

@@ -1,18 +1,19 @@
 //! Linearizable reads without log entries (Thesis 6.4): ReadIndex, and leases (Thesis 6.4.1).
 //!
 //! Owns the reads that were requested on this node, and the leader's lease. Also owns the rounds of
-//! heartbeats with which a leader confirms that it is still the leader. Does not know which data is read.
+//! heartbeats with which a leader confirms that it is still the leader. Does not know which data is
+//! read.
 //!
 //! A leader may answer a read with its commit index under two conditions:
 //!
-//! * It has committed an entry of its own term. Otherwise it may not know all entries that earlier leaders
-//!   have committed.
-//! * A quorum has answered a heartbeat that the leader sent after the read arrived. Otherwise there may
-//!   be a newer leader.
+//! * It has committed an entry of its own term. Otherwise it may not know all entries that earlier
+//!   leaders have committed.
+//! * A quorum has answered a heartbeat that the leader sent after the read arrived. Otherwise there
+//!   may be a newer leader.
 //!
-//! All reads that arrive between two `Ready`s share one round of heartbeats. Each round has a number, which
-//! the heartbeats and the answers to them contain. So an answer to an earlier heartbeat does not confirm a
-//! later read.
+//! All reads that arrive between two `Ready`s share one round of heartbeats. Each round has a
+//! number, which the heartbeats and the answers to them contain. So an answer to an earlier
+//! heartbeat does not confirm a later read.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -35,15 +36,16 @@ use crate::types::{LogId, LogIndex, NodeId};
 /// The reads that were requested on this node, in any role.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Reads {
-    /// The reads without a result, oldest first. All reads have the same timeout, so the oldest read times
-    /// out first.
+    /// The reads without a result, oldest first. All reads have the same timeout, so the oldest
+    /// read times out first.
     waiting: VecDeque<OwnRead>,
-    /// The value of `Config::incarnation`, which is different at each start of the node. The node identifies
-    /// each forwarded read by a token, because the contexts of the callers need not be unique. Each token
-    /// contains the incarnation. So the node never uses a token from before a restart again.
+    /// The value of `Config::incarnation`, which is different at each start of the node. The node
+    /// identifies each forwarded read by a token, because the contexts of the callers need not be
+    /// unique. Each token contains the incarnation. So the node never uses a token from before a
+    /// restart again.
     incarnation: u32,
-    /// The id of this node. A leader that runs raft-rs requires different tokens from different nodes. For
-    /// short tokens, `almadia-proto` ensures this.
+    /// The id of this node. A leader that runs raft-rs requires different tokens from different
+    /// nodes. For short tokens, `almadia-proto` ensures this.
     node: NodeId,
     /// The number of reads that the node has accepted since its start.
     accepted: u64,
@@ -134,7 +136,8 @@ impl Reads {
         !self.waiting.is_empty()
     }
 
-    /// Advances the clock by `ticks`. A read that times out stays until `take_timed_out` removes it.
+    /// Advances the clock by `ticks`. A read that times out stays until `take_timed_out` removes
+    /// it.
     pub(super) fn skip(&mut self, ticks: u32) {
         for read in &mut self.waiting {
             read.ticks_left = read.ticks_left.saturating_sub(ticks);
@@ -143,9 +146,10 @@ impl Reads {
 }
 
 impl<S: Storage> Core<S> {
-    /// Returns the number of ticks after which a read times out: twice the longest election timeout. During
-    /// this time, a group can lose its leader and elect another one. The limit applies to the confirmation of
-    /// a read. If the node then waits until the index of the read is applied, the same limit applies again.
+    /// Returns the number of ticks after which a read times out: twice the longest election
+    /// timeout. During this time, a group can lose its leader and elect another one. The limit
+    /// applies to the confirmation of a read. If the node then waits until the index of the read is
+    /// applied, the same limit applies again.
     pub(super) const fn max_read_ticks(&self) -> u32 {
         self.config.max_election_timeout_ticks.saturating_mul(2)
     }
@@ -184,8 +188,9 @@ impl<S: Storage> Core<S> {
         give_back(&mut self.reads.waiting);
     }
 
-    /// Sends the read with this number to the leader. Does nothing if the embedder has not set `Config::incarnation`. Without
-    /// it, the node could mistake an answer from before a restart for the answer to this read.
+    /// Sends the read with this number to the leader. Does nothing if the embedder has not set
+    /// `Config::incarnation`. Without it, the node could mistake an answer from before a restart
+    /// for the answer to this read.
     pub(super) fn forward_read(&mut self, leader: NodeId, number: u64) {
         if self.config.incarnation.is_some() {
             let token = self.reads.token(number);
@@ -202,10 +207,11 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Processes the leader's answer to a read that this node has forwarded. The answer contains the leader's
-    /// commit index. A leader answers reads only after it has committed an entry of its own term. So its
-    /// entry at the commit index is from the current term. If this node's entry at that index is from the
-    /// current term too, both entries are equal. Then this node also commits up to that index.
+    /// Processes the leader's answer to a read that this node has forwarded. The answer contains
+    /// the leader's commit index. A leader answers reads only after it has committed an entry of
+    /// its own term. So its entry at the commit index is from the current term. If this node's
+    /// entry at that index is from the current term too, both entries are equal. Then this node
+    /// also commits up to that index.
     pub(super) fn on_read_index_response(
         &mut self,
         response: &ReadIndexResponse,
@@ -218,7 +224,8 @@ impl<S: Storage> Core<S> {
         if self.log.holds(committed)? {
             self.log.commit_to(read_index);
         }
-        // Without an incarnation, the node forwards no reads. So the answer is for an earlier start.
+        // Without an incarnation, the node forwards no reads. So the answer is for an earlier
+        // start.
         if self.config.incarnation.is_none() {
             return Ok(());
         }
@@ -231,20 +238,23 @@ impl<S: Storage> Core<S> {
 
 // --- The leader ---
 
-/// The reads that a leader must confirm with rounds of heartbeats: the reads of its peers, and its own reads.
+/// The reads that a leader must confirm with rounds of heartbeats: the reads of its peers, and its
+/// own reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Rounds {
     /// Reads of peers for which the leader has not sent heartbeats yet.
     waiting: Vec<Request>,
-    /// The number of the newest read that was requested on this node, and for which the leader has sent
-    /// heartbeats. Later reads of this node have higher numbers, and still wait for a round of heartbeats.
+    /// The number of the newest read that was requested on this node, and for which the leader has
+    /// sent heartbeats. Later reads of this node have higher numbers, and still wait for a round of
+    /// heartbeats.
     own_asked: u64,
     /// The rounds of heartbeats that no quorum has answered yet, oldest first.
     asked: VecDeque<Round>,
     requests_asked: usize,
     /// The number of the newest round.
     last: u64,
-    /// The lease of this leader. `None` if leases are disabled or given up. Boxed to save memory in this case.
+    /// The lease of this leader. `None` if leases are disabled or given up. Boxed to save memory in
+    /// this case.
     lease: Option<Box<Lease>>,
 }
 
@@ -263,18 +273,18 @@ struct Round {
     requests: Vec<Request>,
 }
 
-/// A period during which no other node can become the leader. A quorum has recently heard from this leader,
-/// and therefore votes for no other node. Exists only if leases are enabled.
+/// A period during which no other node can become the leader. A quorum has recently heard from this
+/// leader, and therefore votes for no other node. Exists only if leases are enabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Lease {
-    /// The number of ticks from the election of this leader to the last restart of the node's clock. The
-    /// clock restarts at zero at each quorum check. So the sum of `before` and the clock is the time since
-    /// the election.
+    /// The number of ticks from the election of this leader to the last restart of the node's
+    /// clock. The clock restarts at zero at each quorum check. So the sum of `before` and the clock
+    /// is the time since the election.
     before: u64,
     /// The rounds that have not extended the lease yet, oldest first.
     sent: VecDeque<SentRound>,
-    /// The time at which the leader sent the newest round of heartbeats that a quorum has answered. The lease
-    /// starts at this time.
+    /// The time at which the leader sent the newest round of heartbeats that a quorum has answered.
+    /// The lease starts at this time.
     acknowledged: Option<u64>,
 }
 
@@ -286,8 +296,8 @@ struct SentRound {
 }
 
 impl Lease {
-    /// The maximum number of rounds in `sent`. If there are more, the leader drops the oldest ones. The
-    /// answers to a dropped round do not extend the lease.
+    /// The maximum number of rounds in `sent`. If there are more, the leader drops the oldest ones.
+    /// The answers to a dropped round do not extend the lease.
     const MAX_SENT: usize = 256;
 
     /// Returns the number of ticks since the election of this leader.
@@ -313,8 +323,8 @@ impl Rounds {
         }
     }
 
-    /// Ends the lease for the rest of the term, because the leader has sent TimeoutNow. No answer can prove
-    /// that this message will never arrive.
+    /// Ends the lease for the rest of the term, because the leader has sent TimeoutNow. No answer
+    /// can prove that this message will never arrive.
     pub(super) fn give_up_lease(&mut self) {
         self.lease = None;
     }
@@ -358,8 +368,8 @@ impl Leader {
         Ok(())
     }
 
-    /// Returns whether the leader has committed an entry of its own term. Only then does it know all entries
-    /// that earlier leaders have committed (Thesis 6.4).
+    /// Returns whether the leader has committed an entry of its own term. Only then does it know
+    /// all entries that earlier leaders have committed (Thesis 6.4).
     pub(super) fn has_committed_in_term<S: Storage>(&self, core: &Core<S>) -> bool {
         core.log.commit_index() >= self.term_start
     }
@@ -370,8 +380,8 @@ impl Leader {
         has_waiting_read && self.has_committed_in_term(core)
     }
 
-    /// Starts a round of heartbeats for all waiting reads. Returns the number of the round, which the next
-    /// heartbeats must contain. Returns `None` if no round is necessary.
+    /// Starts a round of heartbeats for all waiting reads. Returns the number of the round, which
+    /// the next heartbeats must contain. Returns `None` if no round is necessary.
     pub(super) fn start_round<S: Storage>(&mut self, core: &Core<S>) -> Option<u64> {
         if !self.reads_are_due(core) {
             return None;
@@ -410,8 +420,8 @@ impl Leader {
     ///
     /// * With leases, starts a new round, which can extend the lease, and returns its number.
     /// * Without leases, returns [`Token::None`] if a quorum has answered all rounds.
-    /// * Otherwise, returns the number of the newest round again. So this round can succeed even if its
-    ///   first heartbeats are lost.
+    /// * Otherwise, returns the number of the newest round again. So this round can succeed even if
+    ///   its first heartbeats are lost.
     pub(super) fn heartbeat_token<S: Storage>(&mut self, core: &Core<S>) -> Token {
         if self.rounds.lease.is_some() {
             Token::Number(self.next_round(core))
@@ -431,8 +441,8 @@ impl Leader {
         }
     }
 
-    /// Ends all rounds of heartbeats that a quorum has answered. Answers the reads that belong to these
-    /// rounds, and extends the lease.
+    /// Ends all rounds of heartbeats that a quorum has answered. Answers the reads that belong to
+    /// these rounds, and extends the lease.
     pub(super) fn confirm_rounds<S: Storage>(&mut self, core: &mut Core<S>) {
         if !self.rounds.asked.is_empty() || self.rounds.lease.is_some() {
             self.confirm_asked(core);
@@ -467,9 +477,13 @@ impl Leader {
         self.extend_lease(core);
     }
 
-    /// Lets the lease start at the time at which the leader sent the newest round that a quorum has answered (Thesis 6.4.1). The time of the answers would be too late: a voter's promise not to vote begins when it receives the heartbeat.
+    /// Lets the lease start at the time at which the leader sent the newest round that a quorum has
+    /// answered (Thesis 6.4.1). The time of the answers would be too late: a voter's promise not to
+    /// vote begins when it receives the heartbeat.
     fn extend_lease<S: Storage>(&mut self, core: &Core<S>) {
-        // A leader that was elected with several uncommitted membership changes in its log may be several memberships behind its group (Deviation D15). Its quorums then need not overlap those that can elect another leader.
+        // A leader that was elected with several uncommitted membership changes in its log may be
+        // several memberships behind its group (Deviation D15). Its quorums then need not overlap
+        // those that can elect another leader.
         if core.pending_changes.is_some() {
             return;
         }
@@ -494,9 +508,10 @@ impl Leader {
         })
     }
 
-    /// Returns whether this leader has a valid lease. While the lease is valid, no other node can become the
-    /// leader, if the clocks are accurate enough. During a transfer, the lease is not valid, because the
-    /// other nodes vote for the successor without waiting until the lease expires.
+    /// Returns whether this leader has a valid lease. While the lease is valid, no other node can
+    /// become the leader, if the clocks are accurate enough. During a transfer, the lease is not
+    /// valid, because the other nodes vote for the successor without waiting until the lease
+    /// expires.
     pub(super) fn holds_lease<S: Storage>(&self, core: &Core<S>) -> bool {
         let Some(lease) = &self.rounds.lease else {
             return false;

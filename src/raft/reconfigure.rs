@@ -1,7 +1,7 @@
 //! Changes of the membership: when a change may be proposed, and what happens when it is applied.
 //!
-//! Owns the rules of Raft 6 and Thesis 4 about the order of membership changes. `membership.rs` computes
-//! the membership after a change.
+//! Owns the rules of Raft 6 and Thesis 4 about the order of membership changes. `membership.rs`
+//! computes the membership after a change.
 
 use alloc::sync::Arc;
 
@@ -19,7 +19,8 @@ use crate::storage::{Storage, StorageError};
 use crate::types::{LogIndex, NodeId};
 
 impl<S: Storage> Core<S> {
-    /// Returns whether this node has no membership, and only a snapshot can supply it (Deviation D10).
+    /// Returns whether this node has no membership, and only a snapshot can supply it (Deviation
+    /// D10).
     #[inline]
     pub(super) fn awaits_membership(&self) -> bool {
         self.membership.is_empty() && !self.config.membership_from_log
@@ -65,8 +66,8 @@ impl<S: Storage> Raft<S> {
         let is_voter = self.core.membership.is_voter(self.core.id());
         let next = match &mut self.role {
             Role::Leader(leader) => leader.membership_changed(&mut self.core)?,
-            // A node without a vote must end its campaign (Thesis 4.2.2, Deviation D6). The quorums for pending changes are valid only
-            // for the voters with which the campaign began.
+            // A node without a vote must end its campaign (Thesis 4.2.2, Deviation D6). The quorums
+            // for pending changes are valid only for the voters with which the campaign began.
             Role::PreCandidate(_) | Role::Candidate(_)
                 if !is_voter || self.core.pending_changes.is_some() && !keeps_voters =>
             {
@@ -79,9 +80,9 @@ impl<S: Storage> Raft<S> {
 }
 
 impl Leader {
-    /// Adapts the leader to a new membership. The answers that the leader already has can form a quorum of
-    /// the new membership. In this case, commits entries and answers reads. If this leader has lost its
-    /// vote, starts to hand over the leadership.
+    /// Adapts the leader to a new membership. The answers that the leader already has can form a
+    /// quorum of the new membership. In this case, commits entries and answers reads. If this
+    /// leader has lost its vote, starts to hand over the leadership.
     pub(super) fn membership_changed<S: Storage>(
         &mut self,
         core: &mut Core<S>,
@@ -93,8 +94,8 @@ impl Leader {
         self.hand_over_if_ready(core)
     }
 
-    /// Checks a proposed change. If the log contains an earlier change, this node must have applied it
-    /// first (Thesis 4.1). This includes changes from earlier terms.
+    /// Checks a proposed change. If the log contains an earlier change, this node must have applied
+    /// it first (Thesis 4.1). This includes changes from earlier terms.
     pub(super) fn check_change<S: Storage>(
         &self,
         core: &Core<S>,
@@ -113,15 +114,16 @@ impl Leader {
         Ok(())
     }
 
-    /// After a restart, the state machine can be ahead of the commit index. The next change must also wait for
-    /// that index, because the peers learn only from it that they must apply the previous change.
+    /// After a restart, the state machine can be ahead of the commit index. The next change must
+    /// also wait for that index, because the peers learn only from it that they must apply the
+    /// previous change.
     pub(super) fn change_is_pending<S: Storage>(&self, core: &Core<S>) -> bool {
         self.pending_change > core.log.last_applied().min(core.log.commit_index())
     }
 
     /// Proposes to leave the joint configuration, if the group is in one that the leader must leave
-    /// automatically. Called after every apply, so that a new leader also leaves a joint configuration
-    /// that an earlier leader has entered (Thesis 4.3).
+    /// automatically. Called after every apply, so that a new leader also leaves a joint
+    /// configuration that an earlier leader has entered (Thesis 4.3).
     #[inline(always)]
     pub(super) fn leave_joint_if_due<S: Storage>(&mut self, core: &mut Core<S>) {
         if core.membership.is_joint() {
@@ -144,8 +146,8 @@ impl Leader {
         }
     }
 
-    /// Adds and removes peers, so that they match the membership. A new peer for which `is_active` returns
-    /// true counts as active until the next quorum check. So it has time to answer.
+    /// Adds and removes peers, so that they match the membership. A new peer for which `is_active`
+    /// returns true counts as active until the next quorum check. So it has time to answer.
     pub(super) fn sync_peers<S: Storage>(
         &mut self,
         core: &Core<S>,
@@ -156,8 +158,8 @@ impl Leader {
         members.retain(|&id| id != core.id());
         self.peers
             .retain(|(id, _)| members.binary_search(id).is_ok());
-        // Reserves no more than necessary, because the progress of the peers uses most of a leader's
-        // memory.
+        // Reserves no more than necessary, because the progress of the peers uses most of a
+        // leader's memory.
         let come = members.len().saturating_sub(self.peers.len());
         self.peers.reserve_exact(come);
         for id in members {

@@ -1,8 +1,9 @@
 //! The messages that a leader sends: appends, snapshots, heartbeats.
 //!
-//! Decides which message each peer needs, and creates these messages. Usually, the leader creates them
-//! only when the embedder calls `ready` or `drive`. So all entries that were proposed since the last
-//! call are sent in as few messages as the limits allow. Peers are visited in the order of their ids.
+//! Decides which message each peer needs, and creates these messages. Usually, the leader creates
+//! them only when the embedder calls `ready` or `drive`. So all entries that were proposed since
+//! the last call are sent in as few messages as the limits allow. Peers are visited in the order of
+//! their ids.
 
 use alloc::boxed::Box;
 
@@ -79,8 +80,8 @@ impl Leader {
         Ok(())
     }
 
-    /// Sends heartbeats. If regular heartbeats are due, all peers receive them (Raft 5.2). Heartbeats
-    /// that are necessary only to confirm reads go only to voters (Thesis 6.4).
+    /// Sends heartbeats. If regular heartbeats are due, all peers receive them (Raft 5.2).
+    /// Heartbeats that are necessary only to confirm reads go only to voters (Thesis 6.4).
     #[cold]
     fn send_heartbeats<S: Storage>(&mut self, core: &mut Core<S>) {
         let round = self.start_round(core).map(Token::Number);
@@ -98,8 +99,8 @@ impl Leader {
         }
     }
 
-    /// Returns the index of the first entry that the leader still has to send to any peer in the state
-    /// `Replicate`.
+    /// Returns the index of the first entry that the leader still has to send to any peer in the
+    /// state `Replicate`.
     pub(super) fn needed_from<S: Storage>(&self, core: &Core<S>) -> LogIndex {
         self.peers
             .iter()
@@ -198,8 +199,8 @@ fn prev_log<S: Storage>(
     term_start: LogIndex,
 ) -> Result<Option<LogId>, StorageError> {
     let index = progress.next_index.previous();
-    // All entries from this leader's first entry on are from the current term. If the next entries are
-    // in memory, no read from the storage is necessary.
+    // All entries from this leader's first entry on are from the current term. If the next entries
+    // are in memory, no read from the storage is necessary.
     let term = if index >= term_start && core.log.goes_on_in_memory_from(index) {
         Some(core.current_term)
     } else {
@@ -208,13 +209,14 @@ fn prev_log<S: Storage>(
     Ok(term.map(|term| LogId { term, index }))
 }
 
-/// The arguments and the result of the previous read from the log. The arguments are the term and index
-/// of the entry before the first requested entry, and the maximum size in bytes.
+/// The arguments and the result of the previous read from the log. The arguments are the term and
+/// index of the entry before the first requested entry, and the maximum size in bytes.
 type LastRead = Option<((LogId, u64), Entries)>;
 
-/// Sends an append to a peer. `wanted` selects the entries to read: those after the given log position,
-/// up to the given size in bytes. Most peers need the same entries, so `last_read` keeps the result of
-/// the latest read. If `wanted` is the same as for that read, the log is not read again.
+/// Sends an append to a peer. `wanted` selects the entries to read: those after the given log
+/// position, up to the given size in bytes. Most peers need the same entries, so `last_read` keeps
+/// the result of the latest read. If `wanted` is the same as for that read, the log is not read
+/// again.
 fn send_append<S: Storage>(
     core: &mut Core<S>,
     peer: NodeId,
@@ -250,8 +252,8 @@ fn send_append<S: Storage>(
     Ok(())
 }
 
-/// Returns only the entries up to index `end`. The leader must not send later entries to a witness yet:
-/// see `end_for_witnesses`.
+/// Returns only the entries up to index `end`. The leader must not send later entries to a witness
+/// yet: see `end_for_witnesses`.
 fn up_to(end: LogIndex, prev_log: LogId, entries: &Entries) -> Entries {
     let count = usize::try_from(end.since(prev_log.index)).unwrap_or(usize::MAX);
     entries.slice(0, count)
@@ -267,8 +269,8 @@ fn send_entries<S: Storage>(
     let last = entries.last_id().unwrap_or(prev_log).index;
     let leader_commit = core.log.commit_index();
     progress.sent(last, entries.size_bytes());
-    // The peer commits only up to the last entry of this message, so a higher commit index counts as not
-    // sent.
+    // The peer commits only up to the last entry of this message, so a higher commit index counts
+    // as not sent.
     progress.commit_sent = progress.commit_sent.max(leader_commit.min(last));
     core.send(peer, || {
         Body::AppendEntries(AppendEntries {
@@ -314,8 +316,8 @@ fn send_snapshot<S: Storage>(
     Ok(())
 }
 
-/// Returns a snapshot that is later than `earlier`, and contains `peer` as a member. A peer cannot use a
-/// snapshot from before it was added.
+/// Returns a snapshot that is later than `earlier`, and contains `peer` as a member. A peer cannot
+/// use a snapshot from before it was added.
 fn take_later_snapshot<S: Storage>(
     core: &mut Core<S>,
     peer: NodeId,
@@ -325,8 +327,8 @@ fn take_later_snapshot<S: Storage>(
     let Some(snapshot) = request_snapshot(core, peer, later)? else {
         return Ok(None);
     };
-    // Storages for raft-rs often return their old snapshot under the requested index. Its term can then be
-    // wrong, but this does no harm, because the leader does not send it.
+    // Storages for raft-rs often return their old snapshot under the requested index. Its term can
+    // then be wrong, but this does no harm, because the leader does not send it.
     if snapshot.last_included.index >= later && snapshot.conf_state == earlier.conf_state {
         want_snapshot(core, later);
         return Ok(None);
@@ -357,8 +359,8 @@ fn request_snapshot<S: Storage>(
     }
 }
 
-/// Returns a snapshot from the storage, and its membership. The snapshot covers the log at least up to
-/// `request_index`. Returns `None` if the storage has no such snapshot yet.
+/// Returns a snapshot from the storage, and its membership. The snapshot covers the log at least up
+/// to `request_index`. Returns `None` if the storage has no such snapshot yet.
 fn take_snapshot<S: Storage>(
     core: &mut Core<S>,
     peer: NodeId,
@@ -370,7 +372,8 @@ fn take_snapshot<S: Storage>(
     }
 }
 
-/// Checks that the answer of the storage belongs to this log. Requests another snapshot if it is outdated.
+/// Checks that the answer of the storage belongs to this log. Requests another snapshot if it is
+/// outdated.
 fn check_snapshot<S: Storage>(
     core: &mut Core<S>,
     peer: NodeId,
@@ -383,8 +386,8 @@ fn check_snapshot<S: Storage>(
         if last.index >= request_index && last != LogId::ZERO && core.log.holds(last)? {
             break;
         }
-        // Another thread can compact the log after `Storage` has returned the snapshot. Then there is a later
-        // snapshot now.
+        // Another thread can compact the log after `Storage` has returned the snapshot. Then there
+        // is a later snapshot now.
         if !is_first || last.index >= core.log.compacted_through()? {
             return Err(StorageError::Contract(
                 "the snapshot is not of this log, or too old",

@@ -1,14 +1,16 @@
-//! Transfers of leadership (Thesis 3.10): on request, or because the leader has lost its vote (Thesis 4.2.2).
+//! Transfers of leadership (Thesis 3.10): on request, or because the leader has lost its vote
+//! (Thesis 4.2.2).
 //!
-//! Decides when the successor can take over and when a transfer has failed, and reports the result. Does not
-//! know how a node wins an election.
+//! Decides when the successor can take over and when a transfer has failed, and reports the result.
+//! Does not know how a node wins an election.
 //!
-//! A leader steps down when it sends TimeoutNow, for two reasons. First, TimeoutNow can arrive late. If the
-//! leader continued to lead until then, the successor would interrupt it with an election. Second, the leader
-//! must give up its lease, because the other nodes ignore leases when they vote for the successor.
+//! A leader steps down when it sends TimeoutNow, for two reasons. First, TimeoutNow can arrive
+//! late. If the leader continued to lead until then, the successor would interrupt it with an
+//! election. Second, the leader must give up its lease, because the other nodes ignore leases when
+//! they vote for the successor.
 //!
-//! With `Config::lead_until_replaced`, a leader that still has its vote continues to lead instead. It accepts
-//! the risk of an interruption, and gives up its lease for the rest of its term.
+//! With `Config::lead_until_replaced`, a leader that still has its vote continues to lead instead.
+//! It accepts the risk of an interruption, and gives up its lease for the rest of its term.
 
 use alloc::boxed::Box;
 
@@ -47,13 +49,13 @@ impl Transfer {
 pub(super) enum Target {
     /// The voter that was requested as the next leader.
     Node(NodeId),
-    /// The first voter that has the whole log. The leader looks for such a voter when it has lost its own
-    /// vote.
+    /// The first voter that has the whole log. The leader looks for such a voter when it has lost
+    /// its own vote.
     MostCaughtUp,
 }
 
-/// The transfer that was requested on this node, if its result is not known yet. The role of the node may
-/// have changed since the request.
+/// The transfer that was requested on this node, if its result is not known yet. The role of the
+/// node may have changed since the request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Transfers {
     awaited: Option<Awaited>,
@@ -62,13 +64,15 @@ pub(crate) struct Transfers {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Awaited {
     transferee: NodeId,
-    /// The term in which the transfer was requested. The transfer ends when a later term has a leader.
+    /// The term in which the transfer was requested. The transfer ends when a later term has a
+    /// leader.
     term: Term,
     ticks_left: u32,
 }
 
 impl Transfers {
-    /// Notes a new transfer. If it replaces an earlier transfer, returns the result of the earlier one.
+    /// Notes a new transfer. If it replaces an earlier transfer, returns the result of the earlier
+    /// one.
     fn expect(
         &mut self,
         transferee: NodeId,
@@ -90,8 +94,8 @@ impl Transfers {
         })
     }
 
-    /// Notes that the transfer to `transferee` has ended. Returns its result if the transfer was requested on
-    /// this node.
+    /// Notes that the transfer to `transferee` has ended. Returns its result if the transfer was
+    /// requested on this node.
     fn end(
         &mut self,
         transferee: NodeId,
@@ -102,8 +106,8 @@ impl Transfers {
         Some(TransferOutcome { transferee, result })
     }
 
-    /// Notes that `leader` leads in `term`. If this ends a transfer that was requested on this node, returns
-    /// its result.
+    /// Notes that `leader` leads in `term`. If this ends a transfer that was requested on this
+    /// node, returns its result.
     fn leader_found(&mut self, leader: NodeId, term: Term) -> Option<TransferOutcome> {
         let awaited = self.awaited.take_if(|awaited| term > awaited.term)?;
         let transferee = awaited.transferee;
@@ -146,10 +150,10 @@ impl Transfers {
 impl<S: Storage> Core<S> {
     /// Notes a transfer that was requested on this node. The node must report its result.
     ///
-    /// The result is known when the group has a new leader. The old leader can take up to one election
-    /// timeout to hand over the leadership. If the successor then does not win the election, another node
-    /// becomes the leader after one or two more election timeouts. So this node waits for three times the
-    /// longest election timeout before it reports a failure.
+    /// The result is known when the group has a new leader. The old leader can take up to one
+    /// election timeout to hand over the leadership. If the successor then does not win the
+    /// election, another node becomes the leader after one or two more election timeouts. So this
+    /// node waits for three times the longest election timeout before it reports a failure.
     pub(super) fn await_transfer(&mut self, transferee: NodeId) {
         let ticks = self.config.max_election_timeout_ticks.saturating_mul(3);
         let outcome = self.transfers.expect(transferee, self.current_term, ticks);
@@ -217,8 +221,8 @@ impl Leader {
         Ok(())
     }
 
-    /// Ends a requested transfer. Returns whether there was one. A leader without a vote then looks for any
-    /// successor.
+    /// Ends a requested transfer. Returns whether there was one. A leader without a vote then looks
+    /// for any successor.
     pub(super) fn cancel_transfer<S: Storage>(&mut self, core: &mut Core<S>) -> bool {
         let Some(transferee) = self.transferee() else {
             return false;
@@ -230,8 +234,8 @@ impl Leader {
         true
     }
 
-    /// Adapts the transfer to a new membership. If the successor can no longer lead, ends the transfer. If
-    /// this leader has lost its vote, starts to look for a successor.
+    /// Adapts the transfer to a new membership. If the successor can no longer lead, ends the
+    /// transfer. If this leader has lost its vote, starts to look for a successor.
     pub(super) fn adapt_transfer<S: Storage>(&mut self, core: &mut Core<S>) {
         if let Some(Target::Node(transferee)) = self.transfer.as_ref().map(|it| it.target) {
             if !core.membership.is_voter(transferee) || core.is_witness(transferee) {
@@ -245,13 +249,13 @@ impl Leader {
         }
     }
 
-    /// Hands the leadership over if the successor has the whole log (Thesis 3.10). First sends all messages
-    /// that are due, and then TimeoutNow.
+    /// Hands the leadership over if the successor has the whole log (Thesis 3.10). First sends all
+    /// messages that are due, and then TimeoutNow.
     ///
-    /// The successor must know the current commit index, because a committed membership change may have
-    /// removed the vote of this leader. A successor that does not know that the change is committed would
-    /// wait for this vote. So the leader sends a heartbeat with the commit index before TimeoutNow, unless an
-    /// earlier message has contained this index.
+    /// The successor must know the current commit index, because a committed membership change may
+    /// have removed the vote of this leader. A successor that does not know that the change is
+    /// committed would wait for this vote. So the leader sends a heartbeat with the commit index
+    /// before TimeoutNow, unless an earlier message has contained this index.
     pub(super) fn hand_over_if_ready<S: Storage>(
         &mut self,
         core: &mut Core<S>,
@@ -291,8 +295,8 @@ impl Leader {
         Ok(Next::StepDown)
     }
 
-    /// Ends a transfer that has not succeeded within an election timeout (Thesis 3.10). If the leader has
-    /// also lost its own vote, it steps down without a successor.
+    /// Ends a transfer that has not succeeded within an election timeout (Thesis 3.10). If the
+    /// leader has also lost its own vote, it steps down without a successor.
     pub(super) fn tick_transfer<S: Storage>(&mut self, core: &mut Core<S>) -> Next {
         let Some(transfer) = &mut self.transfer else {
             return Next::Stay;

@@ -1,9 +1,9 @@
-//! Membership changes, snapshots and reads that wait until the embedder has applied entries or restored
-//! a snapshot.
+//! Membership changes, snapshots and reads that wait until the embedder has applied entries or
+//! restored a snapshot.
 //!
-//! Owns the membership changes that the embedder has received, but that are not in effect yet. Also owns the
-//! membership of a snapshot that is not restored yet, and reads whose index is not applied yet. Does not
-//! change the membership of the node.
+//! Owns the membership changes that the embedder has received, but that are not in effect yet. Also
+//! owns the membership of a snapshot that is not restored yet, and reads whose index is not applied
+//! yet. Does not change the membership of the node.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -16,48 +16,50 @@ use crate::membership::{MemberChange, Membership, MembershipChange};
 use crate::ready::ReadState;
 use crate::types::LogIndex;
 
-/// Everything that waits for the embedder to apply or restore something. Boxed to save memory, because
-/// usually nothing waits.
+/// Everything that waits for the embedder to apply or restore something. Boxed to save memory,
+/// because usually nothing waits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Unapplied(Option<Box<Waiting>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Waiting {
     /// The changes that wait for a call of
-    /// [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change), in ascending order of index.
+    /// [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change), in ascending order of
+    /// index.
     ///
-    /// Until this call, the entry with the change counts as not applied, even if the embedder reports it as
-    /// applied. So the node neither proposes another change nor campaigns with an outdated membership. A
-    /// late call does no harm (Deviation D9). A change that is impossible in the current membership has no
-    /// effect and needs no call.
+    /// Until this call, the entry with the change counts as not applied, even if the embedder
+    /// reports it as applied. So the node neither proposes another change nor campaigns with an
+    /// outdated membership. A late call does no harm (Deviation D9). A change that is impossible in
+    /// the current membership has no effect and needs no call.
     changes: VecDeque<(LogIndex, Arc<MembershipChange>)>,
-    /// The changes that still waited for their call when a snapshot was restored. The snapshot contains them, so
-    /// their calls must have no effect. The embedder can also omit these calls.
+    /// The changes that still waited for their call when a snapshot was restored. The snapshot
+    /// contains them, so their calls must have no effect. The embedder can also omit these calls.
     superseded: Vec<Arc<MembershipChange>>,
-    /// The highest index that the embedder has reported as applied while a change was waiting. If no change
-    /// waits, a report takes effect immediately and is not noted here.
+    /// The highest index that the embedder has reported as applied while a change was waiting. If
+    /// no change waits, a report takes effect immediately and is not noted here.
     reported: LogIndex,
-    /// The number of ticks until the node reports that a call of `apply_conf_change` is missing. Zero if no
-    /// call is missing, or if the node has already reported the missing call.
+    /// The number of ticks until the node reports that a call of `apply_conf_change` is missing.
+    /// Zero if no call is missing, or if the node has already reported the missing call.
     ticks_left: u32,
-    /// The last index and the membership of a snapshot that the node has accepted, but that the embedder has
-    /// not restored yet. The membership takes effect when the snapshot is restored. Until then, the embedder
-    /// can still apply membership changes from before the snapshot.
+    /// The last index and the membership of a snapshot that the node has accepted, but that the
+    /// embedder has not restored yet. The membership takes effect when the snapshot is restored.
+    /// Until then, the embedder can still apply membership changes from before the snapshot.
     restoring: Option<(LogIndex, Membership)>,
-    /// Reads whose index is not applied yet, each with the number of ticks until its timeout. A timeout is
-    /// necessary, because the entries up to the index may never arrive. Used only by
+    /// Reads whose index is not applied yet, each with the number of ticks until its timeout. A
+    /// timeout is necessary, because the entries up to the index may never arrive. Used only by
     /// [`RawNode::drive`](crate::RawNode::drive).
     reads: Vec<(ReadState, u32)>,
-    /// Whether the state machine is older than the snapshot at the start of the log. This happens if the
-    /// node stops before it has restored that snapshot. [`RawNode::drive`](crate::RawNode::drive)
-    /// then restores it, and [`RawNode::ready`](crate::RawNode::ready) reports the gap.
+    /// Whether the state machine is older than the snapshot at the start of the log. This happens
+    /// if the node stops before it has restored that snapshot.
+    /// [`RawNode::drive`](crate::RawNode::drive) then restores it, and
+    /// [`RawNode::ready`](crate::RawNode::ready) reports the gap.
     is_older_than_log: bool,
 }
 
 impl Unapplied {
-    /// Notes the membership changes among these entries, which the embedder is about to receive. Each change
-    /// then waits for its call of `apply_conf_change`. Stops at the first change after `limit`, and returns
-    /// its index.
+    /// Notes the membership changes among these entries, which the embedder is about to receive.
+    /// Each change then waits for its call of `apply_conf_change`. Stops at the first change after
+    /// `limit`, and returns its index.
     #[inline]
     pub(super) fn note_changes(&mut self, runs: &[Entries], limit: LogIndex) -> Option<LogIndex> {
         for run in runs {
@@ -83,11 +85,11 @@ impl Unapplied {
         self.0.as_ref().is_some_and(|it| !it.changes.is_empty())
     }
 
-    /// Returns whether this call of `apply_conf_change` is for a change that a restored snapshot contains, and
-    /// then forgets the change.
+    /// Returns whether this call of `apply_conf_change` is for a change that a restored snapshot
+    /// contains, and then forgets the change.
     ///
-    /// If the next waiting change is equal, the call counts for that one, because the embedder may omit the
-    /// late call. Otherwise its second call counts as the late one.
+    /// If the next waiting change is equal, the call counts for that one, because the embedder may
+    /// omit the late call. Otherwise its second call counts as the late one.
     pub(super) fn take_superseded(
         &mut self,
         called: &MembershipChange,
@@ -117,18 +119,19 @@ impl Unapplied {
     /// Returns whether the embedder rejects the next waiting change. To do so, it passes
     /// [`MemberChange::Nothing`] to `apply_conf_change` in place of the change.
     ///
-    /// In this case, `apply_conf_change` keeps the current membership. It does not apply `Nothing`, because
-    /// that is an error in a joint configuration. Otherwise, the embedder could not reject the change that
-    /// leaves the joint configuration.
+    /// In this case, `apply_conf_change` keeps the current membership. It does not apply `Nothing`,
+    /// because that is an error in a joint configuration. Otherwise, the embedder could not reject
+    /// the change that leaves the joint configuration.
     pub(super) fn is_rejected_by(&self, called: &MembershipChange) -> bool {
         let waiting = self.0.as_ref().and_then(|it| it.changes.front());
         let is_nothing = *called.changes == [MemberChange::Nothing];
         is_nothing && waiting.is_some_and(|(_, change)| **change != *called)
     }
 
-    /// Removes the changes that the embedder has skipped before it passed `called` to `apply_conf_change`.
-    /// The embedder can skip changes that are impossible in the current membership, because they need no
-    /// such call. If one of the skipped changes is possible, removes nothing.
+    /// Removes the changes that the embedder has skipped before it passed `called` to
+    /// `apply_conf_change`. The embedder can skip changes that are impossible in the current
+    /// membership, because they need no such call. If one of the skipped changes is possible,
+    /// removes nothing.
     pub(super) fn skip_impossible_before(
         &mut self,
         called: &MembershipChange,
@@ -147,9 +150,10 @@ impl Unapplied {
         }
     }
 
-    /// Removes the oldest waiting change, because the embedder has passed it to `apply_conf_change`.
-    /// `membership` is the membership after that call. Returns the index up to which entries now count as
-    /// applied. Returns `None` if the embedder has not reported the change as applied yet.
+    /// Removes the oldest waiting change, because the embedder has passed it to
+    /// `apply_conf_change`. `membership` is the membership after that call. Returns the index up to
+    /// which entries now count as applied. Returns `None` if the embedder has not reported the
+    /// change as applied yet.
     pub(super) fn change_applied(&mut self, membership: &Membership) -> Option<LogIndex> {
         let waiting = self.0.as_mut()?;
         let (called, _) = waiting.changes.pop_front()?;
@@ -160,9 +164,9 @@ impl Unapplied {
         was_late.then_some(applied)
     }
 
-    /// Notes that the embedder has reported everything up to `index` as applied. Returns the index up to
-    /// which entries really count as applied. If a call of `apply_conf_change` is missing, the node reports
-    /// this after `timeout_ticks`.
+    /// Notes that the embedder has reported everything up to `index` as applied. Returns the index
+    /// up to which entries really count as applied. If a call of `apply_conf_change` is missing,
+    /// the node reports this after `timeout_ticks`.
     pub(super) fn reported(
         &mut self,
         index: LogIndex,
@@ -179,8 +183,8 @@ impl Unapplied {
         }
     }
 
-    /// Returns the number of ticks until the node reports a missing call of `apply_conf_change` or drops a
-    /// read. `None` means never.
+    /// Returns the number of ticks until the node reports a missing call of `apply_conf_change` or
+    /// drops a read. `None` means never.
     pub(super) fn ticks_until_action(&self) -> Option<u32> {
         let waiting = self.0.as_ref()?;
         let reads = waiting.reads.iter().map(|&(_, ticks_left)| ticks_left);
@@ -188,8 +192,8 @@ impl Unapplied {
         reads.chain(call).min()
     }
 
-    /// Advances the clock by `ticks`. If the node must now report that a call of `apply_conf_change` is
-    /// missing, returns the index of the change.
+    /// Advances the clock by `ticks`. If the node must now report that a call of
+    /// `apply_conf_change` is missing, returns the index of the change.
     pub(super) fn skip(&mut self, ticks: u32) -> Option<LogIndex> {
         let waiting = self.0.as_mut()?;
         for (_, ticks_left) in &mut waiting.reads {
@@ -203,8 +207,8 @@ impl Unapplied {
         waiting.first_change().filter(|_| is_due)
     }
 
-    /// Forgets the changes up to `index`, and those in a restored snapshot, as if they had had their calls. Returns
-    /// the same as [`change_applied`](Self::change_applied).
+    /// Forgets the changes up to `index`, and those in a restored snapshot, as if they had had
+    /// their calls. Returns the same as [`change_applied`](Self::change_applied).
     pub(super) fn finish_changes(
         &mut self,
         index: LogIndex,
@@ -224,15 +228,15 @@ impl Unapplied {
         applied
     }
 
-    /// Notes the last index and the membership of an accepted snapshot. The membership takes effect when the
-    /// snapshot is restored.
+    /// Notes the last index and the membership of an accepted snapshot. The membership takes effect
+    /// when the snapshot is restored.
     pub(super) fn await_restored(&mut self, index: LogIndex, membership: Membership) {
         self.0.get_or_insert_default().restoring = Some((index, membership));
     }
 
-    /// Notes that the state machine contains everything up to `index`. If this includes a snapshot that was
-    /// not restored before, returns the membership of the snapshot. In this case, the changes from before
-    /// the snapshot wait no longer.
+    /// Notes that the state machine contains everything up to `index`. If this includes a snapshot
+    /// that was not restored before, returns the membership of the snapshot. In this case, the
+    /// changes from before the snapshot wait no longer.
     pub(super) fn restored(&mut self, index: LogIndex) -> Option<Membership> {
         let waiting = self.0.as_mut()?;
         let restored = waiting.restoring.take_if(|(last, _)| *last <= index);
@@ -251,7 +255,8 @@ impl Unapplied {
         self.0.is_some()
     }
 
-    /// Notes that the node must restore the snapshot at the start of the log before it applies any entry.
+    /// Notes that the node must restore the snapshot at the start of the log before it applies any
+    /// entry.
     pub(super) fn await_snapshot_of_log(&mut self) {
         self.0.get_or_insert_default().is_older_than_log = true;
     }
@@ -261,10 +266,10 @@ impl Unapplied {
         self.0.as_ref().is_some_and(|it| it.is_older_than_log)
     }
 
-    /// Notes that the node need no longer restore the snapshot at the start of the log. There are three
-    /// possible reasons. The snapshot is restored, or a newer snapshot replaces it, or the embedder calls
-    /// `ready` instead of `drive`. An embedder that calls `ready` must restore this snapshot itself, before
-    /// it starts the node.
+    /// Notes that the node need no longer restore the snapshot at the start of the log. There are
+    /// three possible reasons. The snapshot is restored, or a newer snapshot replaces it, or the
+    /// embedder calls `ready` instead of `drive`. An embedder that calls `ready` must restore this
+    /// snapshot itself, before it starts the node.
     pub(super) fn forget_snapshot_of_log(&mut self) {
         if let Some(waiting) = &mut self.0 {
             waiting.is_older_than_log = false;
@@ -283,8 +288,8 @@ impl Unapplied {
         waiting.reads.push((read, max_ticks));
     }
 
-    /// Removes all kept reads for which `is_wanted` returns true, and returns them. `is_wanted` receives a
-    /// read and the number of ticks until this read times out.
+    /// Removes all kept reads for which `is_wanted` returns true, and returns them. `is_wanted`
+    /// receives a read and the number of ticks until this read times out.
     #[cold]
     pub(super) fn take_reads(
         &mut self,
@@ -319,8 +324,8 @@ impl Waiting {
         self.changes.front().map(|&(index, _)| index)
     }
 
-    /// Returns whether the embedder has reported the first waiting change as applied, but has not passed it
-    /// to `apply_conf_change`.
+    /// Returns whether the embedder has reported the first waiting change as applied, but has not
+    /// passed it to `apply_conf_change`.
     fn is_late(&self) -> bool {
         self.first_change()
             .is_some_and(|first| first <= self.reported)
@@ -336,9 +341,10 @@ impl Waiting {
         applied
     }
 
-    /// Returns the index up to which entries count as applied. Usually, this is the highest index that the
-    /// embedder has reported as applied. But the result is at most the index before the first change that
-    /// waits for a call of `apply_conf_change`. Drops impossible changes first, because they need no call.
+    /// Returns the index up to which entries count as applied. Usually, this is the highest index
+    /// that the embedder has reported as applied. But the result is at most the index before the
+    /// first change that waits for a call of `apply_conf_change`. Drops impossible changes first,
+    /// because they need no call.
     fn applied(&mut self, membership: &Membership) -> LogIndex {
         while let Some((index, change)) = self.changes.front() {
             if *index > self.reported {

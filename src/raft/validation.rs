@@ -1,9 +1,9 @@
-//! Validation of messages: a message is checked here before it can change anything. Only the most frequent
-//! messages skip this file, because the fast path in `fast_path.rs` checks them itself.
+//! Validation of messages: a message is checked here before it can change anything. Only the most
+//! frequent messages skip this file, because the fast path in `fast_path.rs` checks them itself.
 //!
-//! Checks the content of a message, and compares the message with the log. Changes nothing, so a rejected
-//! message leaves the node unchanged. A late, repeated or outdated message is not an error here: the roles
-//! handle it.
+//! Checks the content of a message, and compares the message with the log. Changes nothing, so a
+//! rejected message leaves the node unchanged. A late, repeated or outdated message is not an error
+//! here: the roles handle it.
 
 use alloc::boxed::Box;
 
@@ -65,8 +65,8 @@ fn check_envelope<S: Storage>(core: &Core<S>, message: &Message) -> Result<(), S
         return Err(StepError::FromThisNode);
     }
     let (has_term, members_only) = match body {
-        // A node that joins does not know its leader yet. A member that was offline may not know the latest
-        // leader or candidate as a member.
+        // A node that joins does not know its leader yet. A member that was offline may not know
+        // the latest leader or candidate as a member.
         Body::RequestVote(_)
         | Body::PreVote(_)
         | Body::AppendEntries(_)
@@ -78,8 +78,8 @@ fn check_envelope<S: Storage>(core: &Core<S>, message: &Message) -> Result<(), S
         | Body::PreVoteResponse(VoteResponse::Granted)
         | Body::AppendEntriesResponse(_)
         | Body::HeartbeatResponse(_) => (true, true),
-        // The leader sends these messages. The membership that this node has applied may not contain
-        // the leader yet, or may no longer contain it.
+        // The leader sends these messages. The membership that this node has applied may not
+        // contain the leader yet, or may no longer contain it.
         Body::TimeoutNow | Body::ReadIndexResponse(_) => (true, term > core.current_term),
         Body::Propose(_) | Body::ReadIndex(_) => (false, true),
         // raft-rs sends this request without a term, but forwards it with a term.
@@ -171,8 +171,8 @@ fn check_append<S: Storage>(
     })
 }
 
-/// Checks that the entries directly follow `prev_log`. Also checks that they have their payloads. Only a
-/// witness accepts entries without payloads (Deviation D11).
+/// Checks that the entries directly follow `prev_log`. Also checks that they have their payloads.
+/// Only a witness accepts entries without payloads (Deviation D11).
 fn check_entries<S: Storage>(
     core: &Core<S>,
     entries: &Entries,
@@ -231,9 +231,9 @@ fn check_response(term: Term, response: &AppendEntriesResponse) -> Result<(), St
 
 /// Checks that the log reaches the commit index of a heartbeat.
 ///
-/// The leader sends a commit index only if this node has acknowledged the log up to this index. So if the
-/// log ends before the index, this node has lost entries. The error reports this to the embedder, and
-/// contains a rejection for the leader (Deviation D5).
+/// The leader sends a commit index only if this node has acknowledged the log up to this index. So
+/// if the log ends before the index, this node has lost entries. The error reports this to the
+/// embedder, and contains a rejection for the leader (Deviation D5).
 fn check_reaches<S: Storage>(
     core: &Core<S>,
     message: &Message,
@@ -261,10 +261,10 @@ fn check_reaches<S: Storage>(
     })
 }
 
-/// Checks that a snapshot does not contradict the committed entries of this node. The log of a correct
-/// leader contains the same committed entries (Leader Completeness, Raft 5.4.3). If the snapshot ends at
-/// the index of a committed entry, both must have the same term. If the snapshot ends later, its last term
-/// must not be lower than the term of the last committed entry.
+/// Checks that a snapshot does not contradict the committed entries of this node. The log of a
+/// correct leader contains the same committed entries (Leader Completeness, Raft 5.4.3). If the
+/// snapshot ends at the index of a committed entry, both must have the same term. If the snapshot
+/// ends later, its last term must not be lower than the term of the last committed entry.
 fn check_agrees_with_committed<S: Storage>(
     core: &Core<S>,
     term: Term,

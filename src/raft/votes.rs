@@ -1,7 +1,7 @@
 //! Vote requests and their answers.
 //!
-//! Owns the rule for votes (Raft 5.4.1, Thesis 9.6), and the requests of a candidate. `candidate.rs` counts
-//! the answers.
+//! Owns the rule for votes (Raft 5.4.1, Thesis 9.6), and the requests of a candidate.
+//! `candidate.rs` counts the answers.
 
 use alloc::vec::Vec;
 
@@ -26,8 +26,8 @@ impl<S: Storage> Core<S> {
                 self.adaptive_timeout.grant_vote();
             }
             self.retry = CampaignRetry::Cancelled;
-            // Only a leader needs the result of this call. A leader has voted for itself, so it never
-            // grants a vote here.
+            // Only a leader needs the result of this call. A leader has voted for itself, so it
+            // never grants a vote here.
             self.restart_clock();
         }
         let answer = self.vote_response(granted)?;
@@ -41,8 +41,9 @@ impl<S: Storage> Core<S> {
         Ok(())
     }
 
-    /// Processes PreVote for the current term or a later one (Thesis 9.6). Changes no state, not even the
-    /// election timeout. Otherwise a node that asks again and again could keep this node from campaigning.
+    /// Processes PreVote for the current term or a later one (Thesis 9.6). Changes no state, not
+    /// even the election timeout. Otherwise a node that asks again and again could keep this node
+    /// from campaigning.
     pub(crate) fn on_pre_vote(
         &mut self,
         from: NodeId,
@@ -61,14 +62,17 @@ impl<S: Storage> Core<S> {
         Ok(())
     }
 
-    /// Returns whether this node would vote for a candidate, if it has not voted in the candidate's term. The
-    /// candidate's log must be at least as up-to-date as the log of this node (Raft 5.4.1).
+    /// Returns whether this node would vote for a candidate, if it has not voted in the candidate's
+    /// term. The candidate's log must be at least as up-to-date as the log of this node (Raft
+    /// 5.4.1).
     ///
-    /// Two more rules can delay a vote, but not for a successor that the leader has chosen (Deviation D7):
+    /// Two more rules can delay a vote, but not for a successor that the leader has chosen
+    /// (Deviation D7):
     ///
-    /// * If both logs are equal, the node refuses a candidate of lower priority for some time, because the
-    ///   node can campaign itself. Witnesses and nodes that hear from a leader do not campaign, so they
-    ///   ignore priorities. To replace a leader that has lost its quorum, their votes may be necessary.
+    /// * If both logs are equal, the node refuses a candidate of lower priority for some time,
+    ///   because the node can campaign itself. Witnesses and nodes that hear from a leader do not
+    ///   campaign, so they ignore priorities. To replace a leader that has lost its quorum, their
+    ///   votes may be necessary.
     /// * The node does not vote until every lease that it may have confirmed has expired.
     fn would_elect(&self, request: &RequestVote, leader: Option<NodeId>) -> bool {
         let own_last = self.log.last();
@@ -115,7 +119,8 @@ impl<S: Storage> Core<S> {
         })
     }
 
-    /// Asks every other voter for a pre-vote. The request depends on no write, so it is sent at once.
+    /// Asks every other voter for a pre-vote. The request depends on no write, so it is sent at
+    /// once.
     pub(crate) fn broadcast_pre_vote(&mut self) -> Result<(), StorageError> {
         let body = Body::PreVote(self.vote_request(false)?);
         let messages = self.to_peers(self.electors(), self.current_term.next(), &body);
@@ -124,9 +129,9 @@ impl<S: Storage> Core<S> {
         self.query_commit_if_stuck()
     }
 
-    /// Asks every other voter for its vote, once the new term and the log are durable (Deviation D1).
-    /// Otherwise a crash could undo the term. The node could then campaign in it again, with another log or
-    /// membership, and count the votes for its first campaign.
+    /// Asks every other voter for its vote, once the new term and the log are durable (Deviation
+    /// D1). Otherwise a crash could undo the term. The node could then campaign in it again, with
+    /// another log or membership, and count the votes for its first campaign.
     pub(crate) fn broadcast_request_vote(
         &mut self,
         leadership_transfer: bool,

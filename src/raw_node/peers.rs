@@ -13,30 +13,32 @@ impl<S: Storage> RawNode<S> {
     /// Changes the limits for unacknowledged messages to this peer. `None` restores the limits of
     /// [`Config`](crate::Config).
     ///
-    /// The limits apply until the leader steps down. Returns `false` if this node is not the leader, or has
-    /// no such peer.
+    /// The limits apply until the leader steps down. Returns `false` if this node is not the
+    /// leader, or has no such peer.
     pub fn set_window(&mut self, peer: NodeId, window: Option<Window>) -> bool {
         self.active().set_window(peer, window)
     }
 
-    /// Sets the size of the entries that the leader may still send to this peer. `None` removes the limit.
+    /// Sets the size of the entries that the leader may still send to this peer. `None` removes the
+    /// limit.
     ///
-    /// Use this to share one link among many groups. Each append lowers the [budget](crate::Progress::budget),
-    /// and its last entry can exceed it. With a budget of 0, further entries stay in the log until you call this
-    /// again. The leader still sends heartbeats, snapshots and appends without entries.
+    /// Use this to share one link among many groups. Each append lowers the
+    /// [budget](crate::Progress::budget), and its last entry can exceed it. With a budget of 0,
+    /// further entries stay in the log until you call this again. The leader still sends
+    /// heartbeats, snapshots and appends without entries.
     ///
-    /// The budget applies until the leader steps down. Returns `false` if this node is not the leader, or has no
-    /// such peer.
+    /// The budget applies until the leader steps down. Returns `false` if this node is not the
+    /// leader, or has no such peer.
     pub fn set_budget(&mut self, peer: NodeId, bytes: Option<u64>) -> bool {
         self.active().set_budget(peer, bytes)
     }
 
     /// Enables or disables group commit. It is disabled after each start.
     ///
-    /// With group commit, a majority is not sufficient to commit an entry. Voters from at least two groups
-    /// must also have persisted the entry. See [`quorum::grouped_index`](crate::quorum::grouped_index) for
-    /// the special cases. Only the leader uses this setting. Set it on every node, because each node can
-    /// become the leader.
+    /// With group commit, a majority is not sufficient to commit an entry. Voters from at least two
+    /// groups must also have persisted the entry. See
+    /// [`quorum::grouped_index`](crate::quorum::grouped_index) for the special cases. Only the
+    /// leader uses this setting. Set it on every node, because each node can become the leader.
     pub fn set_group_commit(&mut self, in_force: bool) {
         self.active()
             .change_groups(|groups| groups.are_in_force = in_force);
@@ -51,46 +53,47 @@ impl<S: Storage> RawNode<S> {
 
     /// Reports whether a member is a witness: see [`Config::witness`](crate::Config::witness).
     ///
-    /// Call this on every node for every witness, for example when the transport connects to the witness. A
-    /// restart deletes this information. A leader sends an entry to a known witness only after the voters
-    /// that store data have stored the entry. A leader never transfers its leadership to a known witness.
+    /// Call this on every node for every witness, for example when the transport connects to the
+    /// witness. A restart deletes this information. A leader sends an entry to a known witness only
+    /// after the voters that store data have stored the entry. A leader never transfers its
+    /// leadership to a known witness.
     ///
-    /// If you do not report a witness, no data is lost. But after a failure of one node, the group may
-    /// have no leader until all voters that store data have returned.
+    /// If you do not report a witness, no data is lost. But after a failure of one node, the group
+    /// may have no leader until all voters that store data have returned.
     pub fn set_witness(&mut self, member: NodeId, is_witness: bool) {
         self.active().set_witness(member, is_witness);
     }
 
     /// Returns whether voters of at least two commit groups have persisted all committed entries.
     ///
-    /// Returns `None` if group commit is disabled, or if this node is not the leader. A new leader returns
-    /// `None` until it has committed an entry of its term.
+    /// Returns `None` if group commit is disabled, or if this node is not the leader. A new leader
+    /// returns `None` until it has committed an entry of its term.
     #[must_use]
     pub fn is_commit_grouped(&self) -> Option<bool> {
         self.raft.is_commit_grouped()
     }
 
-    /// Reports that the transport could not deliver messages to this peer. The leader then sends the
-    /// unacknowledged entries again.
+    /// Reports that the transport could not deliver messages to this peer. The leader then sends
+    /// the unacknowledged entries again.
     ///
     /// If the transport has lost a snapshot, also call [`report_snapshot`](Self::report_snapshot).
     pub fn report_unreachable(&mut self, peer: NodeId) {
         self.active().report_unreachable(peer);
     }
 
-    /// Makes a leader search for the end of this peer's log now, even if it waits for an answer or for a
-    /// snapshot to arrive.
+    /// Makes a leader search for the end of this peer's log now, even if it waits for an answer or
+    /// for a snapshot to arrive.
     ///
-    /// The next message begins with the entry at `next_index`. The leader corrects this index if the peer has
-    /// acknowledged the entry, or if the log ends earlier.
+    /// The next message begins with the entry at `next_index`. The leader corrects this index if
+    /// the peer has acknowledged the entry, or if the log ends earlier.
     pub fn probe(&mut self, peer: NodeId, next_index: LogIndex) {
         self.active().probe(peer, next_index);
     }
 
     /// Reports whether the snapshot that was sent to this peer has arrived.
     ///
-    /// Call this for every snapshot. The leader sends no entries to this peer until this call, or until the
-    /// peer acknowledges the snapshot itself. If the call is missing for long, the
+    /// Call this for every snapshot. The leader sends no entries to this peer until this call, or
+    /// until the peer acknowledges the snapshot itself. If the call is missing for long, the
     /// [observer](crate::Observer) receives an
     /// [`Event::SnapshotNotReported`](crate::Event::SnapshotNotReported).
     pub fn report_snapshot(&mut self, peer: NodeId, status: SnapshotStatus) {

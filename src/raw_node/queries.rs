@@ -49,8 +49,8 @@ impl<S: Storage> RawNode<S> {
         self.raft.core.current_term
     }
 
-    /// Returns the term, vote and commit index that the node has in memory. Do not persist this value
-    /// yourself: a [`Ready`](crate::Ready) contains the hard state when you must persist it.
+    /// Returns the term, vote and commit index that the node has in memory. Do not persist this
+    /// value yourself: a [`Ready`](crate::Ready) contains the hard state when you must persist it.
     ///
     /// On a witness, the highest bit of the commit index is set: see [`HardState::is_of_witness`].
     #[must_use]
@@ -82,8 +82,8 @@ impl<S: Storage> RawNode<S> {
         &self.raft.core.membership
     }
 
-    /// Returns the leader's information about the log of this peer. Returns `None` if this node is not
-    /// the leader, or has no such peer.
+    /// Returns the leader's information about the log of this peer. Returns `None` if this node is
+    /// not the leader, or has no such peer.
     #[must_use]
     pub fn progress(&self, peer: NodeId) -> Option<&Progress> {
         if let Role::Leader(leader) = &self.raft.role {
@@ -132,8 +132,8 @@ impl<S: Storage> RawNode<S> {
         }
     }
 
-    /// Returns the term of the entry at `index`, which may not be persisted yet. Returns `None` if the
-    /// log does not contain this entry.
+    /// Returns the term of the entry at `index`, which may not be persisted yet. Returns `None` if
+    /// the log does not contain this entry.
     ///
     /// Compaction removes old entries from the log. This method also returns the term of the last
     /// removed entry.
@@ -167,15 +167,16 @@ impl<S: Storage> RawNode<S> {
         self.raft.core.next_ready.read_states()
     }
 
-    /// Returns a copy of the [`Ready`] that [`ready`](Self::ready) would return now, without committed
-    /// entries. Use it only to look at the work: the node returns this work again.
+    /// Returns a copy of the [`Ready`] that [`ready`](Self::ready) would return now, without
+    /// committed entries. Use it only to look at the work: the node returns this work again.
     ///
-    /// The call copies the node's state, and reads older entries from `storage`. So `storage` must have the
-    /// same content as the node's own storage.
+    /// The call copies the node's state, and reads older entries from `storage`. So `storage` must
+    /// have the same content as the node's own storage.
     ///
     /// # Errors
     ///
-    /// Returns [`Halted`] if the node has stopped, or if `storage` fails. This does not stop the node.
+    /// Returns [`Halted`] if the node has stopped, or if `storage` fails. This does not stop the
+    /// node.
     pub fn preview(&self, storage: impl Storage) -> Result<Option<Box<Ready>>, Halted> {
         self.raft.preview(storage)
     }
@@ -191,8 +192,8 @@ impl<S: Storage> RawNode<S> {
         }
     }
 
-    /// Returns the index that this leader must have applied before it accepts a membership change. Returns
-    /// `None` on other nodes.
+    /// Returns the index that this leader must have applied before it accepts a membership change.
+    /// Returns `None` on other nodes.
     #[must_use]
     pub fn pending_change_index(&self) -> Option<LogIndex> {
         match &self.raft.role {
@@ -207,8 +208,8 @@ impl<S: Storage> RawNode<S> {
         self.raft.core.durability.log()
     }
 
-    /// Returns the entries at the end of the log that the node has in memory. They include all entries that
-    /// are not durable yet. The `Storage` contains the earlier ones.
+    /// Returns the entries at the end of the log that the node has in memory. They include all
+    /// entries that are not durable yet. The `Storage` contains the earlier ones.
     pub fn entries_in_memory(&self) -> impl Iterator<Item = &Entry> {
         self.raft.core.log.in_memory()
     }
@@ -228,16 +229,17 @@ impl<S: Storage> RawNode<S> {
         }
     }
 
-    /// Returns the index of the first log entry that this node still needs. On a leader, this is the
-    /// first entry that the leader or one of its peers needs.
+    /// Returns the index of the first log entry that this node still needs. On a leader, this is
+    /// the first entry that the leader or one of its peers needs.
     ///
-    /// When you compact the log, usually remove only the entries before this index. A durable snapshot
-    /// must cover all removed entries.
+    /// When you compact the log, usually remove only the entries before this index. A durable
+    /// snapshot must cover all removed entries.
     ///
-    /// While a peer is down, it still needs the entries that it has not received. So this index does
-    /// not advance, and the log grows. Set a size limit for the log. If the log exceeds this limit,
-    /// also remove later entries. The peers that need the removed entries must then receive a snapshot.
-    /// If an older snapshot is already on its way to such a peer, the peer needs a second one.
+    /// While a peer is down, it still needs the entries that it has not received. So this index
+    /// does not advance, and the log grows. Set a size limit for the log. If the log exceeds this
+    /// limit, also remove later entries. The peers that need the removed entries must then receive
+    /// a snapshot. If an older snapshot is already on its way to such a peer, the peer needs a
+    /// second one.
     ///
     /// A new leader does not know yet which entries its peers need. So this index ignores each peer
     /// until the peer has answered the leader.
@@ -246,16 +248,16 @@ impl<S: Storage> RawNode<S> {
         self.raft.needed_log_start()
     }
 
-    /// Returns whether the ticks of the whole group can stop until the group has new work, as far as
-    /// this node knows.
+    /// Returns whether the ticks of the whole group can stop until the group has new work, as far
+    /// as this node knows.
     ///
-    /// This requires that the node has applied its whole log. On a leader, all members must also have
-    /// reported that they have committed the whole log. The result is always `false` with
+    /// This requires that the node has applied its whole log. On a leader, all members must also
+    /// have reported that they have committed the whole log. The result is always `false` with
     /// [`Config::lease_reads`](crate::Config::lease_reads), because leases need running clocks.
     ///
-    /// Stop the ticks only when all nodes of the group return `true`. Without ticks, the nodes do not
-    /// notice that their leader has failed. So when the group has new work, resume the ticks on all
-    /// nodes, and call [`tick`](Self::tick) at least once on each.
+    /// Stop the ticks only when all nodes of the group return `true`. Without ticks, the nodes do
+    /// not notice that their leader has failed. So when the group has new work, resume the ticks on
+    /// all nodes, and call [`tick`](Self::tick) at least once on each.
     #[must_use]
     pub fn is_quiescent(&self) -> bool {
         self.raft.is_quiescent()
@@ -273,8 +275,8 @@ impl<S: Storage> RawNode<S> {
         self.raft.why_not_committing(index)
     }
 
-    /// Returns the reason why a leader sends no entries to this peer. Returns `None` if the leader can
-    /// send entries, or if there is no such peer.
+    /// Returns the reason why a leader sends no entries to this peer. Returns `None` if the leader
+    /// can send entries, or if there is no such peer.
     #[must_use]
     pub fn why_paused(&self, peer: NodeId) -> Option<Paused> {
         self.raft.why_paused(peer)

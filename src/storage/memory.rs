@@ -1,7 +1,8 @@
 //! A [`Storage`] in memory, for tests and examples, and as a model for your own storage.
 //!
-//! Owns the log in memory, and the snapshot before it. A wrong call never panics: it returns an error and
-//! changes nothing. The storage does not create snapshots. It returns only snapshots that it has received.
+//! Owns the log in memory, and the snapshot before it. A wrong call never panics: it returns an
+//! error and changes nothing. The storage does not create snapshots. It returns only snapshots that
+//! it has received.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -20,44 +21,46 @@ use crate::types::{HardState, LogId, LogIndex, NodeId, Term};
 
 /// A log, a hard state and a snapshot in memory.
 ///
-/// All written data counts as durable immediately. To simulate a slow disk, delay the writes. To simulate a
-/// crash, keep a clone, and start again from it.
+/// All written data counts as durable immediately. To simulate a slow disk, delay the writes. To
+/// simulate a crash, keep a clone, and start again from it.
 ///
-/// The entries of each write stay together in memory, and reads share this memory. Entries are copied only if
-/// a request needs the entries of several small writes.
+/// The entries of each write stay together in memory, and reads share this memory. Entries are
+/// copied only if a request needs the entries of several small writes.
 #[derive(Clone)]
 pub struct MemStorage {
     hard_state: HardState,
-    /// The membership that the storage returns when a node starts from it. This is the membership at the
-    /// start of the log, until [`set_conf_state`](Self::set_conf_state) replaces it with the membership of
-    /// the applied state.
+    /// The membership that the storage returns when a node starts from it. This is the membership
+    /// at the start of the log, until [`set_conf_state`](Self::set_conf_state) replaces it with the
+    /// membership of the applied state.
     conf_state: ConfState,
-    /// The position before the first entry of the log. The entry at this position and all earlier entries
-    /// were removed.
+    /// The position before the first entry of the log. The entry at this position and all earlier
+    /// entries were removed.
     before_first: LogId,
     entries: Runs,
     /// Boxed, because the storage of an idle group usually has no snapshot.
     snapshot: Option<Box<Snapshot>>,
 }
 
-/// Usually, an answer can contain entries from several writes. But if the first of these writes has at least
-/// this number of entries, the answer contains only entries from this write. Entries before the first
-/// requested one do not count.
+/// Usually, an answer can contain entries from several writes. But if the first of these writes has
+/// at least this number of entries, the answer contains only entries from this write. Entries
+/// before the first requested one do not count.
 ///
-/// Such an answer shares memory with the storage. To add entries from other writes, the storage would have to
-/// copy all entries. This would cost more than a second request for the remaining entries.
+/// Such an answer shares memory with the storage. To add entries from other writes, the storage
+/// would have to copy all entries. This would cost more than a second request for the remaining
+/// entries.
 const WORTH_SHARING: u64 = 32;
 
-/// The approximate maximum number of entries in an answer that joins several small writes. These entries must
-/// be copied. A larger copy would need more than a hundred kilobytes of memory. To allocate and free this
-/// memory would cost more than another request.
+/// The approximate maximum number of entries in an answer that joins several small writes. These
+/// entries must be copied. A larger copy would need more than a hundred kilobytes of memory. To
+/// allocate and free this memory would cost more than another request.
 const MAX_JOINED: u64 = 1024;
 
 /// The reason why a call of [`MemStorage`] failed. The call has changed nothing.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum MemStorageError {
-    /// The entries leave a gap after the log, begin before the start of the log, or are not consecutive.
+    /// The entries leave a gap after the log, begin before the start of the log, or are not
+    /// consecutive.
     #[error("entries from {first} do not continue a log that ends at {last}")]
     NotContiguous {
         /// The first index of the entries.
@@ -74,12 +77,12 @@ pub enum MemStorageError {
 }
 
 impl MemStorage {
-    /// Creates an empty log for a node that joins an existing group and does not know its members. The node
-    /// requests a snapshot from the leader. This snapshot contains the members.
+    /// Creates an empty log for a node that joins an existing group and does not know its members.
+    /// The node requests a snapshot from the leader. This snapshot contains the members.
     ///
     /// If the group still has its whole log, a new node can also start with
-    /// [`with_voters`](Self::with_voters). In this case, pass the voters with which the group was created.
-    /// A group that has begun with a snapshot never has its whole log.
+    /// [`with_voters`](Self::with_voters). In this case, pass the voters with which the group was
+    /// created. A group that has begun with a snapshot never has its whole log.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -91,8 +94,8 @@ impl MemStorage {
         }
     }
 
-    /// Creates an empty log for a node of a new group with these voters. Every node of the group must start
-    /// with the same list.
+    /// Creates an empty log for a node of a new group with these voters. Every node of the group
+    /// must start with the same list.
     #[must_use]
     pub fn with_voters(voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
@@ -103,9 +106,10 @@ impl MemStorage {
 
     /// Creates a log that begins directly after this snapshot. It contains no entries yet.
     ///
-    /// To found a group with existing data, give each first member the same snapshot, or let the others join with
-    /// [`new`](Self::new). Never combine it with [`with_voters`](Self::with_voters): those nodes could commit other
-    /// entries in place of the snapshot, and would have another state.
+    /// To found a group with existing data, give each first member the same snapshot, or let the
+    /// others join with [`new`](Self::new). Never combine it with
+    /// [`with_voters`](Self::with_voters): those nodes could commit other entries in place of the
+    /// snapshot, and would have another state.
     #[must_use]
     pub fn with_snapshot(snapshot: Snapshot) -> Self {
         Self {
@@ -134,10 +138,10 @@ impl MemStorage {
 
     /// Replaces the membership that the storage returns when a node starts from it.
     ///
-    /// When a node starts, the storage must return the membership as of the last applied entry. This is the
-    /// entry that you pass to [`Config::applied`](crate::Config::applied). So call this method whenever you
-    /// save the applied state. If you restore the state machine from a saved snapshot before the node starts,
-    /// pass the membership of that snapshot.
+    /// When a node starts, the storage must return the membership as of the last applied entry.
+    /// This is the entry that you pass to [`Config::applied`](crate::Config::applied). So call this
+    /// method whenever you save the applied state. If you restore the state machine from a saved
+    /// snapshot before the node starts, pass the membership of that snapshot.
     pub fn set_conf_state(&mut self, conf_state: ConfState) {
         self.conf_state = conf_state;
     }
@@ -181,8 +185,9 @@ impl MemStorage {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`install_snapshot`](Self::install_snapshot) and [`append`](Self::append). These
-    /// cannot occur if only the node's own writes change the storage.
+    /// Returns the errors of [`install_snapshot`](Self::install_snapshot) and
+    /// [`append`](Self::append). These cannot occur if only the node's own writes change the
+    /// storage.
     #[inline]
     pub fn write(&mut self, write: LogWrite<'_>) -> Result<(), StorageError> {
         let LogWrite {
@@ -208,10 +213,10 @@ impl MemStorage {
     ///
     /// The node does not need the removed entries. A node installs a snapshot only in two cases:
     ///
-    /// * Its log does not contain the last entry of the snapshot. So the entries after the snapshot are
-    ///   not part of the group's log.
-    /// * The node has requested the snapshot. Its log does not grow until the snapshot arrives, and the
-    ///   snapshot covers the whole log. So there are no entries after the snapshot.
+    /// * Its log does not contain the last entry of the snapshot. So the entries after the snapshot
+    ///   are not part of the group's log.
+    /// * The node has requested the snapshot. Its log does not grow until the snapshot arrives, and
+    ///   the snapshot covers the whole log. So there are no entries after the snapshot.
     ///
     /// # Errors
     ///
@@ -230,12 +235,13 @@ impl MemStorage {
         Ok(())
     }
 
-    /// Saves a snapshot of this node's state machine, so that the node can send it to peers that are far
-    /// behind. Does not shorten the log: use [`compact`](Self::compact) for that.
+    /// Saves a snapshot of this node's state machine, so that the node can send it to peers that
+    /// are far behind. Does not shorten the log: use [`compact`](Self::compact) for that.
     ///
     /// # Errors
     ///
-    /// Returns [`MemStorageError::NoSuchIndex`] if the last entry of the snapshot is not in the log.
+    /// Returns [`MemStorageError::NoSuchIndex`] if the last entry of the snapshot is not in the
+    /// log.
     pub fn save_snapshot(&mut self, snapshot: Snapshot) -> Result<(), MemStorageError> {
         let last = snapshot.last_included;
         if last == LogId::ZERO || self.term(last.index) != Ok(last.term) {
@@ -245,12 +251,13 @@ impl MemStorage {
         Ok(())
     }
 
-    /// Removes the entries up to and including `index`. The saved snapshot must contain them. Keeps a part of
-    /// the freed memory for new entries. The stored commit index must cover them too.
+    /// Removes the entries up to and including `index`. The saved snapshot must contain them. Keeps
+    /// a part of the freed memory for new entries. The stored commit index must cover them too.
     ///
     /// # Errors
     ///
-    /// Returns [`MemStorageError::NoSuchIndex`] if the index is after the saved snapshot, or not in the log.
+    /// Returns [`MemStorageError::NoSuchIndex`] if the index is after the saved snapshot, or not in
+    /// the log.
     pub fn compact(&mut self, index: LogIndex) -> Result<(), MemStorageError> {
         let covered = self
             .snapshot

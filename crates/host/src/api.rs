@@ -1,21 +1,32 @@
 //! The handles: what users call.
 //!
-//! A handle makes no Raft decisions. It runs on the caller's task, and reaches the engine in two ways. It sends requests to the mailbox of the engine, each with a channel for the result. And it reads the status that the engine has published, which needs no round trip. All handles share one [`Host`], which stops the engine when the last of them is dropped.
+//! A handle makes no Raft decisions. It runs on the caller's task, and reaches the engine in two
+//! ways. It sends requests to the mailbox of the engine, each with a channel for the result. And it
+//! reads the status that the engine has published, which needs no round trip. All handles share one
+//! [`Host`], which stops the engine when the last of them is dropped.
 //!
 //! A write:
 //!
-//! 1. `WritePath::write` (`writing.rs`) reserves memory for the command. This is the backpressure on callers.
+//! 1. `WritePath::write` (`writing.rs`) reserves memory for the command. This is the backpressure
+//!    on callers.
 //! 2. `Host::ask` queues the command. The engine proposes it, and retries it under each new leader.
-//! 3. The caller gets the result when the command is applied. A timeout ends only the wait, so the command may still be applied.
+//! 3. The caller gets the result when the command is applied. A timeout ends only the wait, so the
+//!    command may still be applied.
 //!
 //! A linearizable read:
 //!
-//! 1. `Replicated::await_read_index` asks the engine, which answers when the local replica has applied all acknowledged writes.
+//! 1. `Replicated::await_read_index` asks the engine, which answers when the local replica has
+//!    applied all acknowledged writes.
 //! 2. The closure then runs on the caller's thread, under the lock of the state machine.
 //!
-//! A placed group may have no replica here. So [`Placed`] sends its writes and queries through the router to the leader, and only `local.rs` reads the replica on this host.
+//! A placed group may have no replica here. So [`Placed`] sends its writes and queries through the
+//! router to the leader, and only `local.rs` reads the replica on this host.
 //!
-//! The calls of [`Placement`] and [`Admin`] are procedures of several steps, which `client.rs` provides: bring the local copy of the catalog up to date, submit a change, and wait until the catalog shows its effect. Their progress is in the replicated state, so an interrupted call can be retried on any host. They count time in ticks of the engine, so that the simulator can run them.
+//! The calls of [`Placement`] and [`Admin`] are procedures of several steps, which `client.rs`
+//! provides: bring the local copy of the catalog up to date, submit a change, and wait until the
+//! catalog shows its effect. Their progress is in the replicated state, so an interrupted call can
+//! be retried on any host. They count time in ticks of the engine, so that the simulator can run
+//! them.
 
 mod admin;
 mod backup;
@@ -91,7 +102,8 @@ use crate::status::published::Published;
 /// The number of calls of [`Placement::create`] that run at the same time on one host.
 const MAX_CREATIONS: usize = 2048;
 
-/// A running host. It keeps a replica of each group in its directory, and runs the Raft nodes of these replicas.
+/// A running host. It keeps a replica of each group in its directory, and runs the Raft nodes of
+/// these replicas.
 pub struct Host {
     engine: Address,
     published: Arc<Published>,
@@ -104,7 +116,8 @@ pub struct Host {
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// The handle for the work of an operator. [`Replicated::admin`] returns it, and it keeps the host running like any other handle.
+/// The handle for the work of an operator. [`Replicated::admin`] returns it, and it keeps the host
+/// running like any other handle.
 ///
 /// | subject | calls |
 /// |---|---|
@@ -119,8 +132,8 @@ pub struct Admin {
 }
 
 impl Host {
-    /// Creates the shared handle of an engine, and the mailbox through which the engine receives its calls.
-    /// `first` is the type of the state machine of the first group.
+    /// Creates the shared handle of an engine, and the mailbox through which the engine receives
+    /// its calls. `first` is the type of the state machine of the first group.
     fn of_engine(engine: &Engine, first: TypeId) -> (Self, Mailbox) {
         let mailbox = Mailbox::new();
         let host = Self {
@@ -145,7 +158,8 @@ impl Host {
         self.engine.send(Event::Call(Call(request)));
     }
 
-    /// Sends a request that has a result. The receiver returns an error if the host or the group stops first.
+    /// Sends a request that has a result. The receiver returns an error if the host or the group
+    /// stops first.
     fn ask<T>(&self, request: impl FnOnce(Sender<T>) -> CallerRequest) -> Receiver<T> {
         let (caller, result) = oneshot::channel();
         self.send(request(caller));
@@ -161,8 +175,9 @@ impl Host {
         async { answer.await.unwrap_or(Err(WriteError::Stopped)) }
     }
 
-    /// Returns whether the application has data only in placed groups. The first group then has no state machine of the user, and the
-    /// published list of the other groups on all hosts contains at most the catalog.
+    /// Returns whether the application has data only in placed groups. The first group then has no
+    /// state machine of the user, and the published list of the other groups on all hosts contains
+    /// at most the catalog.
     fn has_only_placed_groups(&self) -> bool {
         !self.has_first_state && self.published.groups.lock().iter().all(|&id| id == CATALOG)
     }
@@ -177,13 +192,17 @@ impl fmt::Debug for Host {
     }
 }
 
-/// Stops the host when it is dropped. Waits until all threads of the host have ended, so that its directory can be opened again.
+/// Stops the host when it is dropped. Waits until all threads of the host have ended, so that its
+/// directory can be opened again.
 impl Drop for Host {
     fn drop(&mut self) {
         let hands_over = false;
         self.send(CallerRequest::Stop(hands_over));
-        // A state machine can own the last handle. A thread of the host must not wait for its own end.
-        if let Some(thread) = self.thread.get_mut().take() && !crate::runtime::is_host_thread() {
+        // A state machine can own the last handle. A thread of the host must not wait for its own
+        // end.
+        if let Some(thread) = self.thread.get_mut().take()
+            && !crate::runtime::is_host_thread()
+        {
             drop(thread.join());
         }
     }

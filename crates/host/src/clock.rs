@@ -5,7 +5,8 @@ use std::ops::{Add, AddAssign, Rem, Sub};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A point in time, in ticks since the start of the host or since the opening of a group. A duration in ticks is a plain number.
+/// A point in time, in ticks since the start of the host or since the opening of a group. A
+/// duration in ticks is a plain number.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tick(u64);
 
@@ -103,9 +104,9 @@ impl Clock {
 
     /// Returns the number of ticks that have passed since the last call.
     ///
-    /// Usually, the result is at most 1 even after a pause of the process. Otherwise, a node could start an election before it
-    /// reads the messages that its leader has sent during the pause. With lease reads, the missed ticks count too, because a lease
-    /// also expires during a pause.
+    /// Usually, the result is at most 1 even after a pause of the process. Otherwise, a node could
+    /// start an election before it reads the messages that its leader has sent during the pause.
+    /// With lease reads, the missed ticks count too, because a lease also expires during a pause.
     pub(crate) fn ticks(&mut self, now: Instant) -> u32 {
         let Some(late) = now.checked_duration_since(self.next) else {
             return 0;
@@ -125,7 +126,8 @@ impl Clock {
     }
 }
 
-/// Returns the milliseconds since 1970 that the clock of the machine shows. The argument is the current time of the engine.
+/// Returns the milliseconds since 1970 that the clock of the machine shows. The argument is the
+/// current time of the engine.
 #[derive(Clone)]
 pub struct WallClock(pub Arc<dyn Fn(Instant) -> u64 + Send + Sync>);
 

@@ -1,17 +1,23 @@
 //! This host in its cluster.
 //!
-//! The first group records the wanted members by their names. Calls change only this list, and the leader of each group follows it by itself. So a change survives the loss of its caller, and of any leader.
+//! The first group records the wanted members by their names. Calls change only this list, and the
+//! leader of each group follows it by itself. So a change survives the loss of its caller, and of
+//! any leader.
 //!
 //! The life of a host:
 //!
-//! 1. `start` prepares the directory, also from a backup. Where it has to, it asks the listed hosts through `discovery`.
-//! 2. `bootstrap` forms a new cluster, or finds the existing one. After a restart, `inherited_lease` protects the leases that rely on the last process.
-//! 3. While the host runs, `neighbors` exchanges keepalives, `report` publishes the problems, and `upgrade` decides when newer formats may begin. Other parts ask several hosts at once through `scatter_gather`.
+//! 1. `start` prepares the directory, also from a backup. Where it has to, it asks the listed hosts
+//!    through `discovery`.
+//! 2. `bootstrap` forms a new cluster, or finds the existing one. After a restart,
+//!    `inherited_lease` protects the leases that rely on the last process.
+//! 3. While the host runs, `neighbors` exchanges keepalives, `report` publishes the problems, and
+//!    `upgrade` decides when newer formats may begin. Other parts ask several hosts at once through
+//!    `scatter_gather`.
 //! 4. `hand_over` passes the leadership to other hosts before this one stops.
 //!
-//! The way of a new member: a call of `members` adds its name to the wanted members in the first group. The new host greets the
-//! listed hosts, and so asks for its `admission`. The leader of each group then adds the replica by itself, and the call ends when all
-//! groups have done so.
+//! The way of a new member: a call of `members` adds its name to the wanted members in the first
+//! group. The new host greets the listed hosts, and so asks for its `admission`. The leader of each
+//! group then adds the replica by itself, and the call ends when all groups have done so.
 
 pub(crate) mod admission;
 pub(crate) mod bootstrap;

@@ -1,9 +1,10 @@
-//! The released paths of items that now belong to the parts of the engine. Their types and signatures cannot change.
+//! The released paths of items that now belong to the parts of the engine. Their types and
+//! signatures cannot change.
 
 /// Building blocks of a host, for programs that bring their own threads and connections.
 ///
-/// These parts lack the decisions that keep a whole host working, such as the limit of the log and the supervision of
-/// connections. Use [`Host`](crate::Host) instead.
+/// These parts lack the decisions that keep a whole host working, such as the limit of the log and
+/// the supervision of connections. Use [`Host`](crate::Host) instead.
 #[deprecated(note = "use `Host`, which makes the decisions that these parts lack")]
 pub mod engine {
     /// The commands in the log entries of a group.

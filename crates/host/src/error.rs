@@ -16,7 +16,8 @@ use thiserror::Error;
 use self::replica::ReplicaError;
 use crate::log::LogError;
 
-/// The maximum size of a command that [`Replicated::write`](crate::Replicated::write) accepts, in bytes.
+/// The maximum size of a command that [`Replicated::write`](crate::Replicated::write) accepts, in
+/// bytes.
 pub const MAX_WRITE_BYTES: usize = 16 << 20;
 
 /// The maximum size of an idempotency key, in bytes.
@@ -42,8 +43,8 @@ pub enum OpenError {
     /// Another running host uses the directory.
     #[error("directory {} is in use. Stop the other process, or use another directory", .0.display())]
     InUse(PathBuf),
-    /// The directory is an old copy, for example from a backup of the disk. It lacks votes or entries on which the other hosts
-    /// rely. So the other hosts refuse connections from this host.
+    /// The directory is an old copy, for example from a backup of the disk. It lacks votes or
+    /// entries on which the other hosts rely. So the other hosts refuse connections from this host.
     #[error("directory {}: {OUTDATED}", .0.display())]
     Outdated(PathBuf),
     /// The files of the log cannot be opened or written.
@@ -58,44 +59,51 @@ pub enum OpenError {
     /// The state machine cannot be restored, for example because its last snapshot cannot be read.
     #[error("the state machine cannot be restored: {0}")]
     State(#[source] ReplicaError),
-    /// [`HostBuilder::restore`](crate::HostBuilder::restore) needs a new directory, but this one already contains data.
+    /// [`HostBuilder::restore`](crate::HostBuilder::restore) needs a new directory, but this one
+    /// already contains data.
     #[error("directory {} already contains data. If the backup was restored before, start the host as usual. Otherwise, use a new directory", .0.display())]
     NotEmpty(PathBuf),
-    /// The host was first started without a list of hosts, so it formed a cluster with only itself. Now its settings list other
-    /// hosts. With this directory, it cannot form a cluster with them.
+    /// The host was first started without a list of hosts, so it formed a cluster with only itself.
+    /// Now its settings list other hosts. With this directory, it cannot form a cluster with them.
     #[error(
         "directory {} belongs to a cluster with only this host. To form a cluster with others, use an empty directory, and keep the old one",
         .0.display()
     )]
     Alone(PathBuf),
-    /// The host listens on all addresses of its machine, and has neither a name nor an advertised address. So the other hosts
-    /// could not identify it.
+    /// The host listens on all addresses of its machine, and has neither a name nor an advertised
+    /// address. So the other hosts could not identify it.
     #[error("the host listens on all addresses of its machine. Set `name` or `advertise`")]
     NoName,
-    /// The election timeout is out of range, or `replace_after` is shorter than the election timeout.
+    /// The election timeout is out of range, or `replace_after` is shorter than the election
+    /// timeout.
     #[error(
         "the election timeout must be from 20 ms to 1 h, and `replace_after` must not be shorter"
     )]
     Times,
-    /// [`HostBuilder::recover`](crate::HostBuilder::recover) refuses to form a new cluster, because the host with this name still answers. The old cluster may
-    /// still be able to elect a leader. The name is that of the recovering host if it is a majority by itself.
+    /// [`HostBuilder::recover`](crate::HostBuilder::recover) refuses to form a new cluster, because
+    /// the host with this name still answers. The old cluster may still be able to elect a leader.
+    /// The name is that of the recovering host if it is a majority by itself.
     #[error(
         "host {0} still answers. If a majority of the hosts runs, start this host as usual. If {0} is in the list of lost hosts, remove it there. If it has just started, try again"
     )]
     StillRuns(String),
-    /// [`HostBuilder::recover`](crate::HostBuilder::recover) cannot reach the host with this name, and its caller has not listed this name as lost.
+    /// [`HostBuilder::recover`](crate::HostBuilder::recover) cannot reach the host with this name,
+    /// and its caller has not listed this name as lost.
     #[error(
         "host {0} does not answer. Start it. If it is lost, add its name to the list of lost hosts"
     )]
     DoesNotAnswer(String),
-    /// The caller of [`HostBuilder::recover`](crate::HostBuilder::recover) has listed this name as lost, but no other member of the cluster has this name.
+    /// The caller of [`HostBuilder::recover`](crate::HostBuilder::recover) has listed this name as
+    /// lost, but no other member of the cluster has this name.
     #[error("no other member is named {0}. Correct the list of lost hosts")]
     UnknownMember(String),
-    /// The log of the host with this name is more up to date than the log of this host. This host cannot copy the missing
-    /// entries, because the other host has already removed some of them. Call [`HostBuilder::recover`](crate::HostBuilder::recover) on the other host instead.
+    /// The log of the host with this name is more up to date than the log of this host. This host
+    /// cannot copy the missing entries, because the other host has already removed some of them.
+    /// Call [`HostBuilder::recover`](crate::HostBuilder::recover) on the other host instead.
     #[error("host {0} has a later log. Recover that host instead, and let this host run meanwhile")]
     LaterLog(String),
-    /// This replica has no valid identity. Either its directory names no cluster, or the replica is not a member of its cluster.
+    /// This replica has no valid identity. Either its directory names no cluster, or the replica is
+    /// not a member of its cluster.
     #[error(
         "the directory does not belong to a cluster, or is damaged. Check its path. If the path is correct, start this host with an empty directory, and keep the old one"
     )]
@@ -103,11 +111,13 @@ pub enum OpenError {
     /// The id of the group is 0. The host uses this id for its own data.
     #[error("the id of a group must be at least 2")]
     GroupId,
-    /// [`Replicated::restore_group`](crate::Replicated::restore_group) needs a new group, but the group with this id already has data.
+    /// [`Replicated::restore_group`](crate::Replicated::restore_group) needs a new group, but the
+    /// group with this id already has data.
     #[error("group {0} already exists. Open it instead, or use another id")]
     GroupExists(u64),
-    /// The cluster has several members, so [`Replicated::restore_group`](crate::Replicated::restore_group) is not allowed. The other members would lack the
-    /// restored data.
+    /// The cluster has several members, so
+    /// [`Replicated::restore_group`](crate::Replicated::restore_group) is not allowed. The other
+    /// members would lack the restored data.
     #[error("a group can be restored only before other hosts join the cluster")]
     NotAlone,
     /// This host has already opened the group with this id.
@@ -122,8 +132,8 @@ pub enum OpenError {
     /// A certificate or a key in the TLS settings cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// Other machines can reach this address, but the host has no TLS settings. So these machines could connect without
-    /// encryption.
+    /// Other machines can reach this address, but the host has no TLS settings. So these machines
+    /// could connect without encryption.
     #[error(
         "other machines can reach {0}, but connections are not encrypted. Set up TLS, use a loopback address, or set `insecure` if you trust the network"
     )]
@@ -136,8 +146,8 @@ pub enum OpenError {
         "the directory contains {0}, but its `.log` files are missing. Put them back, or start the host with an empty directory, and keep the old one"
     )]
     NoLog(String),
-    /// [`HostBuilder::restore`](crate::HostBuilder::restore) would start a second cluster, because the listed host at this
-    /// address already belongs to one.
+    /// [`HostBuilder::restore`](crate::HostBuilder::restore) would start a second cluster, because
+    /// the listed host at this address already belongs to one.
     #[error(
         "the host at {0} already belongs to a cluster. Restore the backup on one host only, and start the others as usual, with empty directories"
     )]
@@ -145,7 +155,8 @@ pub enum OpenError {
     /// The cluster has deleted the group with this id.
     #[error("group {0} was deleted, and its id cannot be used again. Use another id")]
     GroupDeleted(u64),
-    /// [`close_group`](crate::Replicated::close_group) was called while the group waited to be opened.
+    /// [`close_group`](crate::Replicated::close_group) was called while the group waited to be
+    /// opened.
     #[error("group {0} was closed before it had opened. Open it again if you need it")]
     GroupClosed(u64),
     /// A [`Config`](crate::Config) contains only some of the three files for TLS, or an empty path.
@@ -156,20 +167,22 @@ pub enum OpenError {
     /// The id belongs to the catalog, or to a placed group.
     #[error("the id {0} belongs to a placed group. Call `Placement::group`, or use another id")]
     GroupPlaced(u64),
-    /// [`HostBuilder::recover`](crate::HostBuilder::recover) has failed for a reason that has no variant of its own.
+    /// [`HostBuilder::recover`](crate::HostBuilder::recover) has failed for a reason that has no
+    /// variant of its own.
     #[error(transparent)]
     Recovery(recovery::RecoveryError),
-    /// [`HostBuilder::cluster_restore`](crate::HostBuilder::cluster_restore) has begun in this directory, but has not ended. The
-    /// cluster would lack groups.
+    /// [`HostBuilder::cluster_restore`](crate::HostBuilder::cluster_restore) has begun in this
+    /// directory, but has not ended. The cluster would lack groups.
     #[error("the restore into directory {} is incomplete. Repeat it with the same backup", .0.display())]
     IncompleteRestore(PathBuf),
-    /// All addresses in [`Config::cluster`](crate::Config::cluster) are empty, perhaps because variables are not set. Each host would form
-    /// a cluster of its own.
+    /// All addresses in [`Config::cluster`](crate::Config::cluster) are empty, perhaps because
+    /// variables are not set. Each host would form a cluster of its own.
     #[error(
         "`cluster` has only empty addresses. List the addresses of all hosts. For a single host, remove the setting"
     )]
     BlankAddresses,
-    /// [`compatible_with`](crate::HostBuilder::compatible_with) names no release to which a cluster can be downgraded.
+    /// [`compatible_with`](crate::HostBuilder::compatible_with) names no release to which a cluster
+    /// can be downgraded.
     #[error(
         "a cluster cannot stay compatible with {0:?}. Set `compatible_with` to \"0.1.3\" or \"0.1.2\". To allow a downgrade to an earlier release, do not upgrade the last member"
     )]
@@ -185,8 +198,9 @@ pub enum WriteError {
         "not applied: the command has {0} bytes, but the maximum is {MAX_WRITE_BYTES}. Split the command"
     )]
     TooLarge(usize),
-    /// Too many other writes are unfinished. Only [`Replicated::try_write`](crate::Replicated::try_write) and the handles
-    /// [with load shedding](crate::Replicated::with_load_shedding) return this.
+    /// Too many other writes are unfinished. Only
+    /// [`Replicated::try_write`](crate::Replicated::try_write) and the handles [with load
+    /// shedding](crate::Replicated::with_load_shedding) return this.
     #[error("not applied: too many writes are unfinished. Try again later")]
     Busy,
     /// No member has the given name. Also returned if the member to remove is the last one.
@@ -194,13 +208,16 @@ pub enum WriteError {
         "not applied: this member does not exist, does not vote, or is the last voter. `status` lists the members"
     )]
     NoSuchMember,
-    /// The new member in a call of [`Replicated::replace_member`](crate::Replicated::replace_member) is already a member. The call would only remove the old one.
+    /// The new member in a call of
+    /// [`Replicated::replace_member`](crate::Replicated::replace_member) is already a member. The
+    /// call would only remove the old one.
     #[error("not applied: the new member is already a member. `status` lists the members")]
     AlreadyMember,
     /// The disk of this host is full, so the host accepts no writes.
     #[error("not applied: the disk is full. Free some space, and try again")]
     DiskFull,
-    /// The disk of this host has become full while the host was waiting for the result of the write.
+    /// The disk of this host has become full while the host was waiting for the result of the
+    /// write.
     #[error(
         "the command may have been applied: the disk became full before the result arrived. Free some space"
     )]
@@ -213,7 +230,8 @@ pub enum WriteError {
     /// The result of the command is lost or cannot be read. The command may have been applied.
     #[error("the command may have been applied: its result is lost. Read the state to find out")]
     ResultLost,
-    /// A later call has reversed this change of the members before it was complete, or a placed group still needs a replaced member.
+    /// A later call has reversed this change of the members before it was complete, or a placed
+    /// group still needs a replaced member.
     #[error(
         "not applied: a later call has reversed this change of the members, or the replaced member stays beside the new one because a placed group needs both. `status` lists the members"
     )]
@@ -223,8 +241,9 @@ pub enum WriteError {
         "not applied: this group does not exist, or is the first group. `groups` lists the other groups"
     )]
     NoSuchGroup,
-    /// A member runs a release that does not know this request, or has not connected to this host since its upgrade. A transaction
-    /// also gets this error while [`compatible_with`](crate::HostBuilder::compatible_with) prevents the end of an upgrade.
+    /// A member runs a release that does not know this request, or has not connected to this host
+    /// since its upgrade. A transaction also gets this error while
+    /// [`compatible_with`](crate::HostBuilder::compatible_with) prevents the end of an upgrade.
     #[error(
         "not applied: not all members run a release that knows this request. Upgrade them, and try again"
     )]
@@ -242,7 +261,8 @@ pub enum WriteError {
         "the command may have been applied: the time limit has passed. `status` shows what the call waits for"
     )]
     TimedOut,
-    /// [`Replicated::verify`](crate::Replicated::verify) was called for a group whose replicas are not compared.
+    /// [`Replicated::verify`](crate::Replicated::verify) was called for a group whose replicas are
+    /// not compared.
     #[error(
         "not applied: this host does not compare the replicas of this group. Remove the setting `on_divergence` on all hosts"
     )]
@@ -255,8 +275,9 @@ pub enum WriteError {
     /// The placed group was deleted.
     #[error("the group was deleted. A new group with its name needs a new handle")]
     GroupDeleted,
-    /// The group has had another leader or a split since the read that returned the [`Fence`](crate::Fence), or that fence belongs to
-    /// another group. No replica has applied the command, and none will.
+    /// The group has had another leader or a split since the read that returned the
+    /// [`Fence`](crate::Fence), or that fence belongs to another group. No replica has applied the
+    /// command, and none will.
     #[error(
         "not applied: the fence is outdated, or belongs to another group. Read again on the leader"
     )]
@@ -290,7 +311,8 @@ impl WriteError {
     }
 }
 
-/// Why a call of a [`Service`](crate::Service) has no reply, or a [transaction](crate::Placed::execute) has no response.
+/// Why a call of a [`Service`](crate::Service) has no reply, or a
+/// [transaction](crate::Placed::execute) has no response.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CallError {
@@ -303,21 +325,26 @@ pub enum CallError {
     /// The idempotency key is empty, or has more than 1,024 bytes.
     #[error("not applied: the key must have 1 to {MAX_KEY_BYTES} bytes")]
     Key,
-    /// The command [needs](crate::Service::needs_version) this version, but the group has a lower one.
+    /// The command [needs](crate::Service::needs_version) this version, but the group has a lower
+    /// one.
     #[error("not applied: the command needs version {0}. Upgrade all members, and try again")]
     NeedsVersion(u32),
-    /// The command was applied, but its reply cannot be encoded or decoded, or was not kept for its key.
+    /// The command was applied, but its reply cannot be encoded or decoded, or was not kept for its
+    /// key.
     #[error("the command was applied, but there is no reply: {0}")]
     Reply(String),
-    /// An earlier [strict call](crate::Replicated::call_once_strict) had the same key and another command.
+    /// An earlier [strict call](crate::Replicated::call_once_strict) had the same key and another
+    /// command.
     #[error("not applied: an earlier call had this key and another command. Use a new key")]
     OtherCommand,
-    /// A call with an idempotency key has come so late that the group may have forgotten another attempt with this key. This attempt has no effect.
+    /// A call with an idempotency key has come so late that the group may have forgotten another
+    /// attempt with this key. This attempt has no effect.
     #[error(
         "an earlier call may have been applied: the group may have forgotten its key. Read the state to find out, or raise `keep_keys` and `max_key_bytes`"
     )]
     KeyForgotten,
-    /// The leader has failed to [evaluate](crate::Transactional::evaluate) a transaction, for this reason.
+    /// The leader has failed to [evaluate](crate::Transactional::evaluate) a transaction, for this
+    /// reason.
     #[error("not applied: the leader cannot evaluate the transaction: {0}")]
     Evaluation(String),
 }
@@ -338,7 +365,8 @@ impl CallError {
     }
 }
 
-/// A read has no result: this host has stopped, was removed from its cluster, lacks the latest writes, or is the wrong host for the read.
+/// A read has no result: this host has stopped, was removed from its cluster, lacks the latest
+/// writes, or is the wrong host for the read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 #[error("{cause}")]
@@ -393,7 +421,8 @@ impl ReadError {
         Self { cause }
     }
 
-    /// Returns whether the read has failed because the disk of this host is full. Reads work again when it has free space.
+    /// Returns whether the read has failed because the disk of this host is full. Reads work again
+    /// when it has free space.
     #[must_use]
     pub const fn is_disk_full(&self) -> bool {
         matches!(self.cause, Cause::DiskFull)
@@ -405,19 +434,22 @@ impl ReadError {
         matches!(self.cause, Cause::TimedOut)
     }
 
-    /// Returns whether a [local read](crate::Placed::read_local) has found no working replica of the group on this host.
+    /// Returns whether a [local read](crate::Placed::read_local) has found no working replica of
+    /// the group on this host.
     #[must_use]
     pub const fn is_without_replica(&self) -> bool {
         matches!(self.cause, Cause::NoReplica)
     }
 
-    /// Returns whether a read returns no [`Fence`](crate::Fence), because this host does not lead the group.
+    /// Returns whether a read returns no [`Fence`](crate::Fence), because this host does not lead
+    /// the group.
     #[must_use]
     pub const fn is_not_leader(&self) -> bool {
         matches!(self.cause, Cause::NotLeader | Cause::OtherLeader(_))
     }
 
-    /// Returns the name of the member that leads in place of this host, if this host knows it. The hint can be outdated.
+    /// Returns the name of the member that leads in place of this host, if this host knows it. The
+    /// hint can be outdated.
     #[must_use]
     pub fn leader(&self) -> Option<&str> {
         if let Cause::OtherLeader(name) = self.cause {
@@ -441,12 +473,17 @@ pub struct TlsError {
 impl TlsError {
     /// Errors reach logs and other hosts, so this hides a key that was given as a path.
     pub(crate) fn new(path: &Path, reason: String) -> Self {
-        let path = if is_key(&path.to_string_lossy()) { "(a key in place of the path of its file)".into() } else { path.to_path_buf() };
+        let path = if is_key(&path.to_string_lossy()) {
+            "(a key in place of the path of its file)".into()
+        } else {
+            path.to_path_buf()
+        };
         Self { path, reason }
     }
 }
 
-/// Returns whether a text looks like a private key: in the PEM format, without its markers, or encoded in base64 again.
+/// Returns whether a text looks like a private key: in the PEM format, without its markers, or
+/// encoded in base64 again.
 #[must_use]
 pub fn is_key(text: &str) -> bool {
     let is_encoded = |it: char| it.is_ascii_alphanumeric() || "+/=\\ \r\n".contains(it);

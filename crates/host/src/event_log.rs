@@ -1,9 +1,11 @@
 //! The messages about the decisions of the engine, for the log of the program.
 //!
-//! A part records a [`LogLine`] with ids. After each round, the engine adds the names, and passes the lines to `tracing`.
+//! A part records a [`LogLine`] with ids. After each round, the engine adds the names, and passes
+//! the lines to `tracing`.
 //!
-//! Thousands of groups can do the same at once. So in each period, only the first lines with the same text, peer and reason keep their
-//! level. The others get the level `DEBUG`, and one summary counts them. No line contains a command, a result or a state.
+//! Thousands of groups can do the same at once. So in each period, only the first lines with the
+//! same text, peer and reason keep their level. The others get the level `DEBUG`, and one summary
+//! counts them. No line contains a command, a result or a state.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -87,7 +89,8 @@ impl LogLine {
         }
     }
 
-    /// Returns what the lines of one summary have in common. Other groups must not hide the first group and the catalog.
+    /// Returns what the lines of one summary have in common. Other groups must not hide the first
+    /// group and the catalog.
     fn topic(self) -> Self {
         Self {
             group: self.group.filter(|&it| it == FIRST_GROUP || it == CATALOG),
@@ -146,7 +149,8 @@ impl EventLog {
         self.add(line, Some(details));
     }
 
-    /// Queues a line for the next flush. Lowers its level to `DEBUG` if too many similar lines were logged in this period.
+    /// Queues a line for the next flush. Lowers its level to `DEBUG` if too many similar lines were
+    /// logged in this period.
     fn add(&self, mut line: LogLine, details: Option<&dyn fmt::Display>) {
         if line.level != Level::DEBUG && !self.admits(line) {
             line.level = Level::DEBUG;
@@ -161,8 +165,8 @@ impl EventLog {
         }
     }
 
-    /// Counts a line for rate limiting. Returns false if too many similar ones were logged in this period, so that only the summary
-    /// counts it.
+    /// Counts a line for rate limiting. Returns false if too many similar ones were logged in this
+    /// period, so that only the summary counts it.
     pub(crate) fn admits(&self, line: LogLine) -> bool {
         let mut state = self.state();
         let tally = state.tallies.entry(line.topic()).or_insert(Tally {
@@ -177,7 +181,8 @@ impl EventLog {
         tally.count <= LINES_PER_PERIOD
     }
 
-    /// Returns the new lines, and the summaries if their period has ended. `now` is `None` at the end of the engine.
+    /// Returns the new lines, and the summaries if their period has ended. `now` is `None` at the
+    /// end of the engine.
     fn take(&self, now: Option<Instant>) -> Vec<PendingLine> {
         if !self.0.is_used.load(Relaxed) {
             return Vec::new();
@@ -200,8 +205,8 @@ impl EventLog {
         mem::take(&mut state.pending)
     }
 
-    /// Passes the lines to `tracing`. Names are fields with strings, so subscribers escape them. `now` is `None` at the end of the
-    /// engine, which emits the pending summaries too.
+    /// Passes the lines to `tracing`. Names are fields with strings, so subscribers escape them.
+    /// `now` is `None` at the end of the engine, which emits the pending summaries too.
     pub(crate) fn flush(
         &self,
         now: Option<Instant>,
@@ -221,8 +226,8 @@ impl EventLog {
                 _ => group_name(id),
             });
             let peer = line.peer.map(|id| {
-                // In a group on all hosts, the id of a replica is that of its host. The id of a placed replica also contains an
-                // incarnation.
+                // In a group on all hosts, the id of a replica is that of its host. The id of a
+                // placed replica also contains an incarnation.
                 host_name(id.member_host())
                     .or_else(|| host_name(id.host()))
                     .unwrap_or_else(|| id.to_string())

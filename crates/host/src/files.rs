@@ -1,13 +1,15 @@
 //! The file operations that a host needs. `directory` performs them on real files.
 //!
-//! The runtime implements the traits [`Files`] and [`File`] for a real directory, and the simulator for a simulated disk.
+//! The runtime implements the traits [`Files`] and [`File`] for a real directory, and the simulator
+//! for a simulated disk.
 
 pub(crate) mod directory;
 
 use std::sync::Arc;
 use std::{fmt, io};
 
-/// Returns whether this error means that the disk is full, or that the user's disk quota is used up.
+/// Returns whether this error means that the disk is full, or that the user's disk quota is used
+/// up.
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded)
@@ -117,11 +119,13 @@ pub trait File: Send + Sync + 'static {
     /// If the disk fails. In this case, all writes since the last successful call may be lost.
     fn sync(&self) -> io::Result<()>;
 
-    /// Asks the system to drop the file from its cache, so that the next reads reach the disk. The default does nothing.
+    /// Asks the system to drop the file from its cache, so that the next reads reach the disk. The
+    /// default does nothing.
     fn drop_cache(&self) {}
 }
 
-/// A directory of any type. With it, the engine and the handles are the same code for real and for simulated disks.
+/// A directory of any type. With it, the engine and the handles are the same code for real and for
+/// simulated disks.
 #[derive(Clone)]
 pub struct AnyFiles(Arc<dyn DynFiles>);
 

@@ -1,4 +1,5 @@
-//! Flow control: the rules that keep a cluster useful when a link, a disk or a state machine is its bottleneck.
+//! Flow control: the rules that keep a cluster useful when a link, a disk or a state machine is its
+//! bottleneck.
 //!
 //! ```text
 //! caller --> admission --------> leader's log --> budget of the peer --> connection --> follower's log
@@ -7,8 +8,9 @@
 //!                +-- result                              +------------ receipt --------------+
 //! ```
 //!
-//! Work in a log or in a connection cannot be dropped. So each of these queues has a `window`, which keeps it short. The excess waits
-//! on the host of its caller, where it costs the cluster nothing.
+//! Work in a log or in a connection cannot be dropped. So each of these queues has a `window`,
+//! which keeps it short. The excess waits on the host of its caller, where it costs the cluster
+//! nothing.
 //!
 //! | module | decides |
 //! |---|---|
@@ -19,8 +21,9 @@
 //! | `unapplied` | whether a retried write is still in the log, and when a write is retried |
 //! | `bottlenecks` | which resources the status names |
 //!
-//! These modules know neither Raft nodes nor connections. `host_engine/flow.rs`, `group/groups/budgets.rs` and `transport/receipts.rs`
-//! connect them. No rule here affects safety: each one only delays work, or drops a write that was never sent or is in the log.
+//! These modules know neither Raft nodes nor connections. `host_engine/flow.rs`,
+//! `group/groups/budgets.rs` and `transport/receipts.rs` connect them. No rule here affects safety:
+//! each one only delays work, or drops a write that was never sent or is in the log.
 
 mod admission;
 mod apply_lag;
@@ -30,7 +33,9 @@ mod disk;
 mod unapplied;
 mod window;
 
-pub(crate) use self::admission::{AdmissionControl, GroupState, WriteSink, Deadline, QueuedWrite};
+pub(crate) use self::admission::{
+    AdmissionControl, Deadline, GroupState, OnOverload, QueuedWrite, WriteSink,
+};
 pub(crate) use self::apply_lag::ApplyLag;
 pub(crate) use self::bottlenecks::{Bottlenecks, Resource};
 pub(crate) use self::budget::{Budget, Priority, Sender};

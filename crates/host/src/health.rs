@@ -1,15 +1,21 @@
-//! The health checks of whole hosts that need more than keepalives. They work with and without placement.
+//! The health checks of whole hosts that need more than keepalives. They work with and without
+//! placement.
 //!
-//! Some run in the background, every `PROBE_TICKS`. They find the running hosts that cannot reach each other, which leaders and the planner then avoid (`partitions`). They also notice an outdated catalog (`lag`), and keep the wanted number of voters (`voters`). A new host learns which member it may have to replace (`joining`).
+//! Some run in the background, every `PROBE_TICKS`. They find the running hosts that cannot reach
+//! each other, which leaders and the planner then avoid (`partitions`). They also notice an
+//! outdated catalog (`lag`), and keep the wanted number of voters (`voters`). A new host learns
+//! which member it may have to replace (`joining`).
 //!
-//! The others answer a [`HealthRequest`] of an operator, which `Engine::serve_health_request` passes to them:
+//! The others answer a [`HealthRequest`] of an operator, which `Engine::serve_health_request`
+//! passes to them:
 //!
 //! * Do calls through this host succeed? One group that answers is enough (`serving`).
 //! * Is this host completely ready? Each group that it should run has to work (`local`).
 //! * Can some hosts be stopped? Each group has to keep a working majority (`stopping`).
 //! * Are the replicas of all groups equal (`checksums`)?
 //!
-//! The hosts exchange [`Message`]s in `Frame::HealthCheck`. None of them wakes a group, and safety depends on none of them.
+//! The hosts exchange [`Message`]s in `Frame::HealthCheck`. None of them wakes a group, and safety
+//! depends on none of them.
 
 pub(crate) mod checksums;
 pub(crate) mod joining;
@@ -55,7 +61,8 @@ pub(crate) enum Message {
     CatalogAt(u64),
     /// The answer of a host whose catalog has this higher index.
     CatalogAhead(u64),
-    /// Only small packets pass between the sender and this host. Earlier releases ignore this message.
+    /// Only small packets pass between the sender and this host. Earlier releases ignore this
+    /// message.
     Blocked(HostId),
 }
 
@@ -85,8 +92,8 @@ pub(crate) struct HealthChecks {
     pub(crate) sampler: Sampler,
 }
 
-/// Reports that only small packets pass between this host and `peer`, so that all members test their paths to both. The faulty host would
-/// otherwise stay half connected.
+/// Reports that only small packets pass between this host and `peer`, so that all members test
+/// their paths to both. The faulty host would otherwise stay half connected.
 pub(crate) fn announce_blocked(peer: HostId, members: Vec<HostId>, transport: &mut Transport) {
     for member in members {
         transport.test_path(member);

@@ -1,11 +1,15 @@
 //! The engine: it owns the parts of a host, passes events to them, and orders their work.
 //!
-//! **This module is not part of the API.** It is public only for the simulator, which needs the items in `exports`.
+//! **This module is not part of the API.** It is public only for the simulator, which needs the
+//! items in `exports`.
 //!
-//! The engine is a [`Process`]: it receives [`Event`]s and the time, and returns [`Action`]s. It has no threads, sockets or clock.
-//! Work that can block is a job, whose result returns as an event. The parts make the decisions, and none of them knows the engine.
+//! The engine is a [`Process`]: it receives [`Event`]s and the time, and returns [`Action`]s. It
+//! has no threads, sockets or clock. Work that can block is a job, whose result returns as an
+//! event. The parts make the decisions, and none of them knows the engine.
 //!
-//! [`Process::handle`] passes each event to the part that it concerns. [`Process::poll`] then runs a round (`Engine::round`), which collects the output of all parts. So the writes of all groups share one fsync, and their messages share the connections.
+//! [`Process::handle`] passes each event to the part that it concerns. [`Process::poll`] then runs
+//! a round (`Engine::round`), which collects the output of all parts. So the writes of all groups
+//! share one fsync, and their messages share the connections.
 //!
 //! # The way of a write
 //!
@@ -23,9 +27,12 @@
 //! 9. apply    Applier::run           machine/applier.rs      a job: applies, answers the caller
 //! ```
 //!
-//! A leader takes forwarded writes and Raft's messages in `Engine::receive` (`host_engine/frames.rs`), and continues with step 4. Each replica runs step 9 when it learns of the commit. Only the replica on the caller's host answers.
+//! A leader takes forwarded writes and Raft's messages in `Engine::receive`
+//! (`host_engine/frames.rs`), and continues with step 4. Each replica runs step 9 when it learns of
+//! the commit. Only the replica on the caller's host answers.
 //!
-//! A placed group may have no replica on the caller's host. After steps 1 and 2, its write continues here:
+//! A placed group may have no replica on the caller's host. After steps 1 and 2, its write
+//! continues here:
 //!
 //! ```text
 //! 3. number  Router::write            placement/router.rs  assigns the id that detects retries
@@ -36,7 +43,8 @@
 //! 8. answer  Router::deliver_results  placement/router.rs  answers the caller
 //! ```
 //!
-//! `Engine::handle_relay` (`host_engine/placement.rs`) calls steps 5 and 7, even if the leader is on the caller's host.
+//! `Engine::handle_relay` (`host_engine/placement.rs`) calls steps 5 and 7, even if the leader is
+//! on the caller's host.
 //!
 //! # The way of a read
 //!
@@ -132,7 +140,8 @@ pub struct Engine {
     hand_over: HandOver,
     inherited_lease: InheritedLease,
     upgrade: upgrade::UpgradeRecord,
-    /// The calls that wait until their changes of [`HostMetadata`](crate::storage::HostMetadata) are durable.
+    /// The calls that wait until their changes of [`HostMetadata`](crate::storage::HostMetadata)
+    /// are durable.
     metadata_waiters: Vec<Sender<()>>,
     reporter: Reporter,
     placement: PlacementParts,
@@ -205,7 +214,8 @@ impl Engine {
         }
     }
 
-    /// Opens the first group if this host already belongs to a cluster. Otherwise begins to look for one.
+    /// Opens the first group if this host already belongs to a cluster. Otherwise begins to look
+    /// for one.
     fn begin(&mut self) -> Result<(), OpenError> {
         if !self.storage.metadata.identity.has_started {
             let cluster = ClusterId(self.random.id());
@@ -226,8 +236,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Passes the id of the stored cluster to the transport and the status. Returns the stored plan (the id and the first members), if
-    /// there is one.
+    /// Passes the id of the stored cluster to the transport and the status. Returns the stored plan
+    /// (the id and the first members), if there is one.
     fn use_stored_cluster(&mut self) -> Option<Plan> {
         let plan = self.storage.metadata.identity.plan.clone()?;
         self.transport.cluster = Some(plan.cluster);
@@ -235,8 +245,8 @@ impl Engine {
         Some(plan)
     }
 
-    /// Takes the next step of the bootstrap, if it still runs. Opens the first group once the cluster is agreed. Otherwise publishes why
-    /// this host waits.
+    /// Takes the next step of the bootstrap, if it still runs. Opens the first group once the
+    /// cluster is agreed. Otherwise publishes why this host waits.
     fn advance_bootstrap(&mut self) {
         let bootstrap = self.bootstrap.as_mut();
         match bootstrap.map(|it| it.advance(&mut self.storage, &self.transport)) {
@@ -273,13 +283,15 @@ impl Engine {
         // The waiting jobs can own state machines or their readers, which they then drop.
         let mut jobs = Vec::new();
         self.take_jobs(&mut jobs);
-        // The last known writes of the peers detect their old directories, and are otherwise stored only now and then.
+        // The last known writes of the peers detect their old directories, and are otherwise stored
+        // only now and then.
         if self.transport.starts.is_behind_by(1) {
             self.storage.store_last_starts(&self.transport.starts);
         }
         jobs.push(Job::of(self.storage.job(LogJob::Close), JobOutcome::Log));
         self.actions.extend(jobs.into_iter().map(Action::Run));
-        // Replacing these parts drops their waiting calls, whose callers so learn that the host has stopped.
+        // Replacing these parts drops their waiting calls, whose callers so learn that the host has
+        // stopped.
         self.placement = PlacementParts::new(&self.storage, self.published());
         self.health = HealthChecks::default();
         self.flow = FlowParts::new(&self.settings);
@@ -397,7 +409,8 @@ impl Drop for Engine {
         }
         // Callers that wait for a status would get no further tick.
         self.reporter.published.ticked.notify_waiters();
-        // Handles can still exist, but the user must be able to open the data of the state machines again.
+        // Handles can still exist, but the user must be able to open the data of the state machines
+        // again.
         self.life_cycle.release_all();
     }
 }

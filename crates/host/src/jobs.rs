@@ -1,4 +1,5 @@
-//! Work that can block. A part of the engine describes such work as a job, and receives its result as an event.
+//! Work that can block. A part of the engine describes such work as a job, and receives its result
+//! as an event.
 
 mod schedule;
 
@@ -19,7 +20,8 @@ pub enum Queue {
     Read,
     /// Run the job after all earlier jobs of the group with this id.
     Apply(u64),
-    /// Run the job on the thread for copies of states, which has no other job. An allocator gives freed memory only to the same thread.
+    /// Run the job on the thread for copies of states, which has no other job. An allocator gives
+    /// freed memory only to the same thread.
     Save,
     /// Run the job at any time.
     Background,

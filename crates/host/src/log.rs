@@ -1,9 +1,10 @@
 //! The log of a host on the disk. All Raft groups of the host share it.
 //!
-//! All groups write to the same files, so that one write with one fsync can contain the changes of many groups.
+//! All groups write to the same files, so that one write with one fsync can contain the changes of
+//! many groups.
 //!
-//! After a crash, the log contains every batch for which [`Log::write`] has returned successfully. It may also contain the next
-//! batch, whose write was interrupted.
+//! After a crash, the log contains every batch for which [`Log::write`] has returned successfully.
+//! It may also contain the next batch, whose write was interrupted.
 //!
 //! ```
 //! use almadia::{Entries, Entry, HardState, LogId, LogIndex, Payload, Term};
@@ -87,16 +88,18 @@ impl fmt::Display for GroupId {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// The maximum size of a log file, in bytes. A batch that is larger than this gets its own file. Default: 64 MiB.
+    /// The maximum size of a log file, in bytes. A batch that is larger than this gets its own
+    /// file. Default: 64 MiB.
     pub segment_bytes: u64,
-    /// The size to which the log should be limited, in bytes. If the log is larger, [`Log::clean`] returns the groups that must
-    /// be compacted. Default: 256 MiB.
+    /// The size to which the log should be limited, in bytes. If the log is larger, [`Log::clean`]
+    /// returns the groups that must be compacted. Default: 256 MiB.
     pub max_bytes: u64,
-    /// The size of the steps in which disk space is allocated, in bytes. Each allocation makes one write slower, so larger steps
-    /// cause fewer slow writes. Default: 4 MiB.
+    /// The size of the steps in which disk space is allocated, in bytes. Each allocation makes one
+    /// write slower, so larger steps cause fewer slow writes. Default: 4 MiB.
     pub allocation_bytes: u64,
-    /// A random number by which the log recognizes its own frames. Each frame in the log files contains it. So the log never
-    /// mistakes the data of an entry for a frame, even if this data is a copy of another log. Default: a new random number.
+    /// A random number by which the log recognizes its own frames. Each frame in the log files
+    /// contains it. So the log never mistakes the data of an entry for a frame, even if this data
+    /// is a copy of another log. Default: a new random number.
     pub salt: u64,
 }
 
@@ -206,7 +209,8 @@ const LARGE_WRITE_BYTES: u64 = 64 << 10;
 
 /// The number of a log file has at most this number of bits.
 const NUMBER_BITS: u32 = 40;
-/// Marks the number of a kept file. The bits between this flag and the number distinguish the versions of the file.
+/// Marks the number of a kept file. The bits between this flag and the number distinguish the
+/// versions of the file.
 const KEPT: u64 = 1 << 63;
 
 /// Returns the name of the log file or of the kept file with this number.
@@ -268,7 +272,12 @@ impl<F> SharedLog<F> {
         let is_unused =
             |it: &Arc<RwLock<GroupIndex>>| Arc::strong_count(it) == 1 && it.read().is_empty();
         let groups = self.groups.read();
-        let unused = Vec::from_iter(groups.iter().filter(|(_, index)| is_unused(index)).map(|(&id, _)| id));
+        let unused = Vec::from_iter(
+            groups
+                .iter()
+                .filter(|(_, index)| is_unused(index))
+                .map(|(&id, _)| id),
+        );
         drop(groups);
         for id in unused {
             // No reader can appear while this lock is held.
@@ -279,8 +288,8 @@ impl<F> SharedLog<F> {
         }
     }
 
-    /// Updates the index in memory with the changes of a batch, which is durable at `place`. Returns `None` if the bytes are not
-    /// a valid batch.
+    /// Updates the index in memory with the changes of a batch, which is durable at `place`.
+    /// Returns `None` if the bytes are not a valid batch.
     fn apply(&self, batch: &[u8], place: Place) -> Option<()> {
         read_batch(batch, |id, record| {
             self.group(id).write().apply(record, place)
@@ -306,17 +315,18 @@ struct ActiveSegment<F> {
 
 /// The log of a host, which all its Raft groups share.
 ///
-/// Only one thread can write at a time, because writing needs exclusive access to this value. For reading, [`Log::group`] returns
-/// readers that any thread can use.
+/// Only one thread can write at a time, because writing needs exclusive access to this value. For
+/// reading, [`Log::group`] returns readers that any thread can use.
 pub struct Log<F: Files = Directory> {
     files: F,
     options: Options,
     shared: Arc<SharedLog<F::File>>,
     /// The current log file. If this field is `None`, the next write begins a new file.
     ///
-    /// A failed write sets this field to `None`, because the file may not be usable any more. But if the disk is full, there is no
-    /// space for a new file, so the next write replaces the failed one. The field can also be `None` after the log was opened, and
-    /// after a reserve file was created.
+    /// A failed write sets this field to `None`, because the file may not be usable any more. But
+    /// if the disk is full, there is no space for a new file, so the next write replaces the failed
+    /// one. The field can also be `None` after the log was opened, and after a reserve file was
+    /// created.
     open: Option<ActiveSegment<F::File>>,
     /// The number of the next log file.
     next_number: u64,
@@ -352,7 +362,8 @@ impl<F: Files> Log<F> {
         self.shared.groups()
     }
 
-    /// Returns a reader for the log of one group. If the group does not exist, the reader finds an empty log.
+    /// Returns a reader for the log of one group. If the group does not exist, the reader finds an
+    /// empty log.
     #[must_use]
     pub fn group(&self, id: GroupId) -> GroupLog<F> {
         GroupLog::new(id, Arc::clone(&self.shared))
@@ -363,13 +374,15 @@ impl<F: Files> Log<F> {
         self.sizes.values().sum()
     }
 
-    /// Returns the size to which the log is limited, in bytes. With very many groups, this is more than [`Options::max_bytes`], because
-    /// no compaction removes their values. Each log file begins with a copy of these values, such as the hard states.
+    /// Returns the size to which the log is limited, in bytes. With very many groups, this is more
+    /// than [`Options::max_bytes`], because no compaction removes their values. Each log file
+    /// begins with a copy of these values, such as the hard states.
     pub(crate) fn least_max_bytes(&self) -> u64 {
         self.options.max_bytes.max(8 * self.values_bytes)
     }
 
-    /// Returns the current size limit of the log, which large snapshots can raise above the configured one.
+    /// Returns the current size limit of the log, which large snapshots can raise above the
+    /// configured one.
     pub(crate) fn max_bytes(&self) -> u64 {
         self.least_max_bytes().max(self.grown_bytes)
     }
@@ -379,14 +392,16 @@ impl<F: Files> Log<F> {
         self.end.record(&self.files, self.durable_range())
     }
 
-    /// Proves that the disk still accepts durable writes, by recording the end again. A write to the log itself would make it grow.
+    /// Proves that the disk still accepts durable writes, by recording the end again. A write to
+    /// the log itself would make it grow.
     pub(crate) fn probe(&mut self) -> Result<(), LogError> {
         planted!(IdleDiskUnprobed => return self.record_end().or(Ok(())));
         let written = self.end.write(&self.files, self.durable_range());
         written.map_err(io_error_of(END_FILE))
     }
 
-    /// Returns what the file `end` records: the numbers of the oldest and the newest log file, and the sequence number of the last frame.
+    /// Returns what the file `end` records: the numbers of the oldest and the newest log file, and
+    /// the sequence number of the last frame.
     const fn durable_range(&self) -> DurableRange {
         DurableRange {
             first_file: self.first_number,
@@ -395,9 +410,13 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Checks that all files of the log still exist. Writes to a deleted file succeed, but are lost at the next start.
+    /// Checks that all files of the log still exist. Writes to a deleted file succeed, but are lost
+    /// at the next start.
     pub(crate) fn check_files(&self) -> Result<(), LogError> {
-        let logs = self.sizes.iter_from(&self.first_number).map(|(&number, _)| number);
+        let logs = self
+            .sizes
+            .iter_from(&self.first_number)
+            .map(|(&number, _)| number);
         let is_missing = |&number: &u64| {
             let file = self.files.open(&name_of(number));
             file.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -429,8 +448,9 @@ impl<F: Files> Log<F> {
     ///
     /// If the disk fails, or if it is full and the [reserve](Self::is_disk_full) is used up.
     ///
-    /// After an error, readers see none of the changes, and you can write the batch again. If the process ends before another
-    /// write succeeds, the log contains either all of the changes or none after the restart.
+    /// After an error, readers see none of the changes, and you can write the batch again. If the
+    /// process ends before another write succeeds, the log contains either all of the changes or
+    /// none after the restart.
     pub fn write(&mut self, batch: &Batch) -> Result<(), LogError> {
         match self.write_once(batch) {
             // A new file can take the reserve.
@@ -439,7 +459,8 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Makes one attempt to write a batch, and updates the index if it succeeds. Begins a new log file if the current one has no room.
+    /// Makes one attempt to write a batch, and updates the index if it succeeds. Begins a new log
+    /// file if the current one has no room.
     fn write_once(&mut self, batch: &Batch) -> Result<(), LogError> {
         if batch.is_empty() {
             return Ok(());
@@ -483,7 +504,8 @@ impl<F: Files> Log<F> {
         self.shared.last_write.store(last, Ordering::Relaxed);
     }
 
-    /// Writes a frame with this batch to the end of the file, and makes it durable. Returns the position of the batch.
+    /// Writes a frame with this batch to the end of the file, and makes it durable. Returns the
+    /// position of the batch.
     fn write_frame(
         &mut self,
         open: &mut ActiveSegment<F::File>,
@@ -496,9 +518,10 @@ impl<F: Files> Log<F> {
         let end = start + self.buffer.len() as u64;
         let mut allocated = open.allocated;
         if end > allocated {
-            // The space is filled with zeros. Otherwise the system would only note the size of a hole, and each write would also
-            // change the description of the file, which takes twice as long.
-            // A large write gains nothing from this, and the zeros would take up to half of a busy disk.
+            // The space is filled with zeros. Otherwise the system would only note the size of a
+            // hole, and each write would also change the description of the file, which takes twice
+            // as long. A large write gains nothing from this, and the zeros would take up to half
+            // of a busy disk.
             let step = if end - start >= LARGE_WRITE_BYTES {
                 PAGE_BYTES
             } else {
@@ -534,9 +557,10 @@ impl<F: Files> Log<F> {
 
     /// Creates the next log file.
     ///
-    /// The file begins with a copy of the hard state and the other small values of each group. So older files are needed only for
-    /// their log entries. Usually, `repeated` is empty. But after a restart, it can be unknown whether the last batch of the
-    /// previous file is durable. Then `repeated` is this batch, and the new file contains it too.
+    /// The file begins with a copy of the hard state and the other small values of each group. So
+    /// older files are needed only for their log entries. Usually, `repeated` is empty. But after a
+    /// restart, it can be unknown whether the last batch of the previous file is durable. Then
+    /// `repeated` is this batch, and the new file contains it too.
     fn begin_segment(&mut self, repeated: &[u8]) -> Result<ActiveSegment<F::File>, LogError> {
         let first_sequence = self.next_sequence;
         let segment = self.create_segment(repeated);
@@ -547,7 +571,8 @@ impl<F: Files> Log<F> {
         segment
     }
 
-    /// Creates the next log file from a recycled file or a new one. If the disk is full, uses the reserve file instead.
+    /// Creates the next log file from a recycled file or a new one. If the disk is full, uses the
+    /// reserve file instead.
     fn create_segment(&mut self, repeated: &[u8]) -> Result<ActiveSegment<F::File>, LogError> {
         let first_sequence = self.next_sequence;
         let created = match self.take_unused() {
@@ -566,9 +591,9 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Writes the beginning of a new log file into `file`, which already has `allocated` bytes of disk space. This is the header, and one
-    /// frame with the values of all groups and the batch `repeated`. Then it gives the file its final name, and registers it for the
-    /// readers.
+    /// Writes the beginning of a new log file into `file`, which already has `allocated` bytes of
+    /// disk space. This is the header, and one frame with the values of all groups and the batch
+    /// `repeated`. Then it gives the file its final name, and registers it for the readers.
     fn fill_segment(
         &mut self,
         file: F::File,
@@ -614,8 +639,8 @@ impl<F: Files> Log<F> {
         Ok(open)
     }
 
-    /// Returns the batch with which a new log file begins. It repeats the compaction point, the hard state and the values of each
-    /// group.
+    /// Returns the batch with which a new log file begins. It repeats the compaction point, the
+    /// hard state and the values of each group.
     fn values_of_all_groups(&self) -> Batch {
         let mut batch = Batch::default();
         for (&id, group) in self.shared.groups.read().iter() {

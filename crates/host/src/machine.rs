@@ -1,22 +1,37 @@
 //! State machines: the traits that a user implements, and the replicated state around them.
 //!
-//! A [`Replica`] wraps the user's state machine in the data that the host replicates with it: the members, the list of groups, and the results of recent writes. Hosts retry their writes, so the log can contain a write several times. The stored results turn this into exactly-once application.
+//! A [`Replica`] wraps the user's state machine in the data that the host replicates with it: the
+//! members, the list of groups, and the results of recent writes. Hosts retry their writes, so the
+//! log can contain a write several times. The stored results turn this into exactly-once
+//! application.
 //!
-//! **Invariant:** the state of a replica depends only on its log. The data of the host and that of the state machine are always saved together, at the same entry: in one snapshot, or in one transaction of a [`DiskStateMachine`]. For such a transaction, the data of the host is encoded as the position.
+//! **Invariant:** the state of a replica depends only on its log. The data of the host and that of
+//! the state machine are always saved together, at the same entry: in one snapshot, or in one
+//! transaction of a [`DiskStateMachine`]. For such a transaction, the data of the host is encoded
+//! as the position.
 //!
 //! The way of a committed entry:
 //!
-//! 1. `Applier::add` queues it. A job calls `Applier::run`, which takes as many entries as the state machine applies in a short time.
-//! 2. `AnyReplica::perform` locks the state against readers, and turns a panic of the user's code into an error.
-//! 3. `Replica::take_command` decodes the command. `Requests::admit` detects a duplicate, which gets the stored result.
-//! 4. `Replica::execute` checks the fence, and applies the command. A state machine on a disk gets the whole batch in `Replica::complete`, as one transaction.
-//! 5. `Applier::perform` reports the outcome to the engine, and then `answer` passes the results to the waiting callers.
+//! 1. `Applier::add` queues it. A job calls `Applier::run`, which takes as many entries as the
+//!    state machine applies in a short time.
+//! 2. `AnyReplica::perform` locks the state against readers, and turns a panic of the user's code
+//!    into an error.
+//! 3. `Replica::take_command` decodes the command. `Requests::admit` detects a duplicate, which
+//!    gets the stored result.
+//! 4. `Replica::execute` checks the fence, and applies the command. A state machine on a disk gets
+//!    the whole batch in `Replica::complete`, as one transaction.
+//! 5. `Applier::perform` reports the outcome to the engine, and then `answer` passes the results to
+//!    the waiting callers.
 //!
 //! The way of the state to the disk and back:
 //!
-//! * `Applier::save` flushes a state machine on a disk, or copies the state. `Saving::step` writes the copy while further entries are applied.
-//! * During an upgrade, the state of a service can lack fields of another program version. `LossSummary::keeps_history` then prevents its snapshot from replacing the data that still has them.
-//! * At a start, `Opening::open` loads the later one of the position and the last snapshot. The log supplies the entries after it.
+//! * `Applier::save` flushes a state machine on a disk, or copies the state. `Saving::step` writes
+//!   the copy while further entries are applied.
+//! * During an upgrade, the state of a service can lack fields of another program version.
+//!   `LossSummary::keeps_history` then prevents its snapshot from replacing the data that still has
+//!   them.
+//! * At a start, `Opening::open` loads the later one of the position and the last snapshot. The log
+//!   supplies the entries after it.
 
 mod applier;
 mod callers;
@@ -81,12 +96,13 @@ pub(crate) use self::streaming::{SnapshotPacer, pause_after};
 
 /// A state machine that keeps its state in memory.
 ///
-/// Every host applies the same commands in the same order, so all hosts reach the same state. If your state is in a database,
-/// implement [`DiskStateMachine`] instead.
+/// Every host applies the same commands in the same order, so all hosts reach the same state. If
+/// your state is in a database, implement [`DiskStateMachine`] instead.
 ///
-/// The new state and the result of [`apply`](Self::apply) must depend only on the old state and the command. Time, random numbers
-/// and the iteration order of a `HashMap` would lead to different states on the hosts. So use ordered collections, and put random
-/// numbers into the command. A [`Service`](crate::Service) also receives a time, and needs no encoding.
+/// The new state and the result of [`apply`](Self::apply) must depend only on the old state and the
+/// command. Time, random numbers and the iteration order of a `HashMap` would lead to different
+/// states on the hosts. So use ordered collections, and put random numbers into the command. A
+/// [`Service`](crate::Service) also receives a time, and needs no encoding.
 ///
 /// ```
 /// use std::io::{self, Read};
@@ -117,25 +133,30 @@ pub(crate) use self::streaming::{SnapshotPacer, pause_after};
 /// }
 /// ```
 pub trait StateMachine: Send + Sync + 'static {
-    /// The type of the result of a command. The caller of [`write`](crate::Replicated::write) receives this result.
+    /// The type of the result of a command. The caller of [`write`](crate::Replicated::write)
+    /// receives this result.
     type Output: Output;
 
     /// Applies a committed command. Returns its result.
     ///
     /// The host applies each command only once, even if it had to send the command several times.
     ///
-    /// This method must not panic. After a panic, the state machine stops on every host at this command. It stops there again
-    /// after each restart, until you correct the code.
+    /// This method must not panic. After a panic, the state machine stops on every host at this
+    /// command. It stops there again after each restart, until you correct the code.
     ///
-    /// This method must not wait for a call to any group of this host, because groups share threads.
+    /// This method must not wait for a call to any group of this host, because groups share
+    /// threads.
     fn apply(&mut self, command: &Command<'_>) -> Self::Output;
 
-    /// Returns whether this program knows a command completely. Default: true. The result must not depend on the state.
+    /// Returns whether this program knows a command completely. Default: true. The result must not
+    /// depend on the state.
     ///
-    /// During an upgrade, a newer program can write commands that this one does not know. To skip them, or to answer them with an
-    /// error, would make the replicas diverge. So return false. The replica then pauses before the command, and reports
-    /// [`Problem::NeedsUpgrade`](crate::Problem::NeedsUpgrade). For an unknown snapshot, let [`restore`](Self::restore) return
-    /// [`Unsupported`](io::ErrorKind::Unsupported) before it changes the state.
+    /// During an upgrade, a newer program can write commands that this one does not know. To skip
+    /// them, or to answer them with an error, would make the replicas diverge. So return false. The
+    /// replica then pauses before the command, and reports
+    /// [`Problem::NeedsUpgrade`](crate::Problem::NeedsUpgrade). For an unknown snapshot, let
+    /// [`restore`](Self::restore) return [`Unsupported`](io::ErrorKind::Unsupported) before it
+    /// changes the state.
     ///
     /// Check commands before you write them. A command that no host knows pauses the whole group.
     fn knows(&self, _command: &[u8]) -> bool {
@@ -144,24 +165,27 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// Returns a reader for a copy of the whole current state.
     ///
-    /// Another thread reads the copy while further commands are applied, so these commands must not change the copy.
+    /// Another thread reads the copy while further commands are applied, so these commands must not
+    /// change the copy.
     ///
     /// # Errors
     ///
     /// If you cannot create a snapshot now. The host asks again later.
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>>;
 
-    /// Replaces the whole state with the state in a snapshot. `from` contains the data that [`snapshot`](Self::snapshot) has
-    /// returned.
+    /// Replaces the whole state with the state in a snapshot. `from` contains the data that
+    /// [`snapshot`](Self::snapshot) has returned.
     ///
     /// # Errors
     ///
-    /// If the snapshot cannot be read. The state may then be incomplete, so reads fail until a later call succeeds. A running host
-    /// calls this method again, except after [`InvalidData`](io::ErrorKind::InvalidData) and [`NotFound`](io::ErrorKind::NotFound).
+    /// If the snapshot cannot be read. The state may then be incomplete, so reads fail until a
+    /// later call succeeds. A running host calls this method again, except after
+    /// [`InvalidData`](io::ErrorKind::InvalidData) and [`NotFound`](io::ErrorKind::NotFound).
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()>;
 }
 
-/// The state machine for a first group that only keeps the members, because all data is in other groups.
+/// The state machine for a first group that only keeps the members, because all data is in other
+/// groups.
 impl StateMachine for () {
     type Output = ();
 
@@ -180,7 +204,8 @@ impl StateMachine for () {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Command<'a> {
-    /// The index of the command in the log. It is the same on every host, and higher than the index of the previous command.
+    /// The index of the command in the log. It is the same on every host, and higher than the index
+    /// of the previous command.
     pub index: LogIndex,
     /// The data that the caller of `write` has passed.
     pub data: &'a [u8],

@@ -1,10 +1,18 @@
-//! Which hosts and replicas belong to a cluster and to its groups. All other parts use these types, and they use no other part.
+//! Which hosts and replicas belong to a cluster and to its groups. All other parts use these types,
+//! and they use no other part.
 //!
-//! Operators name members, but Raft counts replicas. A member that loses its directory returns with a new id, so the empty directory never takes over the votes of the lost one (`ids`, `identity`, `key`).
+//! Operators name members, but Raft counts replicas. A member that loses its directory returns with
+//! a new id, so the empty directory never takes over the votes of the lost one (`ids`, `identity`,
+//! `key`).
 //!
-//! A change first records the wanted state: the members and their roles in the first group (`members`, `roles`), or the target of a placed group (`placed`). The leader of each group derives a [`Goal`] from it, and [`LeaderView::next_step`] returns one safe change at a time (`steps`). Only a recovery bypasses these steps: it fences the lost hosts (`fence`), and replaces the members of each group at once (`reset`).
+//! A change first records the wanted state: the members and their roles in the first group
+//! (`members`, `roles`), or the target of a placed group (`placed`). The leader of each group
+//! derives a [`Goal`] from it, and [`LeaderView::next_step`] returns one safe change at a time
+//! (`steps`). Only a recovery bypasses these steps: it fences the lost hosts (`fence`), and
+//! replaces the members of each group at once (`reset`).
 //!
-//! About each other host, a host knows whether it runs (`liveness`), what its release supports (`features`), and whether its directory is an old copy (`starts`).
+//! About each other host, a host knows whether it runs (`liveness`), what its release supports
+//! (`features`), and whether its directory is an old copy (`starts`).
 
 pub(crate) mod features;
 mod fence;

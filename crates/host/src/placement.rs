@@ -1,19 +1,30 @@
-//! Groups that live on a few hosts: the types for users, and the decisions about where the replicas are.
+//! Groups that live on a few hosts: the types for users, and the decisions about where the replicas
+//! are.
 //!
-//! One replicated catalog says which hosts have the replicas of each group. Every host follows it, and makes its own replicas match it. The decisions are pure functions of a `ClusterView`: the local copy of the catalog, and the health of the hosts. A command of the catalog contains a complete decision, and is refused if the record has changed since.
+//! One replicated catalog says which hosts have the replicas of each group. Every host follows it,
+//! and makes its own replicas match it. The decisions are pure functions of a `ClusterView`: the
+//! local copy of the catalog, and the health of the hosts. A command of the catalog contains a
+//! complete decision, and is refused if the record has changed since.
 //!
 //! The way of a move:
 //!
-//! 1. `planner::plan` finds a better host for a replica, or `ClusterView::decide` turns a call of a user into a change.
-//! 2. `Catalog::apply` stores the new target in the record of the group. On the new host, `Reconciler::review` opens a replica.
-//! 3. The leader of the group changes its members. Each remaining voter confirms this to the catalog in `Reconciler::drive_replica`.
-//! 4. `Record::confirm` drops the old replica when all have, and the reconciler of its host destroys it.
+//! 1. `planner::plan` finds a better host for a replica, or `ClusterView::decide` turns a call of a
+//!    user into a change.
+//! 2. `Catalog::apply` stores the new target in the record of the group. On the new host,
+//!    `Reconciler::review` opens a replica.
+//! 3. The leader of the group changes its members. Each remaining voter confirms this to the
+//!    catalog in `Reconciler::drive_replica`.
+//! 4. `Record::confirm` drops the old replica when all have, and the reconciler of its host
+//!    destroys it.
 //!
 //! The way of a call:
 //!
-//! 1. `Router::write` or `Router::ask` queues it on the host of the caller, which keeps it until its result arrives.
-//! 2. `Router::send` sends it to the leader as a `Relay` message, and sends it again if the leader changes.
-//! 3. `Server::serve` proposes the writes, and starts one linearizable read for the queries. A transaction first passes `Transactions::add`, which latches its keys and evaluates it.
+//! 1. `Router::write` or `Router::ask` queues it on the host of the caller, which keeps it until
+//!    its result arrives.
+//! 2. `Router::send` sends it to the leader as a `Relay` message, and sends it again if the leader
+//!    changes.
+//! 3. `Server::serve` proposes the writes, and starts one linearizable read for the queries. A
+//!    transaction first passes `Transactions::add`, which latches its keys and evaluates it.
 //! 4. `send_results` or `Server::done` replies, and `Router::receive` ends the call.
 
 mod announcer;
@@ -79,18 +90,21 @@ pub(crate) use self::request::{OrderSender, PlacedReplica, PlacementRequest, Wat
 pub(crate) use self::restoring::{NONE_UNFINISHED, NameUse, RestoreStep};
 pub(crate) use self::retirements::Retirements;
 pub(crate) use self::router::Router;
-pub(crate) use self::server::{Answered, Server, CallAddress, decode_verification, send_results};
+pub(crate) use self::server::{Answered, CallAddress, Server, decode_verification, send_results};
 pub(crate) use self::sizes::Measured;
 pub(crate) use self::transactions::{Evaluated, Transactions};
 use crate::machine::OnDisk;
 use crate::service::{Served, Service};
 
-/// A state machine of a placed group. It answers typed queries, because a closure cannot travel to another host.
+/// A state machine of a placed group. It answers typed queries, because a closure cannot travel to
+/// another host.
 ///
-/// Other groups can implement it too, for [`Replicated::query`](crate::Replicated::query) and [`Replicated::watch`](crate::Replicated::watch).
+/// Other groups can implement it too, for [`Replicated::query`](crate::Replicated::query) and
+/// [`Replicated::watch`](crate::Replicated::watch).
 ///
-/// Implement this in addition to [`Service`], [`StateMachine`](crate::StateMachine) or [`DiskStateMachine`](crate::DiskStateMachine).
-/// Queries and answers have the [format and the limits](Service#types) of the commands of a service.
+/// Implement this in addition to [`Service`], [`StateMachine`](crate::StateMachine) or
+/// [`DiskStateMachine`](crate::DiskStateMachine). Queries and answers have the [format and the
+/// limits](Service#types) of the commands of a service.
 pub trait Placeable {
     /// The argument of [`Placed::query`](crate::Placed::query). Usually, this is an enum.
     #[doc(alias = "query")]
@@ -98,13 +112,16 @@ pub trait Placeable {
     /// The result of [`Placed::query`](crate::Placed::query).
     type Answer: Serialize + DeserializeOwned;
 
-    /// Answers a query on the host of the leader. It should be short, because it shares a thread with the commands of several groups.
+    /// Answers a query on the host of the leader. It should be short, because it shares a thread
+    /// with the commands of several groups.
     fn answer(&self, question: Self::Question) -> Self::Answer;
 
-    /// Returns the size of the state, by which the planner balances the replicas. Default: `None`, which balances them by number.
+    /// Returns the size of the state, by which the planner balances the replicas. Default: `None`,
+    /// which balances them by number.
     ///
-    /// The leader calls this every two election timeouts while the state changes, and for each [report](crate::Placement::report). Commands
-    /// wait meanwhile, so return a counter or an estimate.
+    /// The leader calls this every two election timeouts while the state changes, and for each
+    /// [report](crate::Placement::report). Commands wait meanwhile, so return a counter or an
+    /// estimate.
     fn size_bytes(&self) -> Option<u64> {
         None
     }
@@ -148,7 +165,8 @@ pub struct GroupInfo {
 
 pub(crate) type Remove = dyn Fn(&GroupInfo) -> io::Result<()> + Send + Sync;
 
-/// The rules for the replicas of a placed group. They always spread over as many [zones](crate::HostBuilder::zone) as possible.
+/// The rules for the replicas of a placed group. They always spread over as many
+/// [zones](crate::HostBuilder::zone) as possible.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Policy {
@@ -159,7 +177,8 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Creates a policy with this number of replicas. Three tolerate the loss of one host, and five that of two.
+    /// Creates a policy with this number of replicas. Three tolerate the loss of one host, and five
+    /// that of two.
     #[must_use]
     pub const fn replicas(replicas: usize) -> Self {
         Self {
@@ -199,12 +218,14 @@ pub enum MoveReason {
     Space,
     /// One host stores clearly more [bytes](Placeable::size_bytes) than another one.
     Size,
-    /// The leaders on one host serve clearly more calls than those on another one. Only the leader moves.
+    /// The leaders on one host serve clearly more calls than those on another one. Only the leader
+    /// moves.
     Load,
 }
 
 impl MoveReason {
-    /// Returns whether the move only evens out the hosts, so that it is refused while balancing is off.
+    /// Returns whether the move only evens out the hosts, so that it is refused while balancing is
+    /// off.
     const fn is_balancing(self) -> bool {
         matches!(self, Self::Balance | Self::Size | Self::Load)
     }

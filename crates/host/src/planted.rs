@@ -1,7 +1,9 @@
-//! Faults that show whether the tests guard the safety rules. `cargo xtask host-bugs` switches them on, one at a time.
+//! Faults that show whether the tests guard the safety rules. `cargo xtask host-bugs` switches them
+//! on, one at a time.
 //!
-//! In every other build, `planted!` is the constant `false`: the compiler checks the faulty code and then removes it. The switch is
-//! not in the published package. `xtask/src/host_bugs/faults.rs` says what each fault does and what finds it.
+//! In every other build, `planted!` is the constant `false`: the compiler checks the faulty code
+//! and then removes it. The switch is not in the published package. `xtask/src/host_bugs/faults.rs`
+//! says what each fault does and what finds it.
 
 #![allow(unexpected_cfgs, reason = "only xtask sets `almadia_planted`")]
 
@@ -9,11 +11,9 @@
 ///
 /// * `planted!(Name => statement)` runs the statement if the fault is on.
 /// * `planted!(Name => let x = value)` then replaces the value of the variable `x`.
-/// * `planted!(Name => value, else correct)` is `value` if the fault is on, and otherwise `correct`.
+/// * `planted!(Name => value, else correct)` is `value` if the fault is on, and otherwise
+///   `correct`.
 macro_rules! planted {
-    ($fault:ident) => {
-        $crate::planted::is_on($crate::planted::Fault::$fault)
-    };
     ($fault:ident => let mut $name:ident = $value:expr $(;)?) => {
         let mut $name = planted!($fault => $value, else $name);
     };

@@ -2,18 +2,24 @@
 //!
 //! One host leads the `procedure`. It needs no leader, and no replica has to run:
 //!
-//! 1. **Plan.** Each remaining host reports its `inventory`: the hosts that it knows, and the replicas (copies) that it stores. From these, `decision` finds the affected groups and their best copies.
-//!    The `plan` shows the result, and nothing has changed yet.
-//! 2. **Fence.** Each remaining host stores a fence that excludes the lost ones. It freezes its replicas of the affected groups: they
-//!    enter a new term, and ignore all earlier ones. New inventories give their final positions. The best copy of each group, the survivor, then gets the entries that it lacks from the replica with the latest log.
-//! 3. **Continue.** The catalog learns the new replicas. The survivor gets one more entry, the reset, which makes it
-//!    the only voter. That entry commits its whole log.
-//! 4. **Clean up.** The other replicas follow the new leader with the data that they have, and get their votes back in the usual way.
+//! 1. **Plan.** Each remaining host reports its `inventory`: the hosts that it knows, and the
+//!    replicas (copies) that it stores. From these, `decision` finds the affected groups and their
+//!    best copies. The `plan` shows the result, and nothing has changed yet.
+//! 2. **Fence.** Each remaining host stores a fence that excludes the lost ones. It freezes its
+//!    replicas of the affected groups: they enter a new term, and ignore all earlier ones. New
+//!    inventories give their final positions. The best copy of each group, the survivor, then gets
+//!    the entries that it lacks from the replica with the latest log.
+//! 3. **Continue.** The catalog learns the new replicas. The survivor gets one more entry, the
+//!    reset, which makes it the only voter. That entry commits its whole log.
+//! 4. **Clean up.** The other replicas follow the new leader with the data that they have, and get
+//!    their votes back in the usual way.
 //!
-//! Each step only adds to the logs, and the inventories show what an earlier attempt has done. So any host can repeat the procedure.
+//! Each step only adds to the logs, and the inventories show what an earlier attempt has done. So
+//! any host can repeat the procedure.
 //!
-//! The `agent` of a running host serves the requests in `protocol`, also for backups. `changes` and `copies` do the work on the files. `offline` is the
-//! recovery on a stopped host, and `single` that of one placed group.
+//! The `agent` of a running host serves the requests in `protocol`, also for backups. `changes` and
+//! `copies` do the work on the files. `offline` is the recovery on a stopped host, and `single`
+//! that of one placed group.
 
 mod agent;
 mod changes;

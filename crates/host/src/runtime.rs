@@ -1,7 +1,9 @@
-//! The runtime: threads, sockets, TLS, DNS and the clock. It carries out the actions of the engine, and decides nothing.
+//! The runtime: threads, sockets, TLS, DNS and the clock. It carries out the actions of the engine,
+//! and decides nothing.
 //!
-//! One thread at a time runs the engine and all connections, so a message does not pass through another thread. `workers` runs the jobs,
-//! `network` serves the connections, and `tls` encrypts them.
+//! One thread at a time runs the engine and all connections, so a message does not pass through
+//! another thread. `workers` runs the jobs, `network` serves the connections, and `tls` encrypts
+//! them.
 
 pub(crate) mod build;
 mod driver;
@@ -43,19 +45,21 @@ pub(crate) fn is_host_thread() -> bool {
     current.name().is_some_and(|it| names.contains(&it))
 }
 
-/// Drives the engine until it has ended, on this thread and on a second one.
-/// The thread that drives it may claim a job and run it itself, if the other one is ready. It leaves the driver in `standby` meanwhile,
-/// from where the other thread can take over. The two then swap their roles.
+/// Drives the engine until it has ended, on this thread and on a second one. The thread that drives
+/// it may claim a job and run it itself, if the other one is ready. It leaves the driver in
+/// `standby` meanwhile, from where the other thread can take over. The two then swap their roles.
 fn run_engine<'a>(driver: Driver<'a>, runtime: &Runtime, workers: &Workers) {
     let standby = Standby::new();
     let take_turns = |mut own: Option<Driver<'a>>| {
         while let Some(mut driver) = own.or_else(|| standby.wait()) {
             let start = |job| workers.start_or_claim(job, || standby.is_ready());
-            // Tokio would postpone writes beyond its budget, and forget them when `block_on` returns.
+            // Tokio would postpone writes beyond its budget, and forget them when `block_on`
+            // returns.
             let drive = tokio::task::unconstrained(driver.drive(start, Some(&workers.appliers)));
             // After a panic, the engine tells its callers when it is dropped.
             let driven = catch_unwind(AssertUnwindSafe(|| runtime.block_on(drive)));
-            // Without a claimed job, the engine has finished or panicked. `end` lets the other thread return too.
+            // Without a claimed job, the engine has finished or panicked. `end` lets the other
+            // thread return too.
             let Ok(Some(job)) = driven else {
                 standby.end();
                 return driver.close();
@@ -75,19 +79,22 @@ fn named_thread(name: &str) -> thread::Builder {
     thread.name(name.to_owned()).stack_size(STACK_BYTES)
 }
 
-/// Creates the Tokio runtime for the sockets and timers. Its threads for blocking work run jobs, and stay when they are idle.
+/// Creates the Tokio runtime for the sockets and timers. Its threads for blocking work run jobs,
+/// and stay when they are idle.
 fn new_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread()
         .thread_name(JOB_THREAD)
         .thread_stack_size(STACK_BYTES)
-        // If the system refuses a further thread, a job waits for an existing one. Without any, Tokio would panic.
+        // If the system refuses a further thread, a job waits for an existing one. Without any,
+        // Tokio would panic.
         .thread_keep_alive(Duration::from_secs(u32::MAX.into()))
         .enable_all()
         .build()
 }
 
-/// Starts the threads of a host. The returned thread ends when the engine and all its jobs have ended.
-/// It holds `lock`, the lock of the directory, until then. This call returns when the workers and the listener are set up.
+/// Starts the threads of a host. The returned thread ends when the engine and all its jobs have
+/// ended. It holds `lock`, the lock of the directory, until then. This call returns when the
+/// workers and the listener are set up.
 pub(crate) fn start(
     (mut engine, mut mailbox): (Engine, Mailbox),
     listener: Option<TcpListener>,
@@ -95,7 +102,8 @@ pub(crate) fn start(
     lock: Lock,
 ) -> io::Result<JoinHandle<()>> {
     let (report, started) = sync_channel(1);
-    // Tokio's runtime must be created and dropped on this thread, because the caller can be inside another runtime.
+    // Tokio's runtime must be created and dropped on this thread, because the caller can be inside
+    // another runtime.
     let thread = named_thread(CORE_THREAD).spawn(move || {
         let parts = new_runtime().and_then(|runtime| {
             let (events, appliers) = (mailbox.sender.clone(), engine.apply_threads());
@@ -112,7 +120,8 @@ pub(crate) fn start(
         let mut events = mailbox.take_events();
         let driver = Driver::new(&mut engine, &mut events, &network, &runtime);
         run_engine(driver, &runtime, &workers);
-        // Each of these must have ended before the next one. `shutdown` returns when the mailbox is dropped.
+        // Each of these must have ended before the next one. `shutdown` returns when the mailbox is
+        // dropped.
         drop((events, network, workers, runtime, engine, lock, mailbox));
     })?;
     let started = started.recv().map_err(io::Error::other);
@@ -131,7 +140,8 @@ impl Environment for Blocking {
         Instant::now()
     }
 
-    /// Drives `process` to its end on a temporary thread, with a runtime and sockets of its own. Any jobs of the process are dropped.
+    /// Drives `process` to its end on a temporary thread, with a runtime and sockets of its own.
+    /// Any jobs of the process are dropped.
     fn run(&mut self, process: &mut dyn Process) -> Result<(), OpenError> {
         let tls = self.0.clone();
         let run = move || {
@@ -161,8 +171,8 @@ pub(crate) fn with_large_stack(work: impl FnOnce() -> io::Result<()> + Send) -> 
     })
 }
 
-/// Blocks the thread until the future is complete. Inside a Tokio runtime, the future would otherwise stop making progress when
-/// the task has used up its budget.
+/// Blocks the thread until the future is complete. Inside a Tokio runtime, the future would
+/// otherwise stop making progress when the task has used up its budget.
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     pollster::block_on(tokio::task::unconstrained(future))
 }

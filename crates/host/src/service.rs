@@ -2,15 +2,19 @@
 //!
 //! The way of a call:
 //!
-//! 1. The handle encodes the command with `format`, after `depth` has checked its shape. `envelope` adds the versions and the idempotency key.
+//! 1. The handle encodes the command with `format`, after `depth` has checked its shape. `envelope`
+//!    adds the versions and the idempotency key.
 //! 2. The leader appends it with a timestamp, which contains the time and the version of the group.
-//! 3. On each host, `served` decodes the command. `structure` finds what this would lose, and `reading` decides whether the replica has
-//!    to pause before this entry. Both see the bytes as a `value`.
+//! 3. On each host, `served` decodes the command. `structure` finds what this would lose, and
+//!    `reading` decides whether the replica has to pause before this entry. Both see the bytes as a
+//!    `value`.
 //! 4. `served` looks for the key in `keys`, calls [`Service::apply`], and encodes the reply.
-//! 5. `consistency` compares the replies with those of the other replicas, with the help of `equality`. It also provides the timestamps.
+//! 5. `consistency` compares the replies with those of the other replicas, with the help of
+//!    `equality`. It also provides the timestamps.
 //!
-//! `snapshot` encodes the whole state, and checks that it comes back. For a large one, it compares only a `fingerprint`.
-//! `effects` is the work that follows a command outside of the state. `own_types` decodes the messages of the host itself.
+//! `snapshot` encodes the whole state, and checks that it comes back. For a large one, it compares
+//! only a `fingerprint`. `effects` is the work that follows a command outside of the state.
+//! `own_types` decodes the messages of the host itself.
 
 mod bounds;
 pub(crate) mod consistency;
@@ -44,10 +48,12 @@ pub use self::effects::{EffectId, Effects, Work};
 pub use self::envelope::{Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
 pub use self::served::Served;
 
-/// A replicated service with typed commands. The host encodes commands, replies and snapshots with serde.
+/// A replicated service with typed commands. The host encodes commands, replies and snapshots with
+/// serde.
 ///
-/// Every host applies the same commands in the same order. So [`apply`](Self::apply) must depend only on the state, the command and
-/// the [`Context`]. The hosts compare their replies, and a host that differs from the majority stops.
+/// Every host applies the same commands in the same order. So [`apply`](Self::apply) must depend
+/// only on the state, the command and the [`Context`]. The hosts compare their replies, and a host
+/// that differs from the majority stops.
 ///
 /// ```
 /// use almadia_host::{Context, Host, Service};
@@ -74,28 +80,34 @@ pub use self::served::Served;
 ///
 /// # Types
 ///
-/// The format is MessagePack with the names of fields and variants. So their order can change, and a new field can have a
-/// `#[serde(default)]`. These limits apply:
+/// The format is MessagePack with the names of fields and variants. So their order can change, and
+/// a new field can have a `#[serde(default)]`. These limits apply:
 ///
-/// * A value has at most 128 levels, and a command or a reply has at most [16 MiB](crate::MAX_WRITE_BYTES).
-/// * `Some(None)` and `Some(())` are refused, because the format cannot distinguish them from `None`.
+/// * A value has at most 128 levels, and a command or a reply has at most [16
+///   MiB](crate::MAX_WRITE_BYTES).
+/// * `Some(None)` and `Some(())` are refused, because the format cannot distinguish them from
+///   `None`.
 /// * A `Vec<u8>` is encoded byte by byte. [`Bytes`](crate::Bytes) and `String` are much faster.
 ///
-/// A snapshot clones the state while commands wait, and another thread encodes the clone. So clones must not share memory that `apply`
-/// changes in place. Persistent collections make the clone free. The host also tries this soon after changes. It reports a state that
-/// [cannot be saved](crate::Problem::Machine) or that [does not come back equal](crate::Problem::Encoding). A call whose reply does not
-/// come back equal returns an error.
+/// A snapshot clones the state while commands wait, and another thread encodes the clone. So clones
+/// must not share memory that `apply` changes in place. Persistent collections make the clone free.
+/// The host also tries this soon after changes. It reports a state that [cannot be
+/// saved](crate::Problem::Machine) or that [does not come back equal](crate::Problem::Encoding). A
+/// call whose reply does not come back equal returns an error.
 ///
-/// Commands have no `PartialEq`. So the host cannot see if `skip`, `untagged`, `flatten` on an `Option`, or `skip_serializing_if` with
-/// another default changes one. `apply` then receives the changed command, on all hosts.
+/// Commands have no `PartialEq`. So the host cannot see if `skip`, `untagged`, `flatten` on an
+/// `Option`, or `skip_serializing_if` with another default changes one. `apply` then receives the
+/// changed command, on all hosts.
 ///
 /// # Upgrades
 ///
 /// A host that does not know a variant or a field pauses before this command, and reports
-/// [`Problem::NeedsUpgrade`](crate::Problem::NeedsUpgrade). It continues after its upgrade. To upgrade without any pause:
+/// [`Problem::NeedsUpgrade`](crate::Problem::NeedsUpgrade). It continues after its upgrade. To
+/// upgrade without any pause:
 ///
 /// 1. Increase [`VERSION`](Self::VERSION).
-/// 2. Return the new version from [`needs_version`](Self::needs_version) for each new command, and for each one with a renamed field.
+/// 2. Return the new version from [`needs_version`](Self::needs_version) for each new command, and
+///    for each one with a renamed field.
 /// 3. In `apply`, use new fields and new behaviour only if [`Context::version`] is high enough.
 ///
 /// `docs/upgrades.md` in the repository lists each ordinary change.
@@ -109,9 +121,11 @@ pub trait Service:
 
     /// The version of this program, from 1 on.
     ///
-    /// A group begins with version 1. Its version rises as soon as all members that can store it run a later one, and have read their
-    /// data with it. All placed groups of a kind rise together. Until then, a host can roll back to the older program. Afterwards, the
-    /// older program refuses to open the group. [`hold_version`](crate::HostBuilder::hold_version) delays this.
+    /// A group begins with version 1. Its version rises as soon as all members that can store it
+    /// run a later one, and have read their data with it. All placed groups of a kind rise
+    /// together. Until then, a host can roll back to the older program. Afterwards, the older
+    /// program refuses to open the group. [`hold_version`](crate::HostBuilder::hold_version) delays
+    /// this.
     const VERSION: u32 = 1;
 
     /// Applies a committed command, and returns its reply.
@@ -122,20 +136,23 @@ pub trait Service:
 
     /// Returns the first version that can apply this command. Default: 1.
     ///
-    /// While the group has a lower version, the command is refused with [`CallError::NeedsVersion`](crate::CallError::NeedsVersion).
-    /// Otherwise, older programs apply the command, and ignore added fields until their upgrade.
+    /// While the group has a lower version, the command is refused with
+    /// [`CallError::NeedsVersion`](crate::CallError::NeedsVersion). Otherwise, older programs apply
+    /// the command, and ignore added fields until their upgrade.
     fn needs_version(_command: &Self::Command) -> u32 {
         1
     }
 
-    /// Returns the time of the next timer, and its command. The host calls this after each batch of commands, so it should be fast.
+    /// Returns the time of the next timer, and its command. The host calls this after each batch of
+    /// commands, so it should be fast.
     ///
-    /// The group applies the command when its [time](Context::time) has reached this one, unless this method no longer returns a timer
-    /// that is due. The command must remove or postpone the timer. Each command is an entry of the log, so it is cheaper to let
-    /// one command handle everything that is due.
+    /// The group applies the command when its [time](Context::time) has reached this one, unless
+    /// this method no longer returns a timer that is due. The command must remove or postpone the
+    /// timer. Each command is an entry of the log, so it is cheaper to let one command handle
+    /// everything that is due.
     ///
-    /// A timer that [needs a higher version](Self::needs_version) waits for it, and so do all later ones. So let `apply` create such a
-    /// timer only if [`Context::version`] allows it.
+    /// A timer that [needs a higher version](Self::needs_version) waits for it, and so do all later
+    /// ones. So let `apply` create such a timer only if [`Context::version`] allows it.
     fn next_timer(&self) -> Option<(SystemTime, Self::Command)> {
         None
     }
@@ -147,10 +164,11 @@ pub trait Service:
 pub struct Context {
     /// The index of the command in the log. It is higher than that of the previous command.
     pub index: LogIndex,
-    /// The time at which the leader has appended the command, in whole milliseconds. It never goes backwards. See
-    /// [`max_clock_offset`](crate::HostBuilder::max_clock_offset).
+    /// The time at which the leader has appended the command, in whole milliseconds. It never goes
+    /// backwards. See [`max_clock_offset`](crate::HostBuilder::max_clock_offset).
     pub time: SystemTime,
-    /// The version of the group. It is at most the [`VERSION`](Service::VERSION) of each program that applies the command.
+    /// The version of the group. It is at most the [`VERSION`](Service::VERSION) of each program
+    /// that applies the command.
     pub version: u32,
     lineage: u64,
 }
@@ -167,7 +185,8 @@ impl Context {
         }
     }
 
-    /// Returns the id for a new [effect](Effects). If one command creates several, give each one another `number`.
+    /// Returns the id for a new [effect](Effects). If one command creates several, give each one
+    /// another `number`.
     #[must_use]
     pub fn effect_id(&self, number: u32) -> EffectId {
         EffectId {
@@ -179,8 +198,8 @@ impl Context {
     }
 }
 
-/// Returns a hash of an encoded value. It is the same in all releases, and does not depend on the order of maps. Returns 0 if the bytes
-/// are incomplete or nested too deeply.
+/// Returns a hash of an encoded value. It is the same in all releases, and does not depend on the
+/// order of maps. Returns 0 if the bytes are incomplete or nested too deeply.
 pub(crate) fn digest_of(encoded: &[u8]) -> u64 {
     value::Value::first(encoded).map_or(0, value::Value::digest)
 }

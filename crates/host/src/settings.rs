@@ -13,12 +13,14 @@ use crate::snapshots::{LARGE_BYTES, SYNC_BYTES};
 use crate::tuning::MAX_TIMEOUT_FACTOR;
 use crate::tuning::{ELECTION_TICKS, MAX_DEFAULT_FREE_BYTES};
 
-/// The limits that only large hosts reach. The simulator lowers them, so that its small hosts reach them too.
+/// The limits that only large hosts reach. The simulator lowers them, so that its small hosts reach
+/// them too.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The number of sleeping groups that wake at the same time for the same kind of reason.
     pub turns: usize,
-    /// Regular work for all groups becomes rarer with each of these numbers of groups, so that its cost stays the same.
+    /// Regular work for all groups becomes rarer with each of these numbers of groups, so that its
+    /// cost stays the same.
     pub groups_for_period: usize,
     /// The number of groups without any state that are opened at the same time.
     pub openings: usize,
@@ -30,19 +32,22 @@ pub struct Limits {
     pub kept_bytes: u64,
     /// The size of the steps in which a snapshot is made durable.
     pub step_bytes: u64,
-    /// A state with a larger snapshot counts as large: a service writes it as a stream, and its replicas save it one after another.
+    /// A state with a larger snapshot counts as large: a service writes it as a stream, and its
+    /// replicas save it one after another.
     pub large_state_bytes: u64,
     /// The number of bytes that one job of the check of the stored files reads.
     pub scrub_bytes: u64,
     /// A paced replica gains at least this number of bytes on its leader in a tick.
     pub gain_bytes: u64,
-    /// The size of all frames that wait in one channel. Further frames with users' data are dropped.
+    /// The size of all frames that wait in one channel. Further frames with users' data are
+    /// dropped.
     pub queued_bytes: u64,
     /// The smallest window of a link. The other windows of flow control are multiples of it.
     pub window_bytes: u64,
     /// The number of incoming connections.
     pub accepted: usize,
-    /// The number of snapshots that arrive at the same time, and of the interrupted ones that are kept.
+    /// The number of snapshots that arrive at the same time, and of the interrupted ones that are
+    /// kept.
     pub receiving: usize,
     /// The number of timers with the same time that fire without a pause.
     pub equal_timers: u64,
@@ -74,14 +79,15 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns whether periodic work over `groups` groups is due at this tick.
-    /// The interval is `period` ticks, and grows by another `period` for each `groups_for_period` groups.
+    /// Returns whether periodic work over `groups` groups is due at this tick. The interval is
+    /// `period` ticks, and grows by another `period` for each `groups_for_period` groups.
     pub(crate) fn is_time_for(&self, groups: usize, period: u64, tick: Tick) -> bool {
         tick % (period * (1 + groups / self.groups_for_period) as u64) == 0
     }
 }
 
-/// What a host does about replicas whose results differ. See [`HostBuilder::on_divergence`](crate::HostBuilder::on_divergence).
+/// What a host does about replicas whose results differ. See
+/// [`HostBuilder::on_divergence`](crate::HostBuilder::on_divergence).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -98,7 +104,8 @@ pub enum Divergence {
 }
 
 impl Divergence {
-    /// Returns the configured reaction to diverging replicas, or the default: `Stop` for a service, and `Report` otherwise.
+    /// Returns the configured reaction to diverging replicas, or the default: `Stop` for a service,
+    /// and `Report` otherwise.
     pub(crate) fn chosen(setting: Option<Self>, is_service: bool) -> Self {
         setting.unwrap_or(if is_service { Self::Stop } else { Self::Report })
     }
@@ -126,7 +133,8 @@ pub struct Settings {
     pub(crate) only_joins: bool,
     pub(crate) election_timeout: Duration,
     pub(crate) replace_after: Duration,
-    /// The limit of the log in bytes. The sizes of log files, messages and chunks of snapshots follow it.
+    /// The limit of the log in bytes. The sizes of log files, messages and chunks of snapshots
+    /// follow it.
     pub max_log_bytes: u64,
     /// Whether the limit grows with the snapshots, because the user has set none.
     pub may_log_grow: bool,
@@ -149,7 +157,8 @@ pub struct Settings {
     pub(crate) held_version: u32,
     /// The release that has to be able to read all stored data.
     pub(crate) compatible_with: Option<String>,
-    /// Returns a number that differs between builds of the program, even with the same version. It can block.
+    /// Returns a number that differs between builds of the program, even with the same version. It
+    /// can block.
     pub(crate) build: fn() -> u64,
     /// The clock for the timestamps of services.
     pub clock: WallClock,
@@ -161,8 +170,8 @@ pub struct Settings {
     pub seed: u64,
 }
 
-/// Returns the name of a zone in lower case and without outer spaces, for comparisons. Otherwise two spellings would count as two zones,
-/// and a majority could end up in one real zone.
+/// Returns the name of a zone in lower case and without outer spaces, for comparisons. Otherwise
+/// two spellings would count as two zones, and a majority could end up in one real zone.
 pub(crate) fn zone_key(zone: &str) -> impl Iterator<Item = char> {
     zone.trim().chars().flat_map(char::to_lowercase)
 }
@@ -196,7 +205,10 @@ impl Settings {
             has_tls: false,
             divergence: None,
             max_clock_offset: Duration::from_secs(1),
-            key_limits: KeySettings { lifetime: Self::KEY_TIME, max_bytes: 64 << 20 },
+            key_limits: KeySettings {
+                lifetime: Self::KEY_TIME,
+                max_bytes: 64 << 20,
+            },
             held_version: u32::MAX,
             compatible_with: None,
             build: || 0,
@@ -207,8 +219,9 @@ impl Settings {
         }
     }
 
-    /// Returns the newer stored formats that this host lets its cluster start to write. These are the ones that the release in
-    /// `compatible_with` reads, or all without this setting, as far as this host supports them.
+    /// Returns the newer stored formats that this host lets its cluster start to write. These are
+    /// the ones that the release in `compatible_with` reads, or all without this setting, as far as
+    /// this host supports them.
     pub(crate) fn allowed_formats(&self) -> Features {
         let release = self
             .compatible_with
@@ -219,8 +232,8 @@ impl Settings {
             .shared_with(self.features)
     }
 
-    /// Returns for how many milliseconds this host votes for no other one after it has heard a leader. Returns `None` if leases are
-    /// disabled.
+    /// Returns for how many milliseconds this host votes for no other one after it has heard a
+    /// leader. Returns `None` if leases are disabled.
     pub(crate) fn lease_millis(&self) -> Option<u64> {
         self.has_leases
             .then_some(self.election_timeout.as_millis() as u64)
@@ -231,7 +244,8 @@ impl Settings {
         self.election_timeout / ELECTION_TICKS as u32
     }
 
-    /// Returns the factor for the timeouts that are no numbers of ticks. A longer election timeout is a sign of distant hosts.
+    /// Returns the factor for the timeouts that are no numbers of ticks. A longer election timeout
+    /// is a sign of distant hosts.
     pub(crate) fn timeout_factor(&self) -> f64 {
         self.election_timeout
             .as_secs_f64()
@@ -265,7 +279,8 @@ impl Settings {
             .or_else(|| listening.map(|it| it.to_string()))
     }
 
-    /// Returns the addresses at which other hosts may reach this one. A listed name can also belong to another host with the same port.
+    /// Returns the addresses at which other hosts may reach this one. A listed name can also belong
+    /// to another host with the same port.
     pub(crate) fn possible_addresses(&self) -> Vec<String> {
         let is_possible = |listed: &&String| {
             self.listening.is_some_and(|own| {
@@ -286,8 +301,9 @@ impl Settings {
         self.cluster.iter().filter(is_other)
     }
 
-    /// Returns the options of the WAL. A file has at most a quarter of the size limit, because space is freed by removing whole files.
-    /// `salt` is the random number by which the log tells its own frames from the data of entries.
+    /// Returns the options of the WAL. A file has at most a quarter of the size limit, because
+    /// space is freed by removing whole files. `salt` is the random number by which the log tells
+    /// its own frames from the data of entries.
     pub(crate) fn log_options(&self, salt: u64) -> Options {
         let default = Options::default();
         let segment_bytes = default.segment_bytes.min(self.max_log_bytes / 4);
@@ -299,14 +315,15 @@ impl Settings {
         }
     }
 
-    /// Returns the size of the entries in one message, in bytes. A follower accepts whole messages, so they must be small
-    /// compared to its log.
+    /// Returns the size of the entries in one message, in bytes. A follower accepts whole messages,
+    /// so they must be small compared to its log.
     pub(crate) fn max_message_bytes(&self) -> u64 {
         (self.max_log_bytes / 8).min(1 << 20)
     }
 
-    /// Returns how many bytes of entries a replica whose catch-up is rate-limited gains on its leader in a tick. This is a quarter of the
-    /// rate of snapshots, because a byte of an entry costs several times as much. `limits.gain_bytes` is the minimum.
+    /// Returns how many bytes of entries a replica whose catch-up is rate-limited gains on its
+    /// leader in a tick. This is a quarter of the rate of snapshots, because a byte of an entry
+    /// costs several times as much. `limits.gain_bytes` is the minimum.
     pub(crate) fn gain_bytes(&self) -> u64 {
         let of_snapshots = self.snapshot_bytes_per_second as f64 * self.tick().as_secs_f64();
         (of_snapshots as u64 / 4).max(self.limits.gain_bytes)

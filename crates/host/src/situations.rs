@@ -1,4 +1,5 @@
-//! Names for rare situations, so that a test can assert that its run has reached one. Other programs record nothing.
+//! Names for rare situations, so that a test can assert that its run has reached one. Other
+//! programs record nothing.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -1,10 +1,10 @@
 //! Snapshots of state machines, each in its own file.
 //!
-//! Owns the names and the format of the files. A snapshot can be larger than the memory, so it is always read and written in
-//! chunks. Does not interpret the content.
+//! Owns the names and the format of the files. A snapshot can be larger than the memory, so it is
+//! always read and written in chunks. Does not interpret the content.
 //!
-//! A file contains the snapshot, and after it the CRC-32 of the snapshot in little-endian byte order. The file gets its final
-//! name only when it is complete and durable.
+//! A file contains the snapshot, and after it the CRC-32 of the snapshot in little-endian byte
+//! order. The file gets its final name only when it is complete and durable.
 
 mod aside;
 mod progress;
@@ -29,14 +29,15 @@ use crate::log::{Directory, File, Files, GroupId};
 const COMPLETE: &str = ".snapshot";
 /// The file extension of a snapshot that is still being written.
 pub(crate) const INCOMPLETE: &str = ".incomplete";
-/// The name of the spare file: an old snapshot that only reserves disk space. If the disk is full, this file is removed to make
-/// room for the next snapshot.
+/// The name of the spare file: an old snapshot that only reserves disk space. If the disk is full,
+/// this file is removed to make room for the next snapshot.
 const SPARE: &str = "spare";
 /// The size of the checksum, in bytes.
 const CHECKSUM_BYTES: usize = 4;
 /// A snapshot is read and written in chunks of this size, in bytes.
 pub(crate) const CHUNK_BYTES: usize = 256 * 1024;
-/// A snapshot is made durable in steps of this size, in bytes. A single large fsync would delay those of the log.
+/// A snapshot is made durable in steps of this size, in bytes. A single large fsync would delay
+/// those of the log.
 pub(crate) const SYNC_BYTES: u64 = 4 << 20;
 /// A service with a larger encoding is saved and restored as a stream.
 pub(crate) const LARGE_BYTES: u64 = 64 << 20;
@@ -45,15 +46,16 @@ pub(crate) const LARGE_BYTES: u64 = 64 << 20;
 #[derive(Clone, Debug)]
 pub struct Snapshots<F: Files = Directory> {
     files: F,
-    /// The number in the name of the next incomplete file. The first number is random, so that the names also differ from those
-    /// of an earlier process.
+    /// The number in the name of the next incomplete file. The first number is random, so that the
+    /// names also differ from those of an earlier process.
     next: Arc<AtomicU64>,
     sync_bytes: u64,
     /// See [`Limits::large_state_bytes`](crate::settings::Limits::large_state_bytes).
     pub(crate) large_bytes: u64,
     /// The number of snapshots that are being written.
     writing: Arc<AtomicUsize>,
-    /// The names of the complete files. Listing the directory for each new snapshot would take too long with many groups.
+    /// The names of the complete files. Listing the directory for each new snapshot would take too
+    /// long with many groups.
     complete: Arc<AssertUnwindSafe<Mutex<BTreeSet<String>>>>,
     pub(crate) progress: ProgressTracker,
 }
@@ -66,7 +68,8 @@ pub(crate) struct DiskSpace {
 }
 
 impl<F: Files> Snapshots<F> {
-    /// Opens a directory of snapshots. Removes incomplete files that an earlier process has left there.
+    /// Opens a directory of snapshots. Removes incomplete files that an earlier process has left
+    /// there.
     ///
     /// # Errors
     ///
@@ -76,8 +79,8 @@ impl<F: Files> Snapshots<F> {
         Self::open_with(files, random, SYNC_BYTES)
     }
 
-    /// Like [`open`](Self::open). `random` becomes a part of the names of incomplete files. A growing file is synced after each
-    /// `sync_bytes`.
+    /// Like [`open`](Self::open). `random` becomes a part of the names of incomplete files. A
+    /// growing file is synced after each `sync_bytes`.
     pub(crate) fn open_with(files: F, random: u64, sync_bytes: u64) -> io::Result<Self> {
         let mut complete = BTreeSet::new();
         for name in files.names()? {
@@ -99,8 +102,8 @@ impl<F: Files> Snapshots<F> {
         })
     }
 
-    /// Writes the snapshot of a group that ends with the entry `id`. Returns when the file is durable. Other threads can write
-    /// other snapshots at the same time.
+    /// Writes the snapshot of a group that ends with the entry `id`. Returns when the file is
+    /// durable. Other threads can write other snapshots at the same time.
     ///
     /// # Errors
     ///
@@ -151,7 +154,8 @@ impl<F: Files> Snapshots<F> {
         self.writing.load(Ordering::Relaxed) > 0
     }
 
-    /// Opens a snapshot for reading. If the file is damaged, the reader returns an error when it reaches the end.
+    /// Opens a snapshot for reading. If the file is damaged, the reader returns an error when it
+    /// reaches the end.
     ///
     /// # Errors
     ///
@@ -171,8 +175,8 @@ impl<F: Files> Snapshots<F> {
         self.read(group, id).ok().filter(is_large)
     }
 
-    /// Reads a whole snapshot. Returns its size, or the inner error if it is missing or damaged. The outer error is any other failure,
-    /// which another attempt may not have.
+    /// Reads a whole snapshot. Returns its size, or the inner error if it is missing or damaged.
+    /// The outer error is any other failure, which another attempt may not have.
     pub(crate) fn check(&self, group: GroupId, id: LogId) -> io::Result<io::Result<u64>> {
         let content = self.read(group, id);
         match content.and_then(|mut it| io::copy(&mut it, &mut io::sink())) {
@@ -183,7 +187,8 @@ impl<F: Files> Snapshots<F> {
         }
     }
 
-    /// Like [`read`](Self::read), but avoids the cache of the system, and does not count as progress of the group.
+    /// Like [`read`](Self::read), but avoids the cache of the system, and does not count as
+    /// progress of the group.
     pub(crate) fn read_from_disk(
         &self,
         group: GroupId,
@@ -194,8 +199,8 @@ impl<F: Files> Snapshots<F> {
         Ok(Checked::new(FileReader::new(file, content), content))
     }
 
-    /// Opens the file of a snapshot, to send it to another host. Returns the size of the content, and a reader for the content
-    /// and its checksum.
+    /// Opens the file of a snapshot, to send it to another host. Returns the size of the content,
+    /// and a reader for the content and its checksum.
     ///
     /// # Errors
     ///
@@ -210,7 +215,8 @@ impl<F: Files> Snapshots<F> {
         ))
     }
 
-    /// Returns the size of the content of a snapshot, and its file. An error contains the name of the file.
+    /// Returns the size of the content of a snapshot, and its file. An error contains the name of
+    /// the file.
     pub(crate) fn open_file(&self, group: GroupId, id: LogId) -> io::Result<(u64, F::File)> {
         let name = name_of(group, id);
         let open = || {
@@ -247,8 +253,8 @@ impl<F: Files> Snapshots<F> {
         self.files.sync_names()
     }
 
-    /// Removes the old snapshots of a group. A snapshot is old if its last entry is before the entry `than`. If `than` is zero,
-    /// removes nothing.
+    /// Removes the old snapshots of a group. A snapshot is old if its last entry is before the
+    /// entry `than`. If `than` is zero, removes nothing.
     ///
     /// # Errors
     ///
@@ -260,7 +266,8 @@ impl<F: Files> Snapshots<F> {
         self.remove_replaced(group, than)
     }
 
-    /// Like [`remove_older`](Self::remove_older), but misses files that someone else has added since the directory was opened.
+    /// Like [`remove_older`](Self::remove_older), but misses files that someone else has added
+    /// since the directory was opened.
     pub(crate) fn remove_replaced(&self, group: GroupId, than: LogId) -> io::Result<()> {
         let older = name_of(group, LogId::ZERO)..name_of(group, than);
         let names: Vec<String> = self.complete.lock().range(older).cloned().collect();
@@ -278,7 +285,9 @@ impl<F: Files> Snapshots<F> {
         Ok(())
     }
 
-    /// Returns the provisional snapshots of a group in their order. They replace no entries, and only shorten the next start of a service that must keep its log during an upgrade. The highest bit of their term is set.
+    /// Returns the provisional snapshots of a group in their order. They replace no entries, and
+    /// only shorten the next start of a service that must keep its log during an upgrade. The
+    /// highest bit of their term is set.
     pub(crate) fn provisional(&self, group: GroupId) -> Vec<LogId> {
         let all = name_of(group, LogId::ZERO)..=name_of(group, LogId::new(u64::MAX, u64::MAX));
         let id = |name: &String| {
@@ -310,7 +319,8 @@ impl<F: Files> Snapshots<F> {
         Ok(())
     }
 
-    /// Removes a snapshot. If it is at least as large as the current spare file, it becomes the new spare file instead.
+    /// Removes a snapshot. If it is at least as large as the current spare file, it becomes the new
+    /// spare file instead.
     fn remove_or_keep_as_spare(&self, name: &str) -> io::Result<()> {
         let size = |name| self.files.open(name).and_then(|file| file.size_bytes());
         if size(name)? >= size(SPARE).unwrap_or(0) {
@@ -354,8 +364,9 @@ impl<F: Files> Partial<F> {
         self.file.read_at(buffer, offset)
     }
 
-    /// Appends bytes to the file. If the disk is full, uses the space that is kept for it. After an error, drop the file. Syncs the file
-    /// each time its size reaches another multiple of `sync_bytes`.
+    /// Appends bytes to the file. If the disk is full, uses the space that is kept for it. After an
+    /// error, drop the file. Syncs the file each time its size reaches another multiple of
+    /// `sync_bytes`.
     pub(crate) fn append(&mut self, chunk: &[u8]) -> io::Result<()> {
         while let Err(error) = self.file.write_at(chunk, self.size_bytes) {
             if !is_disk_full(&error) || !self.make_room() {
@@ -364,11 +375,7 @@ impl<F: Files> Partial<F> {
         }
         let needs_sync = chunk.len() as u64 >= self.bytes_until_sync();
         self.size_bytes += chunk.len() as u64;
-        if needs_sync {
-            self.file.sync()
-        } else {
-            Ok(())
-        }
+        if needs_sync { self.file.sync() } else { Ok(()) }
     }
 
     /// Makes the file durable under its final name. It must contain the snapshot and its checksum.
@@ -411,7 +418,8 @@ impl<R> WithChecksum<R> {
         }
     }
 
-    /// Returns the running checksum. A caller that writes content past this reader has to add that content to it.
+    /// Returns the running checksum. A caller that writes content past this reader has to add that
+    /// content to it.
     pub(crate) const fn hasher(&mut self) -> &mut Hasher {
         &mut self.hasher
     }
@@ -465,7 +473,8 @@ fn named(name: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("file {name}: {error}"))
 }
 
-/// Returns the name of a snapshot file. Such names sort by group, and within a group by the last entry of the snapshot.
+/// Returns the name of a snapshot file. Such names sort by group, and within a group by the last
+/// entry of the snapshot.
 pub(crate) fn name_of(group: GroupId, id: LogId) -> String {
     let index = id.index.0;
     let term = id.term.0;
@@ -516,8 +525,8 @@ impl<T: File> Read for FileReader<T> {
     }
 }
 
-/// A reader for the content of a snapshot, from a file or from a connection. If the checksum at the end does not match, it
-/// returns an error.
+/// A reader for the content of a snapshot, from a file or from a connection. If the checksum at the
+/// end does not match, it returns an error.
 #[derive(Debug)]
 pub struct Checked<R> {
     from: R,

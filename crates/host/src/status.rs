@@ -17,14 +17,16 @@ use crate::status::problem::{Obstacle, Problem};
 
 /// The status of a host, and of one group on it.
 ///
-/// When a call returns, `term`, `leader` and `is_leader` are at least as recent as its result. The other fields can be as old as
-/// [`updated`](Self::updated).
+/// When a call returns, `term`, `leader` and `is_leader` are at least as recent as its result. The
+/// other fields can be as old as [`updated`](Self::updated).
 ///
-/// `Display` writes a few lines for people, and `Serialize` writes all fields. Both show names in place of the ids of replicas.
+/// `Display` writes a few lines for people, and `Serialize` writes all fields. Both show names in
+/// place of the ids of replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// The id of this replica. It belongs to the directory, so a host with a new directory has a new id.
+    /// The id of this replica. It belongs to the directory, so a host with a new directory has a
+    /// new id.
     pub replica: u64,
     /// The id of the cluster. `None` if the host belongs to no cluster yet.
     pub cluster: Option<u64>,
@@ -34,8 +36,9 @@ pub struct Status {
     pub leader: Option<u64>,
     /// The reason why this host knows no leader. `None` if it knows one.
     pub no_leader: Option<String>,
-    /// The ids of the replicas that vote, by the names of their members. While a new replica replaces a lost one, both can be
-    /// voters with the same member name. In this case, the map contains only one of the two.
+    /// The ids of the replicas that vote, by the names of their members. While a new replica
+    /// replaces a lost one, both can be voters with the same member name. In this case, the map
+    /// contains only one of the two.
     pub members: BTreeMap<String, u64>,
     /// Whether this replica is the leader.
     pub is_leader: bool,
@@ -47,15 +50,18 @@ pub struct Status {
     pub committed: u64,
     /// The index of the last entry in the log of this host.
     pub last_entry: u64,
-    /// The number of entries in the log of this host. This does not count the older entries that were removed from it.
+    /// The number of entries in the log of this host. This does not count the older entries that
+    /// were removed from it.
     pub log_entries: u64,
-    /// Whether the group is idle, because nothing has happened to it for a while. The hosts of an idle group send fewer
-    /// messages, or none.
+    /// Whether the group is idle, because nothing has happened to it for a while. The hosts of an
+    /// idle group send fewer messages, or none.
     pub is_idle: bool,
-    /// Whether the disk has already needed longer than an election timeout for the current write or another operation.
+    /// Whether the disk has already needed longer than an election timeout for the current write or
+    /// another operation.
     pub is_disk_hanging: bool,
-    /// The time at which the host last updated this status. With the default election timeout, the host does this about every
-    /// half second, or more often. If the last update is older, the disk or the processor of the host may be stuck.
+    /// The time at which the host last updated this status. With the default election timeout, the
+    /// host does this about every half second, or more often. If the last update is older, the disk
+    /// or the processor of the host may be stuck.
     pub updated: Instant,
     /// All replicas of the group, by their ids, including those that do not vote yet.
     pub replicas: BTreeMap<u64, ReplicaStatus>,
@@ -65,9 +71,11 @@ pub struct Status {
     pub wanted_members: BTreeSet<String>,
     /// The names of the members that [do not vote](crate::Replicated::add_learner).
     pub learners: BTreeSet<String>,
-    /// The changes of the members that are not complete in all groups yet. While a change is listed, some groups tolerate fewer failures.
+    /// The changes of the members that are not complete in all groups yet. While a change is
+    /// listed, some groups tolerate fewer failures.
     ///
-    /// The replacement of a lost directory is listed only after `replace_after`. So first wait until the new host is [`State::Running`].
+    /// The replacement of a lost directory is listed only after `replace_after`. So first wait
+    /// until the new host is [`State::Running`].
     pub pending_changes: Vec<PendingChange>,
     /// The snapshots that this host is sending or receiving, in any group.
     pub transfers: Vec<SnapshotTransfer>,
@@ -75,20 +83,26 @@ pub struct Status {
     pub log_bytes: u64,
     /// The size above which the host compacts its log, in bytes.
     pub max_log_bytes: u64,
-    /// The [version](crate::Service::VERSION) of the group. `None` unless its state machine is a [`Service`](crate::Service).
+    /// The [version](crate::Service::VERSION) of the group. `None` unless its state machine is a
+    /// [`Service`](crate::Service).
     pub version: Option<u32>,
-    /// The version at which this host [pins](crate::HostBuilder::hold_version) all services, if it does.
+    /// The version at which this host [pins](crate::HostBuilder::hold_version) all services, if it
+    /// does.
     #[doc(alias = "pinned_version")]
     pub held_version: Option<u32>,
     /// The setting [`compatible_with`](crate::HostBuilder::compatible_with) of this host.
     pub compatible_with: Option<String>,
-    /// Whether the cluster has begun the stored formats of this release, so that no host can be downgraded to an earlier one.
+    /// Whether the cluster has begun the stored formats of this release, so that no host can be
+    /// downgraded to an earlier one.
     pub has_ended_upgrade: bool,
-    /// The current version of each kind of placed services that this host knows, by the name of the kind.
+    /// The current version of each kind of placed services that this host knows, by the name of the
+    /// kind.
     pub kind_versions: BTreeMap<String, u32>,
-    /// What an operator should know about an upgrade of the services on this host, or about a recovery.
+    /// What an operator should know about an upgrade of the services on this host, or about a
+    /// recovery.
     pub notices: Vec<Notice>,
-    /// Up to five groups whose replicas on this host had the most calls in a recent period of ten seconds. The busiest one comes first.
+    /// Up to five groups whose replicas on this host had the most calls in a recent period of ten
+    /// seconds. The busiest one comes first.
     pub busiest_groups: Vec<BusyGroup>,
 }
 
@@ -104,8 +118,9 @@ pub struct BusyGroup {
     pub calls_per_second: u64,
 }
 
-/// The result of [`verify`](crate::Replicated::verify). It lists the names of all members except this one. For a
-/// [placed group](crate::Placed::verify), it lists all, and "this host" is the leader.
+/// The result of [`verify`](crate::Replicated::verify). It lists the names of all members except
+/// this one. For a [placed group](crate::Placed::verify), it lists all, and "this host" is the
+/// leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Verification {
@@ -117,8 +132,9 @@ pub struct Verification {
     pub different: Vec<String>,
     /// The members that were not compared, for example because they do not answer or are paused.
     pub unknown: Vec<String>,
-    /// The CRC-32 of the [data to verify](crate::DiskStateMachine::data_to_verify) of each member that has read it, also of this one.
-    /// Empty if the replicas compare their snapshots. If different data has the same CRC-32, all numbers come from another hash.
+    /// The CRC-32 of the [data to verify](crate::DiskStateMachine::data_to_verify) of each member
+    /// that has read it, also of this one. Empty if the replicas compare their snapshots. If
+    /// different data has the same CRC-32, all numbers come from another hash.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub checksums: BTreeMap<String, u32>,
     /// The error of each member that could not read that data, also of this one.
@@ -202,15 +218,17 @@ pub struct ReplicaStatus {
     pub is_voter: bool,
     /// Whether this host has recently received something from the replica.
     pub is_reachable: bool,
-    /// Whether another host answers, but reports that its disk is full or does not work, or that it has handed over its groups. Its own
-    /// status names the cause. Always false for the replica of this host.
+    /// Whether another host answers, but reports that its disk is full or does not work, or that it
+    /// has handed over its groups. Its own status names the cause. Always false for the replica of
+    /// this host.
     #[doc(alias = "unhealthy")]
     pub is_sick: bool,
-    /// The index of the last entry that the replica is known to have stored. `None` if this host is not the leader, because only
-    /// the leader knows this.
+    /// The index of the last entry that the replica is known to have stored. `None` if this host is
+    /// not the leader, because only the leader knows this.
     pub last_entry: Option<u64>,
-    /// The reason why this host cannot connect to the replica, although its host is running. For example, that host refuses the
-    /// certificate of this one. If a problem lasts for some seconds, the replica also counts as unreachable.
+    /// The reason why this host cannot connect to the replica, although its host is running. For
+    /// example, that host refuses the certificate of this one. If a problem lasts for some seconds,
+    /// the replica also counts as unreachable.
     pub problem: Option<String>,
 }
 
@@ -223,18 +241,23 @@ pub enum State {
     Waiting(String),
     /// The host takes part in its cluster.
     Running,
-    /// The host was removed from its cluster, or another replica has taken its place. To use the host again, start it with an
-    /// empty directory. If [`pending_changes`](Status::pending_changes) lists closed groups, these may still need the directory.
+    /// The host was removed from its cluster, or another replica has taken its place. To use the
+    /// host again, start it with an empty directory. If
+    /// [`pending_changes`](Status::pending_changes) lists closed groups, these may still need the
+    /// directory.
     Removed,
-    /// The directory of the host is an old copy, and lacks data on which the other hosts rely. Or a recovery has excluded the host.
-    /// To use the host again, start it with an empty directory. Keep the old one, which can contain writes that the others lack.
+    /// The directory of the host is an old copy, and lacks data on which the other hosts rely. Or a
+    /// recovery has excluded the host. To use the host again, start it with an empty directory.
+    /// Keep the old one, which can contain writes that the others lack.
     Outdated,
     /// The host has stopped, for this reason. Writes and reads return an error.
     Failed(String),
-    /// The group was closed or deleted, or the host was shut down. Writes and reads return an error.
+    /// The group was closed or deleted, or the host was shut down. Writes and reads return an
+    /// error.
     Closed,
-    /// The replica applies no commands, for this reason: it [needs an upgrade](Problem::NeedsUpgrade), or has
-    /// [diverged](Problem::Diverged). It still stores entries and votes, but passes on its leadership. Writes and reads return an error.
+    /// The replica applies no commands, for this reason: it [needs an
+    /// upgrade](Problem::NeedsUpgrade), or has [diverged](Problem::Diverged). It still stores
+    /// entries and votes, but passes on its leadership. Writes and reads return an error.
     Paused(String),
 }
 

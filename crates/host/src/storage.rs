@@ -1,15 +1,20 @@
-//! The directory of a host: what is written to the log, when the log is cleaned, and how much room it has for further writes.
+//! The directory of a host: what is written to the log, when the log is cleaned, and how much room
+//! it has for further writes.
 //!
-//! The modules `log` and `snapshots` of the crate define the formats of the files. [`Storage`] decides when the jobs in `writer` run, and reports what has become durable.
+//! The modules `log` and `snapshots` of the crate define the formats of the files. [`Storage`]
+//! decides when the jobs in `writer` run, and reports what has become durable.
 //!
-//! All changes of one round of the engine form one batch. The log is compacted above its limit, and users' writes wait from one
-//! and a half times the limit on. The rest, up to twice the limit, is for votes, for the last accepted command, and for the
-//! entries that cleaning copies. With large states, the limit can grow, and compaction begins at three quarters of it.
+//! All changes of one round of the engine form one batch. The log is compacted above its limit, and
+//! users' writes wait from one and a half times the limit on. The rest, up to twice the limit, is
+//! for votes, for the last accepted command, and for the entries that cleaning copies. With large
+//! states, the limit can grow, and compaction begins at three quarters of it.
 //!
-//! The batches are written in their order. So users' writes must never use up the reserve of a full disk: the deletion of a group would
-//! wait behind them forever. Only few of them wait for a disk that can fill soon, and a full disk takes them only while much is left.
+//! The batches are written in their order. So users' writes must never use up the reserve of a full
+//! disk: the deletion of a group would wait behind them forever. Only few of them wait for a disk
+//! that can fill soon, and a full disk takes them only while much is left.
 //!
-//! The reserve is disk space that the log has allocated in advance, and uses when the disk is full. Cleaning removes old files of the log.
+//! The reserve is disk space that the log has allocated in advance, and uses when the disk is full.
+//! Cleaning removes old files of the log.
 
 pub(crate) mod chunks;
 pub(crate) mod extent;
@@ -66,7 +71,8 @@ use crate::tuning::{
 pub(crate) struct ReplacedSnapshots {
     /// They end before this entry.
     pub(crate) before: LogId,
-    /// Whether they include one at the current position of the group. The next snapshot could get its name, and has to wait.
+    /// Whether they include one at the current position of the group. The next snapshot could get
+    /// its name, and has to wait.
     pub(crate) blocks_saves: bool,
 }
 
@@ -135,7 +141,8 @@ pub(crate) struct Storage {
     freezes: SortedMap<GroupId, RecoveryFreeze>,
     unwritten: VecDeque<UnwrittenBatch>,
     unwritten_bytes: u64,
-    /// The size of the entries that followers have accepted in this round, and that are not in the batch yet.
+    /// The size of the entries that followers have accepted in this round, and that are not in the
+    /// batch yet.
     accepted_bytes: u64,
     /// The size of all batches of earlier rounds.
     appended_bytes: u64,
@@ -145,7 +152,8 @@ pub(crate) struct Storage {
     /// A higher limit because of large snapshots, and whether cleaning begins before the limit.
     grown_bytes: u64,
     cleans_early: bool,
-    /// Whether writes wait for room. False if they would wait forever, because the entries of stuck groups cannot be moved.
+    /// Whether writes wait for room. False if they would wait forever, because the entries of stuck
+    /// groups cannot be moved.
     pub(crate) is_limited: bool,
     peer_records: PeerRecordWriter,
     jobs: Vec<LogJob>,
@@ -168,11 +176,14 @@ pub(crate) struct Storage {
     is_checking: bool,
     /// Whether cleaning may achieve something, even if the log is small.
     may_have_garbage: bool,
-    /// Whether the last cleaning has reached the limit. The next one then begins as soon as the log is above it again.
+    /// Whether the last cleaning has reached the limit. The next one then begins as soon as the log
+    /// is above it again.
     has_cleaned: bool,
-    /// Whether a log with kept files is cleaned only every [`CLEAN_TICKS`]. That slows down writers that outrun a snapshot transfer.
+    /// Whether a log with kept files is cleaned only every [`CLEAN_TICKS`]. That slows down writers
+    /// that outrun a snapshot transfer.
     pub(crate) throttles_cleaning: bool,
-    /// The files that cleaning has to replace, and the tick from which it tries to copy their entries again.
+    /// The files that cleaning has to replace, and the tick from which it tries to copy their
+    /// entries again.
     damaged: BTreeSet<FileId>,
     next_damaged_copy: Tick,
     /// The ticks from which the next cleaning and the next check are due.
@@ -252,7 +263,8 @@ impl Storage {
         self.log.other(id)
     }
 
-    /// Returns whether the durable log of a group has got beyond index 0. Compacted entries count too.
+    /// Returns whether the durable log of a group has got beyond index 0. Compacted entries count
+    /// too.
     pub(crate) fn has_entries(&self, id: GroupId) -> bool {
         self.log(id).last_index() > LogIndex::ZERO
     }
@@ -291,8 +303,9 @@ impl Storage {
         self.max_bytes() - u64::from(self.cleans_early) * (self.max_bytes() / 4)
     }
 
-    /// Sets a limit above that of the settings. A lower one applies only as fast as the log shrinks, so that no write has to wait. With
-    /// `cleans_early`, cleaning begins at three quarters of the limit.
+    /// Sets a limit above that of the settings. A lower one applies only as fast as the log
+    /// shrinks, so that no write has to wait. With `cleans_early`, cleaning begins at three
+    /// quarters of the limit.
     pub(crate) fn grow(&mut self, max_bytes: u64, cleans_early: bool) {
         // The earlier limit stays, but only up to nine tenths of the current size.
         let earlier = self.grown_bytes.min(self.state.size_bytes / 10 * 9);
@@ -309,20 +322,22 @@ impl Storage {
         self.state.is_disk_full
     }
 
-    /// Returns the batch of this round. Makes sure that it is written, and that `written` is reported afterwards.
+    /// Returns the batch of this round. Makes sure that it is written, and that `written` is
+    /// reported afterwards.
     pub(crate) fn report(&mut self, written: Written) -> &mut Batch {
         self.reports.push(written);
         &mut self.batch
     }
 
-    /// Adds the data of this host to the batch of this round, and reports `written` when it is durable.
+    /// Adds the data of this host to the batch of this round, and reports `written` when it is
+    /// durable.
     pub(crate) fn store_metadata(&mut self, written: Written) {
         self.metadata.write(&mut self.batch);
         self.report(written);
     }
 
-    /// Lets the job that closes the log store the starts of the other hosts. Other hosts are recognized as old copies by these records.
-    /// Does nothing on a full disk.
+    /// Lets the job that closes the log store the starts of the other hosts. Other hosts are
+    /// recognized as old copies by these records. Does nothing on a full disk.
     pub(crate) fn store_last_starts(&self, starts: &Starts) {
         if !self.is_disk_full() {
             let mut batch = Batch::default();
@@ -331,14 +346,15 @@ impl Storage {
         }
     }
 
-    /// Adds the last starts and the features of the other hosts to the batch of this round. Postpones this while the disk hangs or
-    /// fails: see `has_unstored_peer_records`.
+    /// Adds the last starts and the features of the other hosts to the batch of this round.
+    /// Postpones this while the disk hangs or fails: see `has_unstored_peer_records`.
     pub(crate) fn store_peer_records(
         &mut self,
         starts: &Starts,
         features: &SortedMap<HostId, Features>,
     ) {
-        // Otherwise each restart of another host would add to the writes that wait for an unhealthy disk.
+        // Otherwise each restart of another host would add to the writes that wait for an unhealthy
+        // disk.
         if self.is_hanging() || self.write_failure.is_some() {
             self.peer_records.is_due = true;
             return;
@@ -353,8 +369,8 @@ impl Storage {
         self.peer_records.is_due
     }
 
-    /// Wraps work on the log as a job, whose result also contains the time that it has taken. The jobs of the log run one after the
-    /// other, and only a copy runs beside them.
+    /// Wraps work on the log as a job, whose result also contains the time that it has taken. The
+    /// jobs of the log run one after the other, and only a copy runs beside them.
     pub(crate) fn job(&self, job: LogJob) -> TypedJob<(LogReport, Duration)> {
         let writer = Arc::clone(&self.writer);
         let is_copy = matches!(job, LogJob::Copy(_));
@@ -372,20 +388,23 @@ impl Storage {
         self.room_with(0)
     }
 
-    /// Like [`room`](Self::room), for one group. The catalog has a little more, because its commands delete and move the other groups.
+    /// Like [`room`](Self::room), for one group. The catalog has a little more, because its
+    /// commands delete and move the other groups.
     pub(crate) fn room_of(&self, id: GroupId) -> u64 {
         if !self.is_catalog(id) {
             return self.room().min(self.write_queue_room());
         }
-        // On a full disk, the group of the catalog counts what it has used of this. A log that lacks space cannot shrink before a deletion, and the disk limits its growth.
+        // On a full disk, the group of the catalog counts what it has used of this. A log that
+        // lacks space cannot shrink before a deletion, and the disk limits its growth.
         if self.is_disk_full() || self.lacks_space() {
             return self.catalog_reserve_bytes();
         }
         self.room_with(2 * self.catalog_reserve_bytes())
     }
 
-    /// Returns the number of further bytes of users' writes that may wait for the disk. The last message can exceed it. The limit is a
-    /// quarter of the reserve, and applies only if the disk can fill soon.
+    /// Returns the number of further bytes of users' writes that may wait for the disk. The last
+    /// message can exceed it. The limit is a quarter of the reserve, and applies only if the disk
+    /// can fill soon.
     pub(crate) fn write_queue_room(&self) -> u64 {
         match self.scarce_bytes {
             Some(_) => (self.state.reserve_bytes / 4).saturating_sub(self.waiting_bytes()),
@@ -393,8 +412,8 @@ impl Storage {
         }
     }
 
-    /// Returns whether the disk is full, and `bytes` further bytes of this group would leave less than three eighths of the reserve.
-    /// Votes, cleaning and the catalog need that part.
+    /// Returns whether the disk is full, and `bytes` further bytes of this group would leave less
+    /// than three eighths of the reserve. Votes, cleaning and the catalog need that part.
     pub(crate) fn exhausts_reserve(&self, id: GroupId, bytes: u64) -> bool {
         // On a full disk, `left_bytes` is the allocated space that the log has not used yet.
         let needed = || self.waiting_bytes() + bytes + self.state.reserve_bytes / 8 * 3;
@@ -411,42 +430,47 @@ impl Storage {
         self.unwritten_bytes + self.batch.size_bytes() as u64 + self.accepted_bytes
     }
 
-    /// Returns whether a group is the catalog of placement. The id is not enough: without placement, a group of the user can have it.
+    /// Returns whether a group is the catalog of placement. The id is not enough: without
+    /// placement, a group of the user can have it.
     pub(crate) fn is_catalog(&self, id: GroupId) -> bool {
         // Only a host with placement stores the value that `read_acted_index` returns.
         id == CATALOG && read_acted_index(&self.log(CATALOG)).is_some()
     }
 
-    /// Returns how many bytes of writes fit until the log has 1.5 times its limit, plus `extra_bytes`.
+    /// Returns how many bytes of writes fit until the log has 1.5 times its limit, plus
+    /// `extra_bytes`.
     fn room_with(&self, extra_bytes: u64) -> u64 {
         if !self.is_limited {
             return u64::MAX;
         }
         let limit = (self.max_bytes() / 2).saturating_mul(3);
         let free = (limit.saturating_add(extra_bytes)).saturating_sub(self.state.size_bytes);
-        // Entries can take up to twice their size, because each new file begins with the values of all groups.
+        // Entries can take up to twice their size, because each new file begins with the values of
+        // all groups.
         (free / 2).saturating_sub(self.waiting_bytes())
     }
 
-    /// Returns whether `bytes` further bytes would still leave room for more than a sixteenth of the limit. Writes then need not wait
-    /// soon.
+    /// Returns whether `bytes` further bytes would still leave room for more than a sixteenth of
+    /// the limit. Writes then need not wait soon.
     pub(crate) fn has_spare_room(&self, bytes: u64) -> bool {
         self.room() > self.max_bytes() / 16 + bytes
     }
 
-    /// Returns the size that the log can have when all batches are written, in bytes. Compaction compares it with the limit of the log.
-    /// Entries that are in no batch yet do not count. See `room_with` for the factor 2.
+    /// Returns the size that the log can have when all batches are written, in bytes. Compaction
+    /// compares it with the limit of the log. Entries that are in no batch yet do not count. See
+    /// `room_with` for the factor 2.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.state.size_bytes + 2 * (self.unwritten_bytes + self.batch.size_bytes() as u64)
     }
 
-    /// Records that a follower has accepted entries, which a batch will contain at the end of this round.
+    /// Records that a follower has accepted entries, which a batch will contain at the end of this
+    /// round.
     pub(crate) const fn accept(&mut self, bytes: u64) {
         self.accepted_bytes += bytes;
     }
 
-    /// Returns whether this round ends with a write that is probably short enough for an inline job. The thread of the engine runs such a
-    /// job itself.
+    /// Returns whether this round ends with a write that is probably short enough for an inline
+    /// job. The thread of the engine runs such a job itself.
     pub(crate) fn has_inline_write(&self) -> bool {
         !self.reports.is_empty()
             && self.batch.size_bytes() <= INLINE_WRITE_BYTES
@@ -454,8 +478,9 @@ impl Storage {
             && self.is_idle()
     }
 
-    /// Ends a round of the engine: passes its batch to the writer, and begins a cleaning if one is due. Returns the jobs to run.
-    /// `stuck` returns the groups that cannot be compacted, whose entries the cleaning may move into kept files.
+    /// Ends a round of the engine: passes its batch to the writer, and begins a cleaning if one is
+    /// due. Returns the jobs to run. `stuck` returns the groups that cannot be compacted, whose
+    /// entries the cleaning may move into kept files.
     pub(crate) fn jobs(
         &mut self,
         stuck: impl FnOnce() -> BTreeSet<GroupId>,
@@ -465,8 +490,10 @@ impl Storage {
             let bytes = self.batch.size_bytes() as u64;
             self.unwritten_bytes += bytes;
             self.appended_bytes += bytes;
-            self.unwritten
-                .push_back(UnwrittenBatch { size_bytes: bytes, reports: mem::take(&mut self.reports) });
+            self.unwritten.push_back(UnwrittenBatch {
+                size_bytes: bytes,
+                reports: mem::take(&mut self.reports),
+            });
             self.writer.add(self.batch.take());
             // After a failure, `tick` starts the next attempt.
             if self.write_failure.is_none() {
@@ -501,7 +528,8 @@ impl Storage {
         self.unwritten.is_empty() && !self.is_cleaning && !self.is_checking
     }
 
-    /// Records that entries were removed from the log. If `is_urgent`, the log is cleaned in the next round.
+    /// Records that entries were removed from the log. If `is_urgent`, the log is cleaned in the
+    /// next round.
     pub(crate) const fn note_entries_removed(&mut self, is_urgent: bool) {
         self.may_have_garbage = true;
         if is_urgent {
@@ -509,7 +537,8 @@ impl Storage {
         }
     }
 
-    /// Requests a cleaning if the disk can fill soon, because each cleaning measures the free space again.
+    /// Requests a cleaning if the disk can fill soon, because each cleaning measures the free space
+    /// again.
     pub(crate) const fn review_space(&mut self) {
         self.may_have_garbage |= self.scarce_bytes.is_some();
     }
@@ -529,8 +558,9 @@ impl Storage {
         self.damaged = damaged;
     }
 
-    /// Advances the clock by one tick, and retries a failed write when that is due. `is_voter` is true if other hosts rely on this log.
-    /// Only then does a job regularly check that its files exist and that the disk accepts writes.
+    /// Advances the clock by one tick, and retries a failed write when that is due. `is_voter` is
+    /// true if other hosts rely on this log. Only then does a job regularly check that its files
+    /// exist and that the disk accepts writes.
     pub(crate) fn tick(&mut self, is_voter: bool) {
         self.now += 1;
         if self.is_idle() {
@@ -539,7 +569,11 @@ impl Storage {
         if !self.is_failing() {
             self.worked_at = self.now;
         }
-        if let Some(failure) = self.write_failure.as_mut().filter(|it| self.now >= it.retry_at) {
+        if let Some(failure) = self
+            .write_failure
+            .as_mut()
+            .filter(|it| self.now >= it.retry_at)
+        {
             // Only one attempt runs at a time. If it fails, `finished` sets the next tick.
             failure.retry_at = Tick::NEVER;
             self.jobs.push(LogJob::Write);
@@ -579,7 +613,8 @@ impl Storage {
                 scarce_bytes,
             } => {
                 self.scarce_bytes = scarce_bytes;
-                // A cleaning pauses while a separate job copies entries into a kept file, and continues after `Copied`.
+                // A cleaning pauses while a separate job copies entries into a kept file, and
+                // continues after `Copied`.
                 self.is_cleaning = rest.is_some();
                 self.jobs.extend(rest.map(LogJob::Copy));
                 self.cleaned(failure, !kept.is_empty());
@@ -597,7 +632,8 @@ impl Storage {
                 if self.probe_failure.is_some() {
                     self.next_check = self.now + WRITE_RETRY_TICKS;
                 } else {
-                    // The probe is a small durable write, so it measures the sync time of an idle disk.
+                    // The probe is a small durable write, so it measures the sync time of an idle
+                    // disk.
                     self.pace.written(0, took);
                 }
                 files.map_or_else(StorageEvent::Lost, |()| StorageEvent::Nothing)
@@ -609,11 +645,17 @@ impl Storage {
         event
     }
 
-    /// Records that the oldest `count` batches have become durable in the time `took`. Returns everything that has waited for them.
+    /// Records that the oldest `count` batches have become durable in the time `took`. Returns
+    /// everything that has waited for them.
     fn written(&mut self, count: usize, took: Duration) -> StorageEvent {
         self.written_at = self.now;
         // An empty batch does not reach the disk.
-        if let bytes @ 1.. = self.unwritten.range(..count).map(|batch| batch.size_bytes).sum::<u64>() {
+        if let bytes @ 1.. = self
+            .unwritten
+            .range(..count)
+            .map(|batch| batch.size_bytes)
+            .sum::<u64>()
+        {
             self.pace.written(bytes, took);
             if took >= LOGGED_WRITE {
                 self.event_log.record_with(
@@ -623,7 +665,11 @@ impl Storage {
             }
         }
         let mut all = Vec::new();
-        for UnwrittenBatch { size_bytes, reports } in self.unwritten.drain(..count) {
+        for UnwrittenBatch {
+            size_bytes,
+            reports,
+        } in self.unwritten.drain(..count)
+        {
             self.unwritten_bytes -= size_bytes;
             counter!("almadia_log_bytes").increment(size_bytes);
             if all.is_empty() {
@@ -649,8 +695,8 @@ impl Storage {
         StorageEvent::Written(all)
     }
 
-    /// Records the outcome of a cleaning, and decides how soon the next one is needed. `has_kept` is true if groups have entries in
-    /// kept files.
+    /// Records the outcome of a cleaning, and decides how soon the next one is needed. `has_kept`
+    /// is true if groups have entries in kept files.
     fn cleaned(&mut self, mut failure: Option<LogError>, has_kept: bool) {
         self.may_have_garbage |= failure.is_some() || has_kept || !self.damaged.is_empty();
         if failure.is_some() && !self.damaged.is_empty() {
@@ -661,7 +707,8 @@ impl Storage {
         self.has_cleaned = self.state.size_bytes <= self.target_bytes()
             && !self.state.is_disk_full
             && failure.is_none();
-        // Nothing is left to do, so the next cleaning may begin as soon as there is a reason for it.
+        // Nothing is left to do, so the next cleaning may begin as soon as there is a reason for
+        // it.
         if self.has_cleaned && !self.may_have_garbage {
             self.next_clean = Tick::START;
         }
@@ -675,8 +722,9 @@ impl Storage {
         self.reading_since = is_reading.then_some(self.now);
     }
 
-    /// Returns whether a job or a read has taken an election timeout longer than the speed of the disk explains. The allowed time depends
-    /// on the size of the oldest unwritten batch, and is at most `HANGING_TICKS`.
+    /// Returns whether a job or a read has taken an election timeout longer than the speed of the
+    /// disk explains. The allowed time depends on the size of the oldest unwritten batch, and is at
+    /// most `HANGING_TICKS`.
     pub(crate) fn is_hanging(&self) -> bool {
         let since = self.reading_since.unwrap_or(self.now).min(self.progressed);
         let waited = self.now - since;
@@ -692,14 +740,16 @@ impl Storage {
         self.write_failure.is_none() && !self.is_hanging()
     }
 
-    /// Returns how many more bytes may wait for the disk. The window adapts to the measured write times, so that the queue stays short.
+    /// Returns how many more bytes may wait for the disk. The window adapts to the measured write
+    /// times, so that the queue stays short.
     pub(crate) fn window_room(&self) -> u64 {
         self.pace
             .window_bytes()
             .saturating_sub(self.waiting_bytes())
     }
 
-    /// Returns whether the log cannot be written at the moment, or cannot be cleaned although the disk has space.
+    /// Returns whether the log cannot be written at the moment, or cannot be cleaned although the
+    /// disk has space.
     pub(crate) fn is_failing(&self) -> bool {
         let cannot_clean = self
             .clean_failure
@@ -709,19 +759,22 @@ impl Storage {
         self.is_hanging() || cannot_write || cannot_clean || self.lacks_space()
     }
 
-    /// Returns whether the log takes no entries and has no space to shrink, although its reserve is intact.
+    /// Returns whether the log takes no entries and has no space to shrink, although its reserve is
+    /// intact.
     fn lacks_space(&self) -> bool {
         let failure = self.clean_failure.as_ref();
         failure.is_some_and(LogError::is_disk_full) && !self.state.is_disk_full && self.room() == 0
     }
 
-    /// Returns whether the failing log is full, or whether its writes have failed or hung for more than `HANGING_TICKS`. Even groups without
-    /// writes should then get other leaders, because moving a group needs new entries.
+    /// Returns whether the failing log is full, or whether its writes have failed or hung for more
+    /// than `HANGING_TICKS`. Even groups without writes should then get other leaders, because
+    /// moving a group needs new entries.
     pub(crate) fn is_blocked(&self) -> bool {
         self.is_failing() && (self.room() == 0 || self.now - self.worked_at > HANGING_TICKS)
     }
 
-    /// Returns the part of the reserved space that the catalog may use while the disk is full, in bytes.
+    /// Returns the part of the reserved space that the catalog may use while the disk is full, in
+    /// bytes.
     pub(crate) const fn catalog_reserve_bytes(&self) -> u64 {
         self.state.reserve_bytes / 4
     }
@@ -732,7 +785,8 @@ impl Storage {
         assert_eq!(self.unwritten_bytes, bytes, "the room of the log is wrong");
     }
 
-    /// Returns the problems of the log for the status. An error that means a full disk is not listed as `Problem::Log`.
+    /// Returns the problems of the log for the status. An error that means a full disk is not
+    /// listed as `Problem::Log`.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
         let write_failure = self.write_failure.as_ref().map(|failure| &failure.error);
         let write_failure = write_failure.or(self.probe_failure.as_ref());

@@ -1,4 +1,5 @@
-//! What the tests of single parts share: the lower parts of a host that forms a cluster with only itself.
+//! What the tests of single parts share: the lower parts of a host that forms a cluster with only
+//! itself.
 
 mod examples;
 pub(crate) mod samples;
@@ -25,7 +26,8 @@ use crate::storage::{HostDirectory, Random, Storage, StorageEvent, Written};
 use crate::transport::Transport;
 use crate::{Command, OpenError, Placeable, StateMachine};
 
-/// A state machine without a state. While the flag is set, it cannot be saved. The count of the flag shows whether it was dropped.
+/// A state machine without a state. While the flag is set, it cannot be saved. The count of the
+/// flag shows whether it was dropped.
 #[derive(Default)]
 pub(crate) struct Probe(pub(crate) Arc<AtomicBool>);
 
@@ -37,7 +39,11 @@ impl StateMachine for Probe {
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
-        if self.0.load(Ordering::Relaxed) { Err(io::Error::other("no snapshot")) } else { Ok(Box::new(io::empty())) }
+        if self.0.load(Ordering::Relaxed) {
+            Err(io::Error::other("no snapshot"))
+        } else {
+            Ok(Box::new(io::empty()))
+        }
     }
 
     fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
@@ -144,11 +150,11 @@ impl Parts {
     pub(crate) fn tick(&mut self) {
         let hosts = &Liveness::default();
         let Self {
-                groups,
-                storage,
-                transport,
-                ..
-            } = &mut *self;
+            groups,
+            storage,
+            transport,
+            ..
+        } = &mut *self;
         for id in groups.begin_tick(HostHealth::Good, false, transport) {
             if let Some(ticked) = groups.tick(id, (1, true), hosts, storage, transport) {
                 groups.end_tick(id, &ticked, hosts);
@@ -159,7 +165,8 @@ impl Parts {
             .tick(self.groups.now(), &self.storage, &self.transport);
     }
 
-    /// Lets the parts work, and runs their jobs, until nothing is left. Each new group has only this host as its voter.
+    /// Lets the parts work, and runs their jobs, until nothing is left. Each new group has only
+    /// this host as its voter.
     pub(crate) fn work(&mut self) {
         while self.step() {
             self.groups.check_invariants();

@@ -1,22 +1,40 @@
-//! The connections to other hosts, as a sans-I/O state machine: frames and network events go in, and network actions and jobs come out.
+//! The connections to other hosts, as a sans-I/O state machine: frames and network events go in,
+//! and network actions and jobs come out.
 //!
-//! All groups share the connections. A [`Link`] is one connection with one [`Purpose`], and keeps its id while it tries several addresses. A host sends frames only on links that it has dialed. It has two of them for each peer, the control channel and the data channel, so that heartbeats and votes never wait behind entries. Each snapshot and each request with a reply gets a link of its own.
+//! All groups share the connections. A [`Link`] is one connection with one [`Purpose`], and keeps
+//! its id while it tries several addresses. A host sends frames only on links that it has dialed.
+//! It has two of them for each peer, the control channel and the data channel, so that heartbeats
+//! and votes never wait behind entries. Each snapshot and each request with a reply gets a link of
+//! its own.
 //!
-//! The transport may drop frames, because Raft and the callers' hosts retry. But a loss changes the [epoch](Transport::epoch), so that even sleeping groups notice it.
+//! The transport may drop frames, because Raft and the callers' hosts retry. But a loss changes the
+//! [epoch](Transport::epoch), so that even sleeping groups notice it.
 //!
-//! **Invariant:** the engine gets frames only from a host that has passed the handshake. That host belongs to this cluster, no known recovery has fenced it, and its directory is not known to be an old copy.
+//! **Invariant:** the engine gets frames only from a host that has passed the handshake. That host
+//! belongs to this cluster, no known recovery has fenced it, and its directory is not known to be
+//! an old copy.
 //!
 //! The way of a frame:
 //!
-//! 1. [`Transport::send`] omits what the release of the peer does not know, and encodes the frame into a `Channel` (`channel`, `wire`).
-//! 2. [`Transport::actions`] passes the bytes to the link. Without one, it first dials the peer and sends a `Hello` (`dialing`, `connections`, `names`).
-//! 3. On the peer, [`Transport::handle`] buffers the bytes. `Transport::answer` admits the link or refuses it (`admission`, `fencing`, `peer_settings`).
-//! 4. `Transport::receive_frames` decodes the frame, and [`Transport::next_event`] returns it to the engine.
-//! 5. The peer acknowledges bytes periodically, and the sender replaces a link on which this stops. The peer also answers each ack request with a receipt, which frees a part of the sender's `Budget` (`receipts`).
+//! 1. [`Transport::send`] omits what the release of the peer does not know, and encodes the frame
+//!    into a `Channel` (`channel`, `wire`).
+//! 2. [`Transport::actions`] passes the bytes to the link. Without one, it first dials the peer and
+//!    sends a `Hello` (`dialing`, `connections`, `names`).
+//! 3. On the peer, [`Transport::handle`] buffers the bytes. `Transport::answer` admits the link or
+//!    refuses it (`admission`, `fencing`, `peer_settings`).
+//! 4. `Transport::receive_frames` decodes the frame, and [`Transport::next_event`] returns it to
+//!    the engine.
+//! 5. The peer acknowledges bytes periodically, and the sender replaces a link on which this stops.
+//!    The peer also answers each ack request with a receipt, which frees a part of the sender's
+//!    `Budget` (`receipts`).
 //!
-//! A half-working peer does more harm than a dead one, because its keepalives prevent elections and repairs. So the transport makes it look silent if only small packets reach it (`paths`), or if it accepts no connections (`one_way`).
+//! A half-working peer does more harm than a dead one, because its keepalives prevent elections and
+//! repairs. So the transport makes it look silent if only small packets reach it (`paths`), or if
+//! it accepts no connections (`one_way`).
 //!
-//! The other links carry snapshots (`sending`, `streams`, `receiving`), the requests of recoveries and backups (`asking`, and `comparing` for earlier releases), and greetings before the start (`discovery`). `traffic` records the metrics.
+//! The other links carry snapshots (`sending`, `streams`, `receiving`), the requests of recoveries
+//! and backups (`asking`, and `comparing` for earlier releases), and greetings before the start
+//! (`discovery`). `traffic` records the metrics.
 
 mod admission;
 mod asking;
@@ -130,7 +148,8 @@ enum TransferJobResult {
 
 type TransportJob = TypedJob<TransportResult>;
 
-/// Wraps work that can block as a background job. If it returns `None`, the transport gets no result.
+/// Wraps work that can block as a background job. If it returns `None`, the transport gets no
+/// result.
 fn job(work: impl FnOnce() -> Option<TransferJobResult> + Send + 'static) -> TransportJob {
     TypedJob::background(|| work().map(TransportResult))
 }
@@ -149,9 +168,11 @@ enum Role {
 
 #[derive(Default)]
 struct Peer {
-    /// The address at which this host has last reached the replica, or the address that the replica has announced.
+    /// The address at which this host has last reached the replica, or the address that the replica
+    /// has announced.
     address: Option<String>,
-    /// The address that the replica has announced. With outdated results of DNS, this host may have reached it at another one.
+    /// The address that the replica has announced. With outdated results of DNS, this host may have
+    /// reached it at another one.
     announced: Option<String>,
     channels: [Channel; 2],
     budget: Option<Budget>,
@@ -159,9 +180,11 @@ struct Peer {
     measurements: Measurements,
     /// The time of the last frame from the replica.
     heard: Duration,
-    /// Whether the replica has accepted a connection of this process, and so does not know it as an old copy.
+    /// Whether the replica has accepted a connection of this process, and so does not know it as an
+    /// old copy.
     has_admitted: bool,
-    /// The number of ticks in which frames for the replica were lost, and whether the current tick is such a one.
+    /// The number of ticks in which frames for the replica were lost, and whether the current tick
+    /// is such a one.
     losses: u32,
     has_lost: bool,
 }
@@ -171,7 +194,8 @@ pub(crate) struct Transport {
     pub(crate) greeting: Greeting,
     /// The cluster to which this host belongs. Once it is set, it never changes.
     pub(crate) cluster: Option<ClusterId>,
-    /// The last start of each other host. From it, this host notices if a host starts with an old copy of its directory.
+    /// The last start of each other host. From it, this host notices if a host starts with an old
+    /// copy of its directory.
     pub(crate) starts: Starts,
     /// The features that each other host has announced last.
     pub(crate) features: SortedMap<HostId, Features>,
@@ -179,12 +203,14 @@ pub(crate) struct Transport {
     peer_settings: KnownSettings,
     fence: Option<HostFence>,
     start: Start,
-    /// The address at which other hosts reach this host. If the host reaches itself at a listed address, it is that one.
+    /// The address at which other hosts reach this host. If the host reaches itself at a listed
+    /// address, it is that one.
     address: Option<String>,
-    /// The addresses of the hosts that have connected to this one. `None` unless this host has to join a cluster, and its settings
-    /// name no other host.
+    /// The addresses of the hosts that have connected to this one. `None` unless this host has to
+    /// join a cluster, and its settings name no other host.
     callers: Option<BTreeSet<String>>,
-    /// The hosts of other clusters that have called this one: their addresses, their clusters and the times.
+    /// The hosts of other clusters that have called this one: their addresses, their clusters and
+    /// the times.
     foreign_hosts: SortedMap<String, (ClusterId, Duration)>,
     path_tests: SortedMap<HostId, PathTest>,
     connections: Connections,
@@ -210,12 +236,14 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
-    /// Creates the transport without any links. The stored data about other hosts comes from `directory`.
+    /// Creates the transport without any links. The stored data about other hosts comes from
+    /// `directory`.
     pub(crate) fn new(settings: &Settings, directory: &HostDirectory) -> Self {
         let chunk_bytes = (settings.max_log_bytes / 4).min(MAX_CHUNK_BYTES);
         let buffer_bytes = 4 * chunk_bytes as usize;
         let snapshots = || directory.snapshots.clone();
-        // A host that has to join a cluster and knows no other host can only greet those that call it.
+        // A host that has to join a cluster and knows no other host can only greet those that call
+        // it.
         let takes_calls = settings.only_joins && settings.others().next().is_none();
         Self {
             greeting: Greeting {
@@ -261,8 +289,8 @@ impl Transport {
         &self.greeting.identity
     }
 
-    /// Records the address that each replica had when it joined. Keeps an address at which a replica was already reached, because
-    /// that address is newer.
+    /// Records the address that each replica had when it joined. Keeps an address at which a
+    /// replica was already reached, because that address is newer.
     pub(crate) fn learn(&mut self, members: &Members) {
         let me = self.identity().replica;
         for (id, member) in members.known.iter().filter(|&(&id, _)| id != me) {
@@ -308,8 +336,8 @@ impl Transport {
         self.resolve_host(ReplicaId::of(replica))
     }
 
-    /// Returns the host of a replica. An id that names a known peer as a whole stays unchanged, because older clusters can have larger
-    /// host ids.
+    /// Returns the host of a replica. An id that names a known peer as a whole stays unchanged,
+    /// because older clusters can have larger host ids.
     fn resolve_host(&self, replica: ReplicaId) -> HostId {
         known_host(replica, |it| self.peers.contains_key(it))
     }
@@ -319,8 +347,8 @@ impl Transport {
         self.send(self.host_of(to), frame);
     }
 
-    /// Queues a frame for a host. Omits frames and flags that its release does not understand. Drops the frame if the path is blocked or
-    /// the queue is full.
+    /// Queues a frame for a host. Omits frames and flags that its release does not understand.
+    /// Drops the frame if the path is blocked or the queue is full.
     pub(crate) fn send(&mut self, to: HostId, mut frame: Frame) {
         let to = self.resolve_host(to.member());
         if to == self.identity().replica {
@@ -371,10 +399,13 @@ impl Transport {
         }
     }
 
-    /// Returns how many bytes of commands fit into the send queue for a host now. If one command were dropped, this host would have to
-    /// retry all.
+    /// Returns how many bytes of commands fit into the send queue for a host now. If one command
+    /// were dropped, this host would have to retry all.
     pub(crate) fn room(&mut self, to: HostId) -> u64 {
-        let peer = self.peers.entry(self.resolve_host(to.member())).or_default();
+        let peer = self
+            .peers
+            .entry(self.resolve_host(to.member()))
+            .or_default();
         // The other half is for their encoding.
         peer.channels[ChannelKind::Data as usize].room(&self.connections) / 2
     }
@@ -383,8 +414,8 @@ impl Transport {
         &mut self.peers.entry(to).or_default().channels[kind as usize]
     }
 
-    /// Returns the number for `Frame::Epoch`. It changes when this host restarts or drops frames for `to`, so that peer notices missed
-    /// frames.
+    /// Returns the number for `Frame::Epoch`. It changes when this host restarts or drops frames
+    /// for `to`, so that peer notices missed frames.
     pub(crate) fn epoch(&self, to: HostId) -> u64 {
         let losses = self
             .peers
@@ -393,18 +424,18 @@ impl Transport {
         u64::from(self.start.count) << 32 | u64::from(losses)
     }
 
-    /// Records that frames for a peer were dropped, which changes its epoch at the next tick. Reports the peer as unreachable at the
-    /// first loss on the data channel.
+    /// Records that frames for a peer were dropped, which changes its epoch at the next tick.
+    /// Reports the peer as unreachable at the first loss on the data channel.
     fn note_loss(&mut self, to: HostId, kind: ChannelKind) {
         self.peers.entry(to).or_default().has_lost = true;
         let was_lost = std::mem::replace(&mut self.channel(to, kind).is_lost, true);
-        if !was_lost && kind == ChannelKind::Data
-        {
+        if !was_lost && kind == ChannelKind::Data {
             self.events.push_back(TransportEvent::Unreachable(to));
         }
     }
 
-    /// Records that a channel works again after a loss, unless the path is blocked. For the data channel, reports the peer as reachable.
+    /// Records that a channel works again after a loss, unless the path is blocked. For the data
+    /// channel, reports the peer as reachable.
     fn note_working(&mut self, to: HostId, kind: ChannelKind) {
         if self.is_blocked(to) {
             return;
@@ -415,8 +446,10 @@ impl Transport {
         }
     }
 
-    /// Sends an `InstallSnapshot` message together with the snapshot file. A [`TransportEvent::SnapshotSent`] follows. The receiver gets
-    /// `last_child` in its [`Announcement`]. It is the highest id of a group that was split off and whose data the snapshot may lack.
+    /// Sends an `InstallSnapshot` message together with the snapshot file. A
+    /// [`TransportEvent::SnapshotSent`] follows. The receiver gets `last_child` in its
+    /// [`Announcement`]. It is the highest id of a group that was split off and whose data the
+    /// snapshot may lack.
     pub(crate) fn send_snapshot(&mut self, key: ReplicaKey, message: Message, last_child: GroupId) {
         self.offer(OutgoingSnapshot {
             key,
@@ -427,8 +460,9 @@ impl Transport {
         });
     }
 
-    /// Like [`send_snapshot`](Self::send_snapshot), but replaces the snapshot in the message by the result of `capture`. Returns false if the
-    /// transfer continues an earlier stream. Otherwise a [`TransportEvent::StreamDropped`] follows too.
+    /// Like [`send_snapshot`](Self::send_snapshot), but replaces the snapshot in the message by the
+    /// result of `capture`. Returns false if the transfer continues an earlier stream. Otherwise a
+    /// [`TransportEvent::StreamDropped`] follows too.
     pub(crate) fn stream_snapshot(
         &mut self,
         key: ReplicaKey,
@@ -446,16 +480,17 @@ impl Transport {
         is_new
     }
 
-    /// Queues a snapshot for sending. Drops the unreported failure of an earlier transfer to this replica, which could be taken for its
-    /// result.
+    /// Queues a snapshot for sending. Drops the unreported failure of an earlier transfer to this
+    /// replica, which could be taken for its result.
     fn offer(&mut self, offer: OutgoingSnapshot) {
         self.failed
             .retain(|(_, it)| (it.key, it.to) != (offer.key, offer.message.to));
         self.sending.offer(offer, &mut self.connections);
     }
 
-    /// Ends the streams of a group whose replica has another role or term. Its state could soon contain entries that a later leader has
-    /// committed, and these must not travel with the old term.
+    /// Ends the streams of a group whose replica has another role or term. Its state could soon
+    /// contain entries that a later leader has committed, and these must not travel with the old
+    /// term.
     pub(crate) fn cancel_streams(&mut self, group: GroupId) {
         let is_stream = |it: &OutgoingSnapshot| it.key.group == group && it.stream.is_some();
         if self.sending.streams.close_group(group) {
@@ -470,8 +505,8 @@ impl Transport {
             .cancel(|offer| offer.key.group == group, &mut self.connections);
     }
 
-    /// Passes an event of the network to the connections. `next_event` processes its consequences. The result of a check of the TLS
-    /// files also schedules the next check.
+    /// Passes an event of the network to the connections. `next_event` processes its consequences.
+    /// The result of a check of the TLS files also schedules the next check.
     pub(crate) fn handle(&mut self, event: NetEvent) {
         if matches!(event, NetEvent::Certificates(_)) {
             self.next_reload = Some(self.connections.now + RELOAD_INTERVAL);
@@ -498,8 +533,9 @@ impl Transport {
         }
     }
 
-    /// Advances the clock, and handles the timeouts and the keepalives of all links. Also reports the failed transfers whose backoff has
-    /// passed, and requests the check of the TLS files. `is_open` returns whether a group runs on this host.
+    /// Advances the clock, and handles the timeouts and the keepalives of all links. Also reports
+    /// the failed transfers whose backoff has passed, and requests the check of the TLS files.
+    /// `is_open` returns whether a group runs on this host.
     pub(crate) fn tick(&mut self, elapsed: Duration, is_open: &dyn Fn(GroupId) -> bool) {
         self.connections.tick(elapsed);
         let now = self.connections.now;
@@ -516,7 +552,8 @@ impl Transport {
         self.tick_budgets();
         self.foreign_hosts
             .retain(|_, (_, called)| now - *called < FOREIGN_HOST_TIME);
-        // Makes `actions` look at all channels, which may have new pings or be due to connect again.
+        // Makes `actions` look at all channels, which may have new pings or be due to connect
+        // again.
         self.unflushed_peers.clear();
         self.unflushed_peers.extend(self.peers.keys());
         let is_at_limit = std::mem::take(&mut self.connections.has_refused);
@@ -532,7 +569,8 @@ impl Transport {
         self.comparing.tick(&mut self.connections);
         while self.failed.front().is_some_and(|(due, _)| *due <= now) {
             if let Some((_, transfer)) = self.failed.pop_front() {
-                self.events.push_back(TransportEvent::SnapshotSent(transfer));
+                self.events
+                    .push_back(TransportEvent::SnapshotSent(transfer));
             }
         }
         self.transfer_errors
@@ -543,8 +581,8 @@ impl Transport {
         }
     }
 
-    /// Processes the events of the connections until one concerns the engine, and returns it. `accepts` decides whether an incoming
-    /// snapshot may begin.
+    /// Processes the events of the connections until one concerns the engine, and returns it.
+    /// `accepts` decides whether an incoming snapshot may begin.
     pub(crate) fn next_event(&mut self, accepts: Accepts<'_>) -> Option<TransportEvent> {
         loop {
             self.collect_outcomes();
@@ -561,8 +599,8 @@ impl Transport {
         }
     }
 
-    /// Turns the ended snapshot transfers into events for the engine. A failure to send is reported only after a backoff, which delays
-    /// the retry.
+    /// Turns the ended snapshot transfers into events for the engine. A failure to send is reported
+    /// only after a backoff, which delays the retry.
     fn collect_outcomes(&mut self) {
         let now = self.connections.now;
         while let Some(outcome) = self.sending.outcomes.pop() {
@@ -592,7 +630,8 @@ impl Transport {
         }
     }
 
-    /// Passes the new bytes of a link to the part that serves it. On an outgoing channel, the peer sends only acknowledgements.
+    /// Passes the new bytes of a link to the part that serves it. On an outgoing channel, the peer
+    /// sends only acknowledgements.
     fn received(&mut self, link: Link, accepts: Accepts<'_>) {
         let connections = &mut self.connections;
         match self.roles.get(&link) {
@@ -600,7 +639,8 @@ impl Transport {
             Some(&Role::Channel(peer, kind)) => {
                 if let Some(answers) = connections.buffer(link).map(std::mem::take) {
                     self.take_receipts(peer, &answers);
-                    // Any byte shows that the channel works, which can begin or end a test of the path.
+                    // Any byte shows that the channel works, which can begin or end a test of the
+                    // path.
                     self.note_confirmation(peer, kind);
                 }
             }
@@ -612,7 +652,8 @@ impl Transport {
         }
     }
 
-    /// Continues the work that waits for room on a link, after the operating system has accepted some of its bytes.
+    /// Continues the work that waits for room on a link, after the operating system has accepted
+    /// some of its bytes.
     fn sent(&mut self, link: Link) {
         match self.roles.get_mut(&link) {
             Some(&mut Role::Channel(peer, kind)) => {
@@ -630,7 +671,8 @@ impl Transport {
         }
     }
 
-    /// Cleans up after a link that has closed or could not be opened, and reports the loss to the part that has used it.
+    /// Cleans up after a link that has closed or could not be opened, and reports the loss to the
+    /// part that has used it.
     fn ended(&mut self, link: Link) {
         let now = self.connections.now;
         match self.roles.remove(&link) {
@@ -661,13 +703,15 @@ impl Transport {
         }
     }
 
-    /// Passes the new frames to their links, and opens the links that are needed. Returns the work for the network.
+    /// Passes the new frames to their links, and opens the links that are needed. Returns the work
+    /// for the network.
     pub(crate) fn actions(&mut self) -> impl Iterator<Item = NetAction> {
         let now = self.connections.now;
         while let Some(to) = self.unflushed_peers.pop() {
             let peer = self.peers.entry(to).or_default();
             peer.request_ack(self.instant, Budget::takes_ack_request);
-            // A peer that is heard although its channels fail is dialed even without frames, to learn when it accepts connections again.
+            // A peer that is heard although its channels fail is dialed even without frames, to
+            // learn when it accepts connections again.
             let is_tested =
                 peer.one_way.is_heard && peer.one_way.since.is_some_and(|it| peer.heard > it);
             for kind in [ChannelKind::Data, ChannelKind::Control] {
@@ -690,7 +734,8 @@ impl Transport {
         self.connections.actions.drain(..)
     }
 
-    /// Takes the new background jobs, which read and write snapshots, or read entries for a recovery.
+    /// Takes the new background jobs, which read and write snapshots, or read entries for a
+    /// recovery.
     pub(crate) fn jobs(&mut self) -> impl Iterator<Item = TypedJob<TransportResult>> {
         let reads = self.sending.jobs.drain(..);
         reads
@@ -703,10 +748,13 @@ impl Transport {
     pub(crate) fn problem(&self, address: &str) -> Option<&Problem> {
         let is_there = |to| self.address(to).is_some_and(|it| it == address);
         let blocked = self.blocked_paths().find(|&(peer, _)| is_there(peer));
-        self.connections.problem(address).or(blocked.map(|(_, problem)| problem))
+        self.connections
+            .problem(address)
+            .or(blocked.map(|(_, problem)| problem))
     }
 
-    /// Returns the problems of the connections, the paths and the snapshot transfers. The names of groups and members are added later.
+    /// Returns the problems of the connections, the paths and the snapshot transfers. The names of
+    /// groups and members are added later.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
         let errors = self.transfer_errors.iter();
         let transfers = errors.map(|((group, replica), (error, _))| Problem::Transfer {
@@ -739,8 +787,8 @@ impl Transport {
         }
     }
 
-    /// Cancels the unstarted transfers of snapshots older than `before`, whose files will be removed. Returns each sender with its
-    /// receiver.
+    /// Cancels the unstarted transfers of snapshots older than `before`, whose files will be
+    /// removed. Returns each sender with its receiver.
     pub(crate) fn withdraw_snapshots(
         &mut self,
         group: GroupId,
@@ -754,8 +802,8 @@ impl Transport {
         self.receiving.groups()
     }
 
-    /// Sets the free space for incoming snapshots, or `None` if the disk cannot fill soon. A snapshot that has filled the disk before is
-    /// refused unless it fits.
+    /// Sets the free space for incoming snapshots, or `None` if the disk cannot fill soon. A
+    /// snapshot that has filled the disk before is refused unless it fits.
     pub(crate) const fn set_scarce_bytes(&mut self, bytes: Option<u64>) {
         self.receiving.scarce_bytes = bytes;
     }

@@ -1,6 +1,8 @@
-//! The timeouts and the limits of all parts of the engine. A change of these values changes no format.
+//! The timeouts and the limits of all parts of the engine. A change of these values changes no
+//! format.
 //!
-//! Most times are numbers of ticks, and so follow the election timeout. `Limits` contains the values that the simulator lowers.
+//! Most times are numbers of ticks, and so follow the election timeout. `Limits` contains the
+//! values that the simulator lowers.
 
 use std::time::Duration;
 
@@ -24,14 +26,17 @@ pub(crate) const LINGER_GAP: Duration = Duration::from_micros(80);
 /// For polling, a wait is brief if it is shorter than this.
 pub(crate) const BRIEF_WAIT: Duration = Duration::from_micros(500);
 
-/// A brief wait adds one to the credit, and a long one takes one for each [`BRIEF_WAIT`]. So a burst of events starts no polling.
+/// A brief wait adds one to the credit, and a long one takes one for each [`BRIEF_WAIT`]. So a
+/// burst of events starts no polling.
 pub(crate) const NEEDED_CREDIT: u8 = 8;
 pub(crate) const MAX_CREDIT: u8 = 2 * NEEDED_CREDIT;
 
-/// If polling ends this much too late, another thread has had the processor. A sleeping engine would have got it back sooner.
+/// If polling ends this much too late, another thread has had the processor. A sleeping engine
+/// would have got it back sooner.
 pub(crate) const POLLING_LATE: Duration = Duration::from_millis(1);
 
-/// After such a delay, polling has a break. The breaks grow while each one is followed by another delay within this time.
+/// After such a delay, polling has a break. The breaks grow while each one is followed by another
+/// delay within this time.
 pub(crate) const POLLING_PROBATION: Duration = Duration::from_millis(10);
 pub(crate) const MAX_POLLING_BREAK: Duration = Duration::from_millis(250);
 
@@ -46,32 +51,38 @@ pub(crate) const WRITE_RETRY_TICKS: u64 = 4;
 /// The number of ticks between two attempts to clean a log that needs it.
 pub(crate) const CLEAN_TICKS: u64 = 10;
 
-/// The number of ticks between two checks that the files of the log still exist, and that its disk works.
+/// The number of ticks between two checks that the files of the log still exist, and that its disk
+/// works.
 pub(crate) const LOG_CHECK_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// A write is an inline job up to this size, if the last one has taken at most this time.
 pub(crate) const INLINE_WRITE_BYTES: usize = 32 << 10;
 pub(crate) const INLINE_WRITE_TIME: Duration = Duration::from_millis(1);
 
-/// A disk can fill soon if it has less free space than this number of bytes, beside twice the limit of the log.
+/// A disk can fill soon if it has less free space than this number of bytes, beside twice the limit
+/// of the log.
 pub(crate) const LOW_SPACE_BYTES: u64 = 1 << 30;
 
 // The check of the stored files
 
-/// At a high rate, one job reads more than usual, but at most this number of bytes. `shutdown` waits for it.
+/// At a high rate, one job reads more than usual, but at most this number of bytes. `shutdown`
+/// waits for it.
 pub(crate) const MAX_SCRUB_BYTES: u64 = 16 << 20;
 
-/// A usual job opens at most this number of files, or looks at this number of groups without a snapshot.
+/// A usual job opens at most this number of files, or looks at this number of groups without a
+/// snapshot.
 pub(crate) const SCRUB_FILES: u64 = 16;
 pub(crate) const SCRUB_GROUPS: u64 = 2048;
 
 /// The check reads at most this number of bytes at once to learn to which group a snapshot belongs.
 pub(crate) const SCRUB_HEAD_BYTES: u64 = 1 << 20;
 
-/// A pass over all files takes at least the time of this number of usual jobs. Otherwise a few small files would be read all the time.
+/// A pass over all files takes at least the time of this number of usual jobs. Otherwise a few
+/// small files would be read all the time.
 pub(crate) const SCRUB_PASS_STEPS: u64 = 64;
 
-/// A file counts as damaged after this number of failed reads, with an election timeout between them.
+/// A file counts as damaged after this number of failed reads, with an election timeout between
+/// them.
 pub(crate) const SCRUB_ATTEMPTS: u8 = 3;
 
 /// The number of ticks between two checks of the damaged files.
@@ -85,7 +96,8 @@ pub(crate) const DAMAGED_COPY_TICKS: u64 = 10 * ELECTION_TICKS;
 /// The longest time between two ticks of the transport.
 pub(crate) const MAX_TRANSPORT_TICK: Duration = Duration::from_millis(100);
 
-/// With a long election timeout, the timeouts of connections and the pause of a backup grow up to this factor.
+/// With a long election timeout, the timeouts of connections and the pause of a backup grow up to
+/// this factor.
 pub(crate) const MAX_TIMEOUT_FACTOR: f64 = 2.0;
 /// The time between two checks whether the TLS files have changed.
 pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -96,7 +108,8 @@ pub(crate) const TRANSFER_BACKOFF: Duration = Duration::from_millis(500);
 /// The maximum number of addresses that a new host remembers of the hosts that connect to it.
 pub(crate) const MAX_CALLERS: usize = 16;
 
-/// A link on which nothing arrives for this time is closed. The first time applies to senders that test their idle channels.
+/// A link on which nothing arrives for this time is closed. The first time applies to senders that
+/// test their idle channels.
 pub(crate) const INBOUND_SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const UNTESTED_SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -121,10 +134,12 @@ pub(crate) const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 /// A channel counts as dead if its bytes are not confirmed within this time.
 pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A host of the first release confirms nothing. Its channel is replaced if nothing arrives from it for this time.
+/// A host of the first release confirms nothing. Its channel is replaced if nothing arrives from it
+/// for this time.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A channel to a host of the first release is replaced after this time, because it may be dead without any sign.
+/// A channel to a host of the first release is replaced after this time, because it may be dead
+/// without any sign.
 pub(crate) const UNCONFIRMED_LIFETIME: Duration = Duration::from_secs(10);
 
 /// A channel without frames is tested after this time.
@@ -133,7 +148,8 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The test of a path sends this number of bytes at once, which is more than a jumbo frame carries.
 pub(crate) const PADDING_BYTES: usize = 10 << 10;
 
-/// A call from a host of another cluster counts for this time. Such a host calls its members at least once in a second.
+/// A call from a host of another cluster counts for this time. Such a host calls its members at
+/// least once in a second.
 pub(crate) const FOREIGN_HOST_TIME: Duration = Duration::from_secs(5);
 
 /// A channel without frames is closed after this time.
@@ -149,16 +165,19 @@ pub(crate) const MAX_CONTROL_BYTES: usize = 2048;
 /// The minimum time between the end of a lookup and the next lookup of the same name.
 pub(crate) const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time for which an interrupted transfer keeps the file of its receiver, and the stream of its sender.
+/// The time for which an interrupted transfer keeps the file of its receiver, and the stream of its
+/// sender.
 pub(crate) const KEEP_PARTIAL_TIME: Duration = Duration::from_secs(60);
 
-/// The maximum number of snapshots that are sent at the same time. Further ones wait, unless these stand still at other hosts.
+/// The maximum number of snapshots that are sent at the same time. Further ones wait, unless these
+/// stand still at other hosts.
 pub(crate) const MAX_SENDING: usize = 4;
 
 /// A transfer fails if a receiver that confirms its progress sends nothing for this time.
 pub(crate) const TRANSFER_CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A transfer fails after this time without progress. It is long, because the receiver has to write to its disk.
+/// A transfer fails after this time without progress. It is long, because the receiver has to write
+/// to its disk.
 pub(crate) const TRANSFER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of a chunk of a snapshot on a connection, in bytes.
@@ -177,22 +196,26 @@ pub(crate) const GREETING_INTERVAL: Duration = Duration::from_millis(500);
 
 // State machines and consistency checks
 
-/// The default number of threads that apply entries at the same time. A machine with fewer processors has one for each processor.
+/// The default number of threads that apply entries at the same time. A machine with fewer
+/// processors has one for each processor.
 pub(crate) const MAX_APPLIERS: usize = 4;
 
-/// A thread that has had the same job for once or twice this time no longer counts, so another one takes its place.
+/// A thread that has had the same job for once or twice this time no longer counts, so another one
+/// takes its place.
 pub(crate) const LONG_JOB_PERIOD: Duration = Duration::from_millis(40);
 
-/// This number of calls of the user's code can hang without stopping other groups. It applies separately to applying and answering,
-/// opening, removing, and measuring sizes.
+/// This number of calls of the user's code can hang without stopping other groups. It applies
+/// separately to applying and answering, opening, removing, and measuring sizes.
 pub(crate) const MAX_HANGING_CALLS: usize = 64;
 
-/// A state machine in memory gets as many entries at once as it applies in about this time. Readers and callers then do not wait
-/// for all unapplied entries. A state machine on a disk gets all entries, because each transaction has a fixed cost.
+/// A state machine in memory gets as many entries at once as it applies in about this time. Readers
+/// and callers then do not wait for all unapplied entries. A state machine on a disk gets all
+/// entries, because each transaction has a fixed cost.
 pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
 
-/// For each such time that a task has taken, one more task has to be faster before a job runs inline. A single late task
-/// is often no fault of the state machine: a caller that it has woken can take its processor.
+/// For each such time that a task has taken, one more task has to be faster before a job runs
+/// inline. A single late task is often no fault of the state machine: a caller that it has woken
+/// can take its processor.
 pub(crate) const INLINE_APPLY_TIME: Duration = Duration::from_micros(200);
 pub(crate) const MAX_NEEDED_FAST_TASKS: u8 = 64;
 
@@ -200,20 +223,24 @@ pub(crate) const MAX_NEEDED_FAST_TASKS: u8 = 64;
 pub(crate) const BUSY_REPORT_TICKS: u64 = 5;
 pub(crate) const IDLE_REPORT_TICKS: u64 = ELECTION_TICKS;
 
-/// The number of ticks until the next digest report, after this many in a row have had no answer. Thousands of groups can wait for a host
-/// that is still opening them. Such a replica asks by itself as soon as it has results.
+/// The number of ticks until the next digest report, after this many in a row have had no answer.
+/// Thousands of groups can wait for a host that is still opening them. Such a replica asks by
+/// itself as soon as it has results.
 pub(crate) const UNANSWERED_TICKS: [u64; 4] = [0, 0, 8 * IDLE_REPORT_TICKS, 24 * IDLE_REPORT_TICKS];
 
-/// A group that was asleep has this number of ticks to settle its new results, before it sends digest reports.
+/// A group that was asleep has this number of ticks to settle its new results, before it sends
+/// digest reports.
 pub(crate) const SETTLING_TICKS: u64 = 10;
 
 /// A digest report and a clock are valid for this number of ticks.
 pub(crate) const FRESH_REPORT_TICKS: u64 = 3 * IDLE_REPORT_TICKS;
 
-/// For this number of ticks after its start, a host trusts its clock only if a majority of all members confirms it.
+/// For this number of ticks after its start, a host trusts its clock only if a majority of all
+/// members confirms it.
 pub(crate) const FIRST_CLOCKS_TICKS: u64 = 2 * ELECTION_TICKS;
 
-/// The time of a service is reported if it is ahead by this number of milliseconds more than correct clocks can explain.
+/// The time of a service is reported if it is ahead by this number of milliseconds more than
+/// correct clocks can explain.
 pub(crate) const AHEAD_MILLISECONDS: u64 = 5000;
 
 /// The limits of the items that wait for their comparison: bytes and ticks.
@@ -226,20 +253,24 @@ pub(crate) const OVERDUE_TICKS: u64 = 10 * ELECTION_TICKS;
 /// The number of commands for overdue timers that a leader adds at once.
 pub(crate) const MAX_TIMERS: u64 = 64;
 
-/// An upgrade counts as rolled back when no host has run the newer program for this number of ticks.
+/// An upgrade counts as rolled back when no host has run the newer program for this number of
+/// ticks.
 pub(crate) const ROLLBACK_TICKS: u64 = 600 * ELECTION_TICKS;
 
-/// The limit of the entries that services keep beside the log, as a multiple of the limit of the log.
+/// The limit of the entries that services keep beside the log, as a multiple of the limit of the
+/// log.
 pub(crate) const KEPT_LOGS: u64 = 16;
 
 /// A job makes at most this number of trial encodings.
 pub(crate) const MAX_TRIALS: usize = 256;
 
-/// The pause after such a job takes this many times as long as the job, but at least this number of ticks.
+/// The pause after such a job takes this many times as long as the job, but at least this number of
+/// ticks.
 pub(crate) const TRIAL_PAUSE_FACTOR: f64 = 100.0;
 pub(crate) const TRIAL_TICKS: u64 = ELECTION_TICKS / 2;
 
-/// The trial of a large state is a snapshot. Its pause takes this many times as long as the last one.
+/// The trial of a large state is a snapshot. Its pause takes this many times as long as the last
+/// one.
 pub(crate) const LARGE_TRIAL_FACTOR: u64 = 300;
 
 /// While the host applies more entries than this in a tick, the pause is longer.
@@ -260,10 +291,12 @@ pub(crate) const STUCK_TICKS: u64 = 2 * ELECTION_TICKS;
 /// The number of ticks between two checks that the snapshot files still exist.
 pub(crate) const SNAPSHOT_CHECK_TICKS: u64 = 5 * ELECTION_TICKS;
 
-/// The room that a probe leaves for each group, in bytes: for its votes, and for its values at the beginning of each new file.
+/// The room that a probe leaves for each group, in bytes: for its votes, and for its values at the
+/// beginning of each new file.
 pub(crate) const GROUP_BYTES: u64 = 512;
 
-/// One state is saved at a time. Saves that take longer than [`STUCK_TICKS`] do not count, up to this total number.
+/// One state is saved at a time. Saves that take longer than [`STUCK_TICKS`] do not count, up to
+/// this total number.
 pub(crate) const MAX_SAVES: usize = 4;
 
 /// Saves that hang do not count at all, up to this total number. Each of them occupies a thread.
@@ -275,13 +308,15 @@ pub(crate) const SAVE_PAUSE_FACTOR: f64 = 3.0;
 /// A slow state machine does not occupy the disk, so longer pauses would not help.
 pub(crate) const MAX_SAVE_PAUSE_TICKS: u32 = 2;
 
-/// Unless the user has set a limit, the log may be this many times as large as the snapshots that let it shrink.
+/// Unless the user has set a limit, the log may be this many times as large as the snapshots that
+/// let it shrink.
 pub(crate) const LOG_GROWTH: u64 = 5;
 
 /// The news that another replica is saving a large state is valid for this number of ticks.
 pub(crate) const SAVING_TICKS: u64 = 5;
 
-/// A large save waits for this number of ticks for each replica with a lower id, which may begin first, and at most for the second one.
+/// A large save waits for this number of ticks for each replica with a lower id, which may begin
+/// first, and at most for the second one.
 pub(crate) const SAVE_RANK_TICKS: u64 = 3;
 pub(crate) const MAX_SAVE_WAIT_TICKS: u64 = 120 * ELECTION_TICKS;
 
@@ -294,54 +329,67 @@ pub(crate) const APPLY_PERIOD: Duration = Duration::from_millis(16);
 /// A replica that must not lead repeats this to its leader after this number of ticks.
 pub(crate) const DECLINE_TICKS: u64 = 10;
 
-/// A woken group stops counting against the limit of concurrent wakes after this number of ticks, so that groups without a majority do not block the others.
+/// A woken group stops counting against the limit of concurrent wakes after this number of ticks,
+/// so that groups without a majority do not block the others.
 pub(crate) const TURN_TICKS: u64 = 10;
 
-/// The weight of an opening that reads or writes a state. All others have the weight 1, and share threads.
+/// The weight of an opening that reads or writes a state. All others have the weight 1, and share
+/// threads.
 pub(crate) const HEAVY_OPENING: usize = 64;
 
-/// A group can sleep this number of ticks after its last request. With less, a group that is busy in each tick would sleep between its requests.
+/// A group can sleep this number of ticks after its last request. With less, a group that is busy
+/// in each tick would sleep between its requests.
 pub(crate) const AWAKE_TICKS: u64 = 2;
 
-/// A group becomes idle after this number of ticks without requests and without messages other than heartbeats.
+/// A group becomes idle after this number of ticks without requests and without messages other than
+/// heartbeats.
 pub(crate) const IDLE_AFTER_TICKS: u64 = 60;
 
 /// The Raft node of an idle group gets only one of this number of ticks.
 pub(crate) const IDLE_TICK_DIVISOR: u64 = 10;
 
-/// A replica that wants to become a member repeatedly asks the leader for this. The leader forgets the replica when its last
-/// request is older than this number of ticks.
+/// A replica that wants to become a member repeatedly asks the leader for this. The leader forgets
+/// the replica when its last request is older than this number of ticks.
 pub(crate) const CANDIDATE_TICKS: u64 = 100;
 
-/// A replica has caught up if it lacks only entries that were committed within the last few ticks. This constant is the number of
-/// these ticks.
+/// A replica has caught up if it lacks only entries that were committed within the last few ticks.
+/// This constant is the number of these ticks.
 pub(crate) const CAUGHT_UP_TICKS: usize = 10;
 
-/// A leader assumes that a replica is running if a message from it has arrived within this number of ticks.
+/// A leader assumes that a replica is running if a message from it has arrived within this number
+/// of ticks.
 pub(crate) const RECENT_TICKS: u64 = 10;
-// A new leader counts all peers as heard at its election. That must have expired when it begins to judge them.
+// A new leader counts all peers as heard at its election. That must have expired when it begins to
+// judge them.
 const _: () = assert!(CAUGHT_UP_TICKS as u64 >= RECENT_TICKS);
 
-/// After a request from another host, the leader sends each new commit index immediately for this number of ticks. So the caller
-/// on that host gets its result without waiting for the next heartbeat.
+/// After a request from another host, the leader sends each new commit index immediately for this
+/// number of ticks. So the caller on that host gets its result without waiting for the next
+/// heartbeat.
 pub(crate) const REQUESTED_TICKS: u64 = 20;
 
-/// A report that a replica cannot lead is valid for this number of ticks. The replica repeats it earlier.
+/// A report that a replica cannot lead is valid for this number of ticks. The replica repeats it
+/// earlier.
 pub(crate) const INELIGIBLE_TICKS: u64 = 30;
 
-/// The number of ticks between two transfers to the wanted leader. That replica may be unable to keep the leadership.
+/// The number of ticks between two transfers to the wanted leader. That replica may be unable to
+/// keep the leadership.
 pub(crate) const TRANSFER_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// The maximum size of the commands of other hosts that wait for room in the log of the leader, in bytes.
+/// The maximum size of the commands of other hosts that wait for room in the log of the leader, in
+/// bytes.
 pub(crate) const MAX_FORWARDED_BYTES: usize = 64 << 20;
 
-/// One job evaluates at most this number of transactions, and begins no further one after this time. Commands wait meanwhile.
+/// One job evaluates at most this number of transactions, and begins no further one after this
+/// time. Commands wait meanwhile.
 pub(crate) const MAX_EVALUATIONS: usize = 256;
 pub(crate) const EVALUATION_TIME: Duration = Duration::from_millis(10);
-/// A longer evaluation fails before its leader counts as hanging. Otherwise each next leader would try it again.
+/// A longer evaluation fails before its leader counts as hanging. Otherwise each next leader would
+/// try it again.
 pub(crate) const MAX_EVALUATION_TICKS: u64 = HANGING_TICKS - ELECTION_TICKS;
 
-/// After a read, a leader with leases stays awake for this number of ticks, so that further reads can use the lease.
+/// After a read, a leader with leases stays awake for this number of ticks, so that further reads
+/// can use the lease.
 pub(crate) const LEASE_TICKS: u64 = 60;
 
 /// A leader sleeps without a replica that has not answered for this number of ticks.
@@ -350,13 +398,16 @@ pub(crate) const ABSENT_TICKS: u64 = 2 * RECENT_TICKS;
 /// A follower that is awake asks its leader for news after this number of ticks without any.
 pub(crate) const ASK_TICKS: u32 = 6;
 
-/// After this number of such ticks, it asks all hosts. It may know no leader or a former one, and may be unable to campaign.
+/// After this number of such ticks, it asks all hosts. It may know no leader or a former one, and
+/// may be unable to campaign.
 pub(crate) const SEARCH_TICKS: u32 = ELECTION_TICKS as u32;
 
-/// For this number of ticks, the sleep signals of a new leader can be from before its election. Its entries use another connection.
+/// For this number of ticks, the sleep signals of a new leader can be from before its election. Its
+/// entries use another connection.
 pub(crate) const OVERTAKEN_TICKS: u64 = 4;
 
-/// How often a chosen successor asks for votes again instead of supporting a rival. It may be unable to win.
+/// How often a chosen successor asks for votes again instead of supporting a rival. It may be
+/// unable to win.
 pub(crate) const PRECEDENCE: u8 = 3;
 
 /// The number of ticks before a state machine whose disk fails gets its task again.
@@ -365,17 +416,21 @@ pub(crate) const APPLY_RETRY_TICKS: u64 = 4;
 /// A state machine hangs if it finishes no task for this number of ticks.
 pub(crate) const HANGING_TICKS: u64 = 5 * ELECTION_TICKS;
 
-/// An opening or a restore can need long before and after it reads the state. It counts as broken only after this number of ticks.
+/// An opening or a restore can need long before and after it reads the state. It counts as broken
+/// only after this number of ticks.
 pub(crate) const LOADING_TICKS: u64 = 30 * ELECTION_TICKS;
 
-/// A follower counts as stalled while the refusals of its entries follow each other within this number of ticks.
+/// A follower counts as stalled while the refusals of its entries follow each other within this
+/// number of ticks.
 pub(crate) const REFUSAL_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// The longest pause before an unhealthy follower gets the same entries again, in ticks. The second one applies if it certainly drops them.
+/// The longest pause before an unhealthy follower gets the same entries again, in ticks. The second
+/// one applies if it certainly drops them.
 pub(crate) const MAX_RESEND_TICKS: u64 = REFUSAL_TICKS - ELECTION_TICKS;
 pub(crate) const FUTILE_RESEND_TICKS: u64 = 30 * ELECTION_TICKS;
 
-/// The next removal of a replica begins after this number of ticks, even if the last one has not ended.
+/// The next removal of a replica begins after this number of ticks, even if the last one has not
+/// ended.
 pub(crate) const REMOVAL_TICKS: u64 = ELECTION_TICKS;
 
 /// After this number of failed attempts to save its state, a replica passes its leadership on.
@@ -387,10 +442,11 @@ pub(crate) const WOKEN_TICKS: u64 = 4;
 /// The leader stops keeping entries for a replica that makes no progress for this number of ticks.
 pub(crate) const RETENTION_TICKS: u64 = 30 * ELECTION_TICKS;
 
-/// If the oldest write has no result after this number of ticks, the host sends all unfinished writes again.
+/// If the oldest write has no result after this number of ticks, the host sends all unfinished
+/// writes again.
 ///
-/// This time doubles after each attempt. Otherwise the log of a group without a majority would fill with copies of the same
-/// writes.
+/// This time doubles after each attempt. Otherwise the log of a group without a majority would fill
+/// with copies of the same writes.
 pub(crate) const FIRST_RETRY_TIMEOUT_TICKS: u64 = 50;
 pub(crate) const MAX_RETRY_TIMEOUT_TICKS: u64 = 50 << 6;
 
@@ -402,10 +458,12 @@ pub(crate) const GREETING_TICKS: u64 = 100;
 /// A host reports a problem if it is not a member of a cluster after this number of ticks.
 pub(crate) const JOINING_TICKS: u64 = 5 * ELECTION_TICKS;
 
-/// While a host belongs to no cluster, or one of its groups has no leader, it greets the other hosts after this number of ticks.
+/// While a host belongs to no cluster, or one of its groups has no leader, it greets the other
+/// hosts after this number of ticks.
 pub(crate) const GREET_TICKS: u64 = 4;
 
-/// The number of ticks between two keepalive messages of a host with only the first group, which never becomes idle.
+/// The number of ticks between two keepalive messages of a host with only the first group, which
+/// never becomes idle.
 pub(crate) const SINGLE_GROUP_KEEPALIVE_TICKS: u64 = 10;
 
 /// The same with placement, whose clusters have more hosts.
@@ -423,14 +481,15 @@ pub(crate) const MAX_OWN_REQUESTS: usize = 1024;
 /// The number of results of such requests that may stay in the state, and so in each transaction.
 pub(crate) const FEW_RESULTS: usize = 8;
 
-/// A call on a removed host ends with an error if it has no news of a group for this number of ticks.
+/// A call on a removed host ends with an error if it has no news of a group for this number of
+/// ticks.
 pub(crate) const NO_NEWS_TICKS: u64 = 5 * ELECTION_TICKS;
 
 /// The maximum number of problems of single groups in a status.
 pub(crate) const MAX_GROUP_PROBLEMS: usize = 64;
 
-/// A host may have failed if no message from it has arrived for this number of ticks. A host with several groups sends a
-/// keepalive message every [`ALIVE_TICKS`](crate::membership::ALIVE_TICKS).
+/// A host may have failed if no message from it has arrived for this number of ticks. A host with
+/// several groups sends a keepalive message every [`ALIVE_TICKS`](crate::membership::ALIVE_TICKS).
 pub(crate) const SILENCE_TICKS: u64 = 7;
 
 // Placement
@@ -438,17 +497,21 @@ pub(crate) const SILENCE_TICKS: u64 = 7;
 /// The number of ticks between two checks of the hosts, and between two plans for a small catalog.
 pub(crate) const PLAN_TICKS: u64 = 2;
 
-/// Balancing waits for this number of ticks after a host has come or gone, because further ones often follow.
+/// Balancing waits for this number of ticks after a host has come or gone, because further ones
+/// often follow.
 pub(crate) const BALANCE_DELAY_TICKS: u64 = 2 * ELECTION_TICKS;
 
-/// The number of groups without a majority that a status names. The same for groups that lack replicas.
+/// The number of groups without a majority that a status names. The same for groups that lack
+/// replicas.
 pub(crate) const MAX_NAMED: usize = 16;
 
-/// A host is ineligible after more than this number of restarts in a row, until it has run for this number of ticks.
+/// A host is ineligible after more than this number of restarts in a row, until it has run for this
+/// number of ticks.
 pub(crate) const MAX_RESTARTS: u32 = 3;
 pub(crate) const STABLE_RUN_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// The backoff before a group returns to a host doubles with each failure there, up to this number of times.
+/// The backoff before a group returns to a host doubles with each failure there, up to this number
+/// of times.
 pub(crate) const MAX_BACKOFF_DOUBLINGS: u32 = 4;
 
 /// A status report waits for this number of ticks for the size of one state.
@@ -457,7 +520,8 @@ pub(crate) const MEASURE_TICKS: u64 = ELECTION_TICKS / 2;
 /// The number of ticks between two measurements of the free space.
 pub(crate) const SPACE_TICKS: u64 = 2 * ELECTION_TICKS;
 
-/// By default, a disk is nearly full with less than a tenth of its size, but never with more than this number of free bytes.
+/// By default, a disk is nearly full with less than a tenth of its size, but never with more than
+/// this number of free bytes.
 pub(crate) const MAX_DEFAULT_FREE_BYTES: u64 = 10 << 30;
 
 /// The number of leaders that one plan changes for each allowed move. A transfer copies no data.
@@ -475,12 +539,14 @@ pub(crate) const LOAD_PRECISION: u64 = 5;
 pub(crate) const SIZE_MARGIN: i64 = 10;
 pub(crate) const LOAD_MARGIN: i64 = 5;
 
-/// Numbers of periods of the meter: those in a mean, those until a load counts, and those until it has ended.
+/// Numbers of periods of the meter: those in a mean, those until a load counts, and those until it
+/// has ended.
 pub(crate) const MEAN_PERIODS: u32 = 32;
 pub(crate) const WARM_PERIODS: u32 = 2;
 pub(crate) const QUIET_PERIODS: u32 = 12;
 
-/// Uneven sizes or loads cause moves after this number of periods. All hosts have reported the same event by then.
+/// Uneven sizes or loads cause moves after this number of periods. All hosts have reported the same
+/// event by then.
 pub(crate) const UNEVEN_PERIODS: u64 = 3;
 
 /// The number of weights in one command of the catalog.
@@ -489,11 +555,12 @@ pub(crate) const MAX_WEIGHTS: usize = 1024;
 /// The longest pause before a replica that has failed is opened again, in ticks.
 pub(crate) const MAX_REOPEN_TICKS: u64 = 10 * ELECTION_TICKS;
 
-/// The leader of a frozen parent waits for this number of ticks for the child, after its own copy is complete. A host that lacks
-/// the child keeps the old state of the parent for the same time.
+/// The leader of a frozen parent waits for this number of ticks for the child, after its own copy
+/// is complete. A host that lacks the child keeps the old state of the parent for the same time.
 pub(crate) const SPLIT_TICKS: u64 = 10 * ELECTION_TICKS;
 
-/// A restore waits for this number of ticks for the version of its kind. In a new cluster, the version rises within a few ticks.
+/// A restore waits for this number of ticks for the version of its kind. In a new cluster, the
+/// version rises within a few ticks.
 pub(crate) const VERSION_WAIT_TICKS: u64 = 5 * ELECTION_TICKS;
 
 /// A route without calls remembers its leader for at least this number of ticks.
@@ -505,13 +572,15 @@ pub(crate) const CALL_WAITING_TICKS: u64 = 2 * ELECTION_TICKS;
 /// The longest time for which a leader may leave routed calls unanswered, in ticks.
 pub(crate) const MAX_ROUTE_TIMEOUT_TICKS: u64 = 400;
 
-/// The longest pause between two searches for the leader, in ticks. A replica also reports by itself when it is elected.
+/// The longest pause between two searches for the leader, in ticks. A replica also reports by
+/// itself when it is elected.
 pub(crate) const MAX_SEARCH_PAUSE: u64 = ELECTION_TICKS;
 
 /// The calls for a silent host go through the same other host for this number of ticks.
 pub(crate) const RELAY_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// A replica forgets a calling host or a copy after this number of ticks without a call. This is longer than the timeout of a route.
+/// A replica forgets a calling host or a copy after this number of ticks without a call. This is
+/// longer than the timeout of a route.
 pub(crate) const CLIENT_IDLE_TICKS: u64 = 30 * ELECTION_TICKS;
 
 /// A route renews its long polls after this number of ticks. This wakes no group.
@@ -523,7 +592,8 @@ pub(crate) const SCATTER_GATHER_TICKS: u64 = 2 * ELECTION_TICKS;
 /// Within this time, the leader of the catalog asks the hosts of a retirement, and commits its end.
 pub(crate) const RETIREMENT_TICKS: u64 = SCATTER_GATHER_TICKS + ELECTION_TICKS;
 
-/// A host stores the last writes of the others at least this often, so that it knows an old copy after its own restart.
+/// A host stores the last writes of the others at least this often, so that it knows an old copy
+/// after its own restart.
 pub(crate) const STARTS_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// If a position has more bytes of results for one host, that host is asked to release them.
@@ -537,9 +607,11 @@ pub(crate) const PROBE_TICKS: u64 = 10;
 /// A partial partition is forgotten after this number of ticks without a sign of it.
 pub(crate) const PARTITION_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// A removal is taken back when a group has needed its member for this number of election timeouts in a row.
+/// A removal is taken back when a group has needed its member for this number of election timeouts
+/// in a row.
 pub(crate) const NEEDED_PERIODS: u8 = 10;
-/// After this number of terms in a row without a write, a starting host does not campaign before its timeout.
+/// After this number of terms in a row without a write, a starting host does not campaign before
+/// its timeout.
 pub(crate) const TERMS_WITHOUT_WRITES: u64 = 8;
 /// Working voters are exchanged only after the members have been complete for this number of ticks.
 pub(crate) const VOTER_SWAP_DELAY_TICKS: u64 = 3 * ELECTION_TICKS;
@@ -547,17 +619,20 @@ pub(crate) const VOTER_SWAP_DELAY_TICKS: u64 = 3 * ELECTION_TICKS;
 /// A new host shows the advice of a member for this number of ticks.
 pub(crate) const ADVICE_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// A readiness probe gives up after this number of ticks. This is enough for the failover of a group.
+/// A readiness probe gives up after this number of ticks. This is enough for the failover of a
+/// group.
 pub(crate) const SERVING_TICKS: u64 = 2 * ELECTION_TICKS;
 
-/// While no group has answered, a readiness probe calls further ones: after this number of ticks, and this number of each sort.
+/// While no group has answered, a readiness probe calls further ones: after this number of ticks,
+/// and this number of each sort.
 pub(crate) const SAMPLE_TICKS: u64 = 5;
 pub(crate) const MAX_SAMPLED: usize = 8;
 
 /// A wait for all groups of a host looks at this number of groups in each tick. So does the router.
 pub(crate) const MAX_INSPECTED: usize = 1024;
 
-/// The number of groups that `verify_all` compares at the same time. Each one keeps a snapshot in memory.
+/// The number of groups that `verify_all` compares at the same time. Each one keeps a snapshot in
+/// memory.
 pub(crate) const MAX_VERIFYING: usize = 32;
 
 /// The length of the text with which a replica tells the others why it cannot read its data.
@@ -571,9 +646,11 @@ pub(crate) const VERIFY_TIMEOUT_TICKS: u64 = 5 * ELECTION_TICKS;
 /// The link of a request ends if nothing moves on it for this time.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The link of a backup stays open for this time after a reply. A new one would cost up to three more round trips.
+/// The link of a backup stays open for this time after a reply. A new one would cost up to three
+/// more round trips.
 pub(crate) const SPARE_LINK_TIME: Duration = Duration::from_secs(4);
-/// A request fails if it has waited for the log, or for a group that is being opened, for this number of ticks.
+/// A request fails if it has waited for the log, or for a group that is being opened, for this
+/// number of ticks.
 pub(crate) const REQUEST_TICKS: u64 = 10 * ELECTION_TICKS;
 
 /// A replica reports a problem if a recovery has kept it frozen for this number of ticks.
@@ -581,13 +658,15 @@ pub(crate) const RECOVERY_FREEZE_TICKS: u64 = 5 * ELECTION_TICKS;
 
 // Backups of the cluster
 
-/// Writes wait at most for this time, and until the next tick, while a backup chooses its consistent cut.
+/// Writes wait at most for this time, and until the next tick, while a backup chooses its
+/// consistent cut.
 pub(crate) const MAX_WRITE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The number of groups in one request.
 pub(crate) const BACKUP_BATCH: usize = 1024;
 
-/// After this number of bytes, a backup fetches the new entries of the groups that it has copied. A log is usually four times as large.
+/// After this number of bytes, a backup fetches the new entries of the groups that it has copied. A
+/// log is usually four times as large.
 pub(crate) const BACKUP_CATCH_UP_BYTES: u64 = 64 << 20;
 
 /// The pause before the next attempt, and the number of consistent cuts that may fail.
@@ -597,11 +676,13 @@ pub(crate) const MAX_CONSISTENT_CUTS: usize = 50;
 /// After this number of attempts to copy its state, a group counts as unavailable.
 pub(crate) const MAX_COPIES: usize = 20;
 
-/// A backup waits for unavailable groups for the first number of ticks. Once it has copied data, it waits for the second one.
+/// A backup waits for unavailable groups for the first number of ticks. Once it has copied data, it
+/// waits for the second one.
 pub(crate) const BACKUP_START_TIMEOUT_TICKS: u64 = 5 * ELECTION_TICKS;
 pub(crate) const BACKUP_TICKS: u64 = 60 * ELECTION_TICKS;
 
-/// A backup waits for running splits for this number of ticks. New splits wait for backups at most as long.
+/// A backup waits for running splits for this number of ticks. New splits wait for backups at most
+/// as long.
 pub(crate) const BACKUP_SPLIT_TICKS: u64 = 600 * ELECTION_TICKS;
 
 /// New splits stop waiting for a backup that has not renewed its request for this number of ticks.
@@ -610,13 +691,16 @@ pub(crate) const SPLIT_DELAY_TICKS: u64 = 10 * ELECTION_TICKS;
 /// A restore begins a further group while fewer groups and bytes than this are on their way.
 pub(crate) const RESTORED_GROUPS: usize = 64;
 pub(crate) const RESTORED_BYTES: u64 = 256 << 20;
-/// One command of the catalog reserves about this number of bytes, which is enough for 100,000 usual names.
+/// One command of the catalog reserves about this number of bytes, which is enough for 100,000
+/// usual names.
 pub(crate) const RESERVED_BYTES: usize = 12 << 20;
-/// When a majority has joined, the restore of a cluster waits this long for the other hosts, so that the groups spread over all.
-/// At its end, a restore waits as long for hosts that have become silent.
+/// When a majority has joined, the restore of a cluster waits this long for the other hosts, so
+/// that the groups spread over all. At its end, a restore waits as long for hosts that have become
+/// silent.
 pub(crate) const RESTORE_TIMEOUT_TICKS: u64 = 10 * ELECTION_TICKS;
 
-/// A host logs a pause of its process, a write to its disk, and a delay on an empty link from these times on.
+/// A host logs a pause of its process, a write to its disk, and a delay on an empty link from these
+/// times on.
 pub(crate) const LOGGED_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) const LOGGED_WRITE: Duration = Duration::from_millis(250);
 pub(crate) const LOGGED_DELAY: Duration = Duration::from_millis(150);

@@ -1,7 +1,7 @@
 //! The client: typed calls to a cluster of which it is no member.
 //!
-//! `connection` sends one request to one host. This module chooses the host, and repeats the request. `leaders` knows the best
-//! host for each group. `watch` follows a query.
+//! `connection` sends one request to one host. This module chooses the host, and repeats the
+//! request. `leaders` knows the best host for each group. `watch` follows a query.
 
 pub(crate) mod connection;
 mod leaders;
@@ -30,10 +30,12 @@ use crate::protocol::{AGE, HOST_ID, KEY, LEADER, MESSAGE_PACK, to_message_pack};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// The value of `Retry-After`. The client waits up to twice as long, so that its calls do not return together.
+/// The value of `Retry-After`. The client waits up to twice as long, so that its calls do not
+/// return together.
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(1);
 
-/// A client of a cluster. It changes to another host by itself, and its clones share their connections. It needs the runtime of Tokio.
+/// A client of a cluster. It changes to another host by itself, and its clones share their
+/// connections. It needs the runtime of Tokio.
 #[derive(Clone)]
 pub struct Client(Arc<Shared>);
 
@@ -72,7 +74,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Accepts only the certificates that the authority in this PEM file has signed. Default: the authorities of the system.
+    /// Accepts only the certificates that the authority in this PEM file has signed. Default: the
+    /// authorities of the system.
     pub fn authority(mut self, file: impl Into<PathBuf>) -> Self {
         self.authority = Some(file.into());
         self
@@ -177,8 +180,8 @@ impl Client {
         Ok(())
     }
 
-    /// Makes attempts on one host after the other, while they are unavailable. `attempt` gets the position of the host, and whether an
-    /// earlier attempt may have been applied.
+    /// Makes attempts on one host after the other, while they are unavailable. `attempt` gets the
+    /// position of the host, and whether an earlier attempt may have been applied.
     async fn persist<T, F: Future<Output = Result<T, Error>>>(
         &self,
         group: &str,
@@ -237,7 +240,8 @@ impl Client {
     }
 }
 
-/// Leaves the host of an attempt that is dropped. Callers with their own short timeout would otherwise stay with a host that hangs.
+/// Leaves the host of an attempt that is dropped. Callers with their own short timeout would
+/// otherwise stay with a host that hangs.
 struct Doubt<'a>(&'a Client, Option<usize>);
 
 impl Drop for Doubt<'_> {
@@ -302,9 +306,9 @@ impl<S> RemoteGroup<S> {
 impl<S: Service> RemoteGroup<S> {
     /// Applies a command once, and returns its reply.
     ///
-    /// After a failure of a host or of a connection, the call repeats the command under the same random key. It stops if the group may have
-    /// forgotten that key. If you drop the future, the command may still be applied later. To repeat it then, use
-    /// [`call_once`](Self::call_once).
+    /// After a failure of a host or of a connection, the call repeats the command under the same
+    /// random key. It stops if the group may have forgotten that key. If you drop the future, the
+    /// command may still be applied later. To repeat it then, use [`call_once`](Self::call_once).
     ///
     /// # Errors
     ///
@@ -314,8 +318,9 @@ impl<S: Service> RemoteGroup<S> {
             .await
     }
 
-    /// Like [`call`](Self::call), with your own key of visible ASCII characters. Later calls with this key return the first reply, while the
-    /// group [keeps](almadia_host::HostBuilder::keep_keys) it.
+    /// Like [`call`](Self::call), with your own key of visible ASCII characters. Later calls with
+    /// this key return the first reply, while the group
+    /// [keeps](almadia_host::HostBuilder::keep_keys) it.
     ///
     /// # Errors
     ///
@@ -353,7 +358,8 @@ impl<S: Service> RemoteGroup<S> {
 }
 
 impl<S: Placeable> RemoteGroup<S> {
-    /// Returns the answer to a query. The state contains every command whose call had returned before this one began.
+    /// Returns the answer to a query. The state contains every command whose call had returned
+    /// before this one began.
     ///
     /// # Errors
     ///

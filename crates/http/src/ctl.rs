@@ -1,7 +1,7 @@
 //! The program `almadiactl`. **This module is not part of the API.**
 //!
-//! `arguments` defines the commands. This module turns each one into requests, which a `session` sends. `backups` has the commands with
-//! files, and `terminal` talks to the operator.
+//! `arguments` defines the commands. This module turns each one into requests, which a `session`
+//! sends. `backups` has the commands with files, and `terminal` talks to the operator.
 
 mod arguments;
 mod backups;
@@ -177,7 +177,8 @@ async fn member(session: &Session, command: MemberCommand) -> Result<Reply, Erro
     session.on_any(&post(path, body)).await
 }
 
-/// Names the hosts in a report that have one of these replicas, and would not learn of its deletion.
+/// Names the hosts in a report that have one of these replicas, and would not learn of its
+/// deletion.
 fn warning_about_silent(hosts: &serde_json::Value, replicas: &serde_json::Value) -> String {
     let silent = hosts
         .as_array()

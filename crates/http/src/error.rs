@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// Why a request has failed, or why a server or a client cannot start.
 ///
-/// On the wire, this is a problem of RFC 9457 with the further fields `kind` and `may_be_applied`. A command that was shed also has
-/// `is_overloaded`.
+/// On the wire, this is a problem of RFC 9457 with the further fields `kind` and `may_be_applied`.
+/// A command that was shed also has `is_overloaded`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Error {
     kind: ErrorKind,
@@ -26,7 +26,8 @@ pub enum ErrorKind {
     Invalid,
     /// The token is missing or wrong. Status 401.
     Unauthorized,
-    /// The program refuses this command or route, or the request comes from another site. Status 403.
+    /// The program refuses this command or route, or the request comes from another site.
+    /// Status 403.
     Forbidden,
     /// There is no such group or route. Status 404.
     NotFound,

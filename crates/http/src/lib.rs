@@ -4,6 +4,8 @@
     doc = "An HTTP API, a client and an operator's tool for any service on almadia-host."
 )]
 
+#[cfg(any(feature = "server", feature = "cli"))]
+mod chunks;
 #[cfg(feature = "client")]
 mod client;
 #[cfg(feature = "cli")]
@@ -15,8 +17,6 @@ mod error;
 mod files;
 #[cfg(feature = "metrics")]
 mod metrics;
-#[cfg(any(feature = "server", feature = "cli"))]
-mod pieces;
 #[cfg(any(feature = "server", feature = "client"))]
 mod protocol;
 #[cfg(feature = "server")]
@@ -39,6 +39,7 @@ pub use self::server::{Access, Api, Attempt, Limits, Operation, ServerConfig, Se
 #[doc(hidden)]
 pub use self::stderr::LogWriter;
 
-/// The script that draws the groups on their hosts, for the page of the example database. This is not part of the API.
+/// The script that draws the groups on their hosts, for the page of the example database. This is
+/// not part of the API.
 #[doc(hidden)]
 pub const MAP_SCRIPT: &str = include_str!("map.js");

@@ -1,4 +1,5 @@
-//! Collects the measurements of a process for Prometheus, under the names that `almadia-host` gives them.
+//! Collects the measurements of a process for Prometheus, under the names that `almadia-host` gives
+//! them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,7 +25,8 @@ const BUCKETS: [f64; 17] = [
     10.0, 30.0, 120.0,
 ];
 
-/// A recorder for the crate `metrics`, and a collector for the crate `prometheus-client`. Its clones share their measurements.
+/// A recorder for the crate `metrics`, and a collector for the crate `prometheus-client`. Its
+/// clones share their measurements.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
     counters: Table<Counter>,
@@ -34,7 +36,8 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Returns the recorder of this process. The first call installs it. Returns `None` if the process has another one.
+    /// Returns the recorder of this process. The first call installs it. Returns `None` if the
+    /// process has another one.
     pub fn global() -> Option<&'static Self> {
         static GLOBAL: OnceLock<Option<Metrics>> = OnceLock::new();
         let install = || {

@@ -2,15 +2,20 @@
 //!
 //! The way of a request:
 //!
-//! 1. `listener` accepts its connection, within the `budget`. `connection` serves it over a `socket`, for the times that its `seat` allows.
-//! 2. `gate` checks its origin and its token with `access`, for the role that `routes` names. That table becomes the `router` and the `openapi` document.
-//!    For a group, it asks the function of the user (`tenants`).
-//! 3. `calls`, `watches` or `admin` receives the `body`. `format` decodes it, with the checks in `depth` and `unchanged`.
+//! 1. `listener` accepts its connection, within the `budget`. `connection` serves it over a
+//!    `socket`, for the times that its `seat` allows.
+//! 2. `gate` checks its origin and its token with `access`, for the role that `routes` names. That
+//!    table becomes the `router` and the `openapi` document. For a group, it asks the function of
+//!    the user (`tenants`).
+//! 3. `calls`, `watches` or `admin` receives the `body`. `format` decodes it, with the checks in
+//!    `depth` and `unchanged`.
 //! 4. `services` finds the group, and hides its type. Queries wait for their `turns`.
-//! 5. `failure` turns an error of the host into a response, and `refusal` counts those of the server.
+//! 5. `failure` turns an error of the host into a response, and `refusal` counts those of the
+//!    server.
 //!
-//! `monitoring` has the routes for probes and for people, and `own` guards those of the user. `settings` and `config` describe a process,
-//! `credentials` renews its tokens and its certificate, and `stopping` ends it.
+//! `monitoring` has the routes for probes and for people, and `own` guards those of the user.
+//! `settings` and `config` describe a process, `credentials` renews its tokens and its certificate,
+//! and `stopping` ends it.
 
 mod access;
 mod admin;
@@ -107,7 +112,8 @@ impl<M: Machine> Api<M> {
         }
     }
 
-    /// Lets callers reach the placed groups of a [kind](almadia_host::HostBuilder::kind), under their names.
+    /// Lets callers reach the placed groups of a [kind](almadia_host::HostBuilder::kind), under
+    /// their names.
     pub fn kind<S>(self, kind: impl Into<String>) -> Self
     where
         S: Service + Placeable<Question: Send, Answer: Send>,
@@ -115,8 +121,8 @@ impl<M: Machine> Api<M> {
         self.kind_with::<S>(kind, |_| true)
     }
 
-    /// Like [`kind`](Self::kind), but refuses each command for which `is_public` returns false. Use this for the commands of timers and
-    /// of effects.
+    /// Like [`kind`](Self::kind), but refuses each command for which `is_public` returns false. Use
+    /// this for the commands of timers and of effects.
     pub fn kind_with<S>(
         mut self,
         kind: impl Into<String>,
@@ -129,7 +135,8 @@ impl<M: Machine> Api<M> {
         self
     }
 
-    /// Lets callers reach a service that is not placed, under this name. It hides a placed group with the same name.
+    /// Lets callers reach a service that is not placed, under this name. It hides a placed group
+    /// with the same name.
     pub fn service<S>(self, name: impl Into<String>, service: &ServiceHandle<S>) -> Self
     where
         S: Service + Placeable<Question: Send, Answer: Send>,
@@ -137,7 +144,8 @@ impl<M: Machine> Api<M> {
         self.service_with(name, service, |_| true)
     }
 
-    /// Like [`service`](Self::service), but refuses each command for which `is_public` returns false.
+    /// Like [`service`](Self::service), but refuses each command for which `is_public` returns
+    /// false.
     pub fn service_with<S>(
         mut self,
         name: impl Into<String>,
@@ -151,9 +159,11 @@ impl<M: Machine> Api<M> {
         self
     }
 
-    /// Adds the commands, replies, queries and answers of a service to the OpenAPI document. Call this for each service of the API.
+    /// Adds the commands, replies, queries and answers of a service to the OpenAPI document. Call
+    /// this for each service of the API.
     ///
-    /// This needs the feature `schemars`. Hide the commands that callers may not send with `#[schemars(skip)]`.
+    /// This needs the feature `schemars`. Hide the commands that callers may not send with
+    /// `#[schemars(skip)]`.
     #[cfg(feature = "schemars")]
     pub fn describe<S>(mut self) -> Self
     where
@@ -164,11 +174,13 @@ impl<M: Machine> Api<M> {
         self
     }
 
-    /// Lets `decide` choose which requests reach a group. By default, each token of a caller opens all groups, and no other token does.
+    /// Lets `decide` choose which requests reach a group. By default, each token of a caller opens
+    /// all groups, and no other token does.
     ///
-    /// The function sees each [`Operation`] before its body, and a watch again before each further answer. It never sees
-    /// the token of an operator or of a monitor. After `false`, the status is 401 without a token, and 403 with one. An error becomes the
-    /// response, so `?` turns a failed query of another group into 503.
+    /// The function sees each [`Operation`] before its body, and a watch again before each further
+    /// answer. It never sees the token of an operator or of a monitor. After `false`, the status is
+    /// 401 without a token, and 403 with one. An error becomes the response, so `?` turns a failed
+    /// query of another group into 503.
     ///
     /// ```no_run
     /// # fn with(api: almadia_http::Api<()>) -> almadia_http::Api<()> {
@@ -184,42 +196,50 @@ impl<M: Machine> Api<M> {
         self
     }
 
-    /// Lets callers create groups of a [kind](Self::kind) with `PUT /groups/{name}`. Use [`authorize`](Self::authorize) to choose which ones.
+    /// Lets callers create groups of a [kind](Self::kind) with `PUT /groups/{name}`. Use
+    /// [`authorize`](Self::authorize) to choose which ones.
     pub fn creatable(mut self, kind: impl Into<String>, policy: Policy) -> Self {
         self.services.creatable.push((kind.into(), policy));
         self
     }
 
-    /// Adds your own routes, which have the TLS and the limits of the server. A stop waits for them.
+    /// Adds your own routes, which have the TLS and the limits of the server. A stop waits for
+    /// them.
     ///
-    /// They need the token of a caller, unless [`authorize`](Self::authorize) decides. It takes the parameter `{name}` as the group.
+    /// They need the token of a caller, unless [`authorize`](Self::authorize) decides. It takes the
+    /// parameter `{name}` as the group.
     ///
-    /// A handler can return an [`Error`], and can extract `ConnectInfo<SocketAddr>`. The fallback of your router is not used. As in axum,
-    /// serving panics if two routes have the same path and method.
+    /// A handler can return an [`Error`], and can extract `ConnectInfo<SocketAddr>`. The fallback
+    /// of your router is not used. As in axum, serving panics if two routes have the same path and
+    /// method.
     pub fn routes(mut self, routes: Router) -> Self {
         self.own.push((routes, Role::Tenant));
         self
     }
 
-    /// Like [`routes`](Self::routes), but the routes need no token. Use this for a sign-up, or for routes that check their own credentials.
+    /// Like [`routes`](Self::routes), but the routes need no token. Use this for a sign-up, or for
+    /// routes that check their own credentials.
     pub fn open_routes(mut self, routes: Router) -> Self {
         self.own.push((routes, Role::Open));
         self
     }
 
-    /// Lets `change` add layers around all routes, as in `wrap(|it| it.layer(layer))`. They run before the checks of tokens and of bodies.
+    /// Lets `change` add layers around all routes, as in `wrap(|it| it.layer(layer))`. They run
+    /// before the checks of tokens and of bodies.
     pub fn wrap(mut self, change: impl FnOnce(Router) -> Router + Send + Sync + 'static) -> Self {
         self.wrappers.push(Box::new(change));
         self
     }
 
-    /// Adds the routes for operators, their page, and the metrics. Installs the [recorder](Metrics::global) if the process has none.
+    /// Adds the routes for operators, their page, and the metrics. Installs the
+    /// [recorder](Metrics::global) if the process has none.
     pub fn admin(self) -> Self {
         self.admin_with(|_| Ok(()))
     }
 
-    /// Like [`admin`](Self::admin), but passes the `operationId` of each request of an operator to `check`. An error refuses the request
-    /// with its text. Use this for the procedures that your program carries out in its own way.
+    /// Like [`admin`](Self::admin), but passes the `operationId` of each request of an operator to
+    /// `check`. An error refuses the request with its text. Use this for the procedures that your
+    /// program carries out in its own way.
     pub fn admin_with(
         mut self,
         check: impl Fn(&str) -> Result<(), String> + Send + Sync + 'static,
@@ -231,7 +251,8 @@ impl<M: Machine> Api<M> {
         self
     }
 
-    /// Returns the routes for your own server. That server has to provide TLS, and to limit its connections.
+    /// Returns the routes for your own server. That server has to provide TLS, and to limit its
+    /// connections.
     pub fn router(self, access: Access, limits: Limits) -> Router {
         let limits = Limits {
             watches: limits.watches,
@@ -264,13 +285,15 @@ impl<M: Machine> Api<M> {
 
     /// Serves the routes until the host stops.
     ///
-    /// At SIGTERM, the host stops being ready, and serves for [`stop_delay`](ServerConfig::stop_delay). Then it finishes its calls, hands over
-    /// its groups, and stops. With the default settings, this takes at most 27 seconds. SIGINT omits the delay.
+    /// At SIGTERM, the host stops being ready, and serves for
+    /// [`stop_delay`](ServerConfig::stop_delay). Then it finishes its calls, hands over its groups,
+    /// and stops. With the default settings, this takes at most 27 seconds. SIGINT omits the delay.
     ///
     /// # Errors
     ///
-    /// If a setting or a file cannot be used, or if the host has failed. Also if other machines can reach the address, and TLS or tokens are
-    /// missing without [`insecure`](ServerConfig::insecure).
+    /// If a setting or a file cannot be used, or if the host has failed. Also if other machines can
+    /// reach the address, and TLS or tokens are missing without
+    /// [`insecure`](ServerConfig::insecure).
     pub async fn serve(self, config: ServerConfig) -> Result<(), Error> {
         let (signals, host) = (Signals::new()?, self.host.clone());
         let end = |gate: Arc<Gate>| async move {
@@ -283,7 +306,8 @@ impl<M: Machine> Api<M> {
         self.run(config, end).await?
     }
 
-    /// Serves the routes until `end` completes, and returns its result. This handles no signals, and does not stop the host.
+    /// Serves the routes until `end` completes, and returns its result. This handles no signals,
+    /// and does not stop the host.
     ///
     /// # Errors
     ///

@@ -1,7 +1,8 @@
 //! A writer of log messages that never lets a blocked standard error output stop a host.
 //!
-//! A thread writes the messages. A caller waits briefly for its own one, because the process can end next. These waits take at most
-//! a tenth of each second. The writers of `tracing-appender` would need a guard in `main` instead.
+//! A thread writes the messages. A caller waits briefly for its own one, because the process can
+//! end next. These waits take at most a tenth of each second. The writers of `tracing-appender`
+//! would need a guard in `main` instead.
 
 use std::io::{self, Write};
 use std::sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -87,7 +88,8 @@ impl Shared {
     }
 }
 
-/// Takes one message with each write. The example database uses it too. This is not part of the API.
+/// Takes one message with each write. The example database uses it too. This is not part of the
+/// API.
 #[derive(Debug)]
 pub struct LogWriter;
 

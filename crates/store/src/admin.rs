@@ -1,6 +1,7 @@
 //! The routes of `almadia-http` for operators, so that `almadiactl` works with a node.
 //!
-//! Owns the choice of these routes. The host does not know the ranges of the regions, so it alone must not create, delete or recover them.
+//! Owns the choice of these routes. The host does not know the ranges of the regions, so it alone
+//! must not create, delete or recover them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ pub(crate) struct AdminOptions {
     admin_tokens: Option<PathBuf>,
 }
 
-/// Returns why a node refuses the route with this id. It also refuses the routes that a later release adds.
+/// Returns why a node refuses the route with this id. It also refuses the routes that a later
+/// release adds.
 fn check(database: &Database, route: &str) -> Result<(), String> {
     let own = match route {
         "page" | "metrics" | "status" | "health" | "readyAll" | "canStop" | "report" | "group"

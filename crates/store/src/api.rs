@@ -1,6 +1,7 @@
 //! The JSON-RPC methods for operators, for example `cluster.add_node`.
 //!
-//! Owns their parameters and the form of their results. The module `database` carries out the methods.
+//! Owns their parameters and the form of their results. The module `database` carries out the
+//! methods.
 
 mod status;
 
@@ -48,8 +49,9 @@ struct Balancing {
 #[serde(deny_unknown_fields)]
 struct AddNode {
     node: u64,
-    /// The address at which the new node listens for other nodes. Needed only if the new node was started without the address of
-    /// any other node. Such a node waits until a node of the cluster connects to it.
+    /// The address at which the new node listens for other nodes. Needed only if the new node was
+    /// started without the address of any other node. Such a node waits until a node of the cluster
+    /// connects to it.
     peer: Option<String>,
     /// Accepted for older clients, but ignored. Each node announces its own address for clients.
     #[serde(rename = "client")]
@@ -91,7 +93,8 @@ struct Recover {
     lost: Vec<u64>,
     #[serde(default)]
     empty: bool,
-    /// The result of `cluster.plan_recovery`. The recovery then fails if it would lose more than this plan says.
+    /// The result of `cluster.plan_recovery`. The recovery then fails if it would lose more than
+    /// this plan says.
     plan: Option<RecoveryPlan>,
 }
 
@@ -108,7 +111,8 @@ fn node(id: u64) -> Result<u64, RpcError> {
     }
 }
 
-/// Calls the method with this name, which is one of [`METHODS`]. `text` contains its parameters in JSON.
+/// Calls the method with this name, which is one of [`METHODS`]. `text` contains its parameters in
+/// JSON.
 pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Result<Value, RpcError> {
     match method {
         "cluster.status" => Ok(status::status(database).await),

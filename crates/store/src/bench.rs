@@ -1,8 +1,9 @@
-//! `almadia-store bench`: measures how fast a cluster writes. If etcd is installed, also measures an etcd cluster for comparison.
+//! `almadia-store bench`: measures how fast a cluster writes. If etcd is installed, also measures
+//! an etcd cluster for comparison.
 //!
-//! Owns the load and the results. Each cluster has three nodes on this machine, and uses fsync. The clusters are measured
-//! alternately. Each client sends one write at a time to the leader. Clients of `almadia-store` use one HTTP connection each, and
-//! clients of etcd use gRPC.
+//! Owns the load and the results. Each cluster has three nodes on this machine, and uses fsync. The
+//! clusters are measured alternately. Each client sends one write at a time to the leader. Clients
+//! of `almadia-store` use one HTTP connection each, and clients of etcd use gRPC.
 
 use std::cell::Cell;
 use std::error::Error;
@@ -130,8 +131,8 @@ trait Writer {
     async fn write(&mut self, key: u64) -> Result<(), Box<dyn Error>>;
 }
 
-/// Makes all clients write to one cluster for the time [`Load::round`]. Returns the duration of each write, beginning with the
-/// shortest one.
+/// Makes all clients write to one cluster for the time [`Load::round`]. Returns the duration of
+/// each write, beginning with the shortest one.
 async fn measure<W: Writer + 'static>(
     load: Load,
     mut connect: impl AsyncFnMut(usize) -> Result<W, Box<dyn Error>>,

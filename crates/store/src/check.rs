@@ -1,7 +1,9 @@
-//! `almadia-store check`: runs clusters of real processes with real faults, and checks that clients do not notice the faults.
+//! `almadia-store check`: runs clusters of real processes with real faults, and checks that clients
+//! do not notice the faults.
 //!
-//! Owns a run: a cluster, its clients, its faults, and the conditions at the end. No acknowledged write may be lost, the history
-//! of each key must be linearizable, and all members must have the same data.
+//! Owns a run: a cluster, its clients, its faults, and the conditions at the end. No acknowledged
+//! write may be lost, the history of each key must be linearizable, and all members must have the
+//! same data.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -40,7 +42,8 @@ const RECOVERY: Duration = Duration::from_secs(60);
 /// Why a check fails.
 #[derive(Debug, Error)]
 pub(crate) enum CheckError {
-    /// The check itself could not be carried out, for example because a process could not be started.
+    /// The check itself could not be carried out, for example because a process could not be
+    /// started.
     #[error("the check cannot run: {0}")]
     Io(#[from] io::Error),
     /// The process of a node has ended unexpectedly.
@@ -62,7 +65,8 @@ pub(crate) enum CheckError {
         .0.len(), .0.first().map_or("", String::as_str)
     )]
     Lost(Vec<String>),
-    /// The history of this key is not linearizable: a single copy of the data could not have given all these answers.
+    /// The history of this key is not linearizable: a single copy of the data could not have given
+    /// all these answers.
     #[error("the history of key {0} is not linearizable")]
     NotLinearizable(String),
     /// The check of this key's history has exceeded its timeout.
@@ -94,19 +98,21 @@ pub(crate) struct Plan {
     pub(crate) each: Duration,
     /// The seed of the random faults.
     pub(crate) seed: u64,
-    /// The consistency with which clients read. With `stale`, the check must fail, because such reads are not linearizable.
+    /// The consistency with which clients read. With `stale`, the check must fail, because such
+    /// reads are not linearizable.
     pub(crate) reads: String,
-    /// The program of the first release. If it is set, the check also upgrades a cluster from that release.
+    /// The program of the first release. If it is set, the check also upgrades a cluster from that
+    /// release.
     pub(crate) released: Option<PathBuf>,
     /// The number of replicas of each region, if the clusters use placement.
     pub(crate) replicas: Option<u8>,
 }
 
-/// Runs this program again in its own mount namespace, and returns the exit code of that run. There, the check can mount a disk,
-/// and test what happens when this disk is full or hangs.
+/// Runs this program again in its own mount namespace, and returns the exit code of that run.
+/// There, the check can mount a disk, and test what happens when this disk is full or hangs.
 ///
-/// Returns `None` if this process already has its own mount namespace, or if it cannot get one. In this case, the caller must run
-/// the check in this process.
+/// Returns `None` if this process already has its own mount namespace, or if it cannot get one. In
+/// this case, the caller must run the check in this process.
 #[must_use]
 pub(crate) fn with_own_mounts() -> Option<i32> {
     disks::with_own_mounts()
@@ -247,8 +253,8 @@ impl Clients {
         }
     }
 
-    /// Returns an error if a client has already ended. Before [`stop`](Self::stop), a client ends only if it has received an
-    /// answer that is impossible in a correct cluster.
+    /// Returns an error if a client has already ended. Before [`stop`](Self::stop), a client ends
+    /// only if it has received an answer that is impossible in a correct cluster.
     async fn check(&mut self) -> Result<(), CheckError> {
         match self.running.iter().position(JoinHandle::is_finished) {
             Some(ended) => Err(nonsense(self.running.swap_remove(ended).await)),
@@ -315,7 +321,8 @@ async fn judge(records: &Records, nodes: &[String]) -> Result<(), CheckError> {
     Ok(())
 }
 
-/// Checks that all members have the same data. Waits for members that still have to apply some writes.
+/// Checks that all members have the same data. Waits for members that still have to apply some
+/// writes.
 async fn compare(nodes: &[String]) -> Result<(), CheckError> {
     let deadline = Instant::now() + RECOVERY;
     loop {
@@ -342,7 +349,8 @@ async fn compare(nodes: &[String]) -> Result<(), CheckError> {
     }
 }
 
-/// Returns whether a node is a member of all regions or of a cluster with placement, according to the first node that knows a leader.
+/// Returns whether a node is a member of all regions or of a cluster with placement, according to
+/// the first node that knows a leader.
 async fn is_member(id: u64, nodes: &[String]) -> bool {
     for node in nodes {
         let mut client = Client::new(node.clone(), Duration::from_secs(5));

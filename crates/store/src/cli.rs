@@ -1,7 +1,7 @@
 //! `almadia-store cli`: the commands with which people and scripts use a cluster.
 //!
-//! Owns the commands, and the choice of the node that receives a request. If this node does not answer or cannot help, the next
-//! one is asked.
+//! Owns the commands, and the choice of the node that receives a request. If this node does not
+//! answer or cannot help, the next one is asked.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -31,13 +31,16 @@ mod screen;
 mod table;
 mod verify;
 
-/// The timeout for an answer. A node gives up a request after five seconds, so no answer comes much later than that.
-const PATIENCE: Duration = Duration::from_secs(7);
-/// The timeout for a membership change. It is long, because a change ends only when the new node has all data.
+/// The timeout for an answer. A node gives up a request after five seconds, so no answer comes much
+/// later than that.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(7);
+/// The timeout for a membership change. It is long, because a change ends only when the new node
+/// has all data.
 const LONG: Duration = Duration::from_secs(130);
 /// The timeout for a status. It is short, because a node can return its status immediately.
-const STATUS_PATIENCE: Duration = Duration::from_secs(2);
-/// The JSON-RPC error codes after which another node may succeed: "unavailable", "outcome unknown" and "disk full".
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The JSON-RPC error codes after which another node may succeed: "unavailable", "outcome unknown"
+/// and "disk full".
 const ANOTHER_MAY: [i64; 3] = [UNAVAILABLE, -32001, -32004];
 /// The code of a call that had no effect.
 const UNAVAILABLE: i64 = -32000;
@@ -50,7 +53,8 @@ struct NoNode(Vec<String>);
 /// Read and write keys, and manage a cluster.
 #[derive(Args, Debug)]
 pub(crate) struct Cli {
-    /// The addresses at which nodes accept clients, separated by commas. If one node does not answer, the next one is asked.
+    /// The addresses at which nodes accept clients, separated by commas. If one node does not
+    /// answer, the next one is asked.
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -74,9 +78,10 @@ pub(crate) struct Cli {
 
 #[derive(Args, Debug)]
 struct Fresh {
-    /// How up to date reads are. `linearizable`: reads see all earlier writes. `lease`: the same, but recent writes can be
-    /// missing if clocks run at different speeds or a node was suspended, like a paused virtual machine. `stale`: reads see only
-    /// the writes that the asked node has applied.
+    /// How up to date reads are. `linearizable`: reads see all earlier writes. `lease`: the same,
+    /// but recent writes can be missing if clocks run at different speeds or a node was suspended,
+    /// like a paused virtual machine. `stale`: reads see only the writes that the asked node has
+    /// applied.
     #[arg(long, value_parser = ["linearizable", "lease", "stale"], default_value = "linearizable")]
     consistency: String,
 }
@@ -122,42 +127,49 @@ enum Command {
     Status,
     /// Print the status every second, until ctrl-c.
     Watch,
-    /// Check whether the cluster has its configured redundancy, as one node sees it. If not, print the problems and fail.
+    /// Check whether the cluster has its configured redundancy, as one node sees it. If not, print
+    /// the problems and fail.
     Health,
     /// Show or change the members of the cluster.
     #[command(subcommand)]
     Member(Member),
-    /// Check the files and compare the replicas of all regions, while the cluster works. Fails unless all replicas answer, and are intact and equal.
+    /// Check the files and compare the replicas of all regions, while the cluster works. Fails
+    /// unless all replicas answer, and are intact and equal.
     Verify,
     /// With placement: stop repairing and balancing regions, for example during maintenance.
     Pause,
     /// End a pause.
     Resume,
-    /// With placement: turn the balancing of regions on or off. Repairs and removals of nodes continue.
+    /// With placement: turn the balancing of regions on or off. Repairs and removals of nodes
+    /// continue.
     Balancing {
         /// The new state.
         #[arg(value_parser = ["on", "off"])]
         state: String,
     },
-    /// Let regions continue that have mostly lost or damaged replicas. Shows the plan first. Writes that only these replicas had are lost.
+    /// Let regions continue that have mostly lost or damaged replicas. Shows the plan first. Writes
+    /// that only these replicas had are lost.
     Recover {
         /// The ids of the nodes that are lost forever, separated by commas.
         #[arg(long, value_delimiter = ',')]
         lost: Vec<u64>,
-        /// Let keys without any replica begin again without data, and remove their damaged files. Otherwise they stay unavailable.
+        /// Let keys without any replica begin again without data, and remove their damaged files.
+        /// Otherwise they stay unavailable.
         #[arg(long)]
         empty: bool,
         /// Do not ask for confirmation that the lost nodes will stay off.
         #[arg(long)]
         yes: bool,
     },
-    /// Give up an unfinished restore. Its complete regions stay, and the keys of the others count as lost.
+    /// Give up an unfinished restore. Its complete regions stay, and the keys of the others count
+    /// as lost.
     AbandonRestore {
         /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
-    /// Copy all data into a file, while the cluster works. `almadia-store restore` starts a new cluster with this file.
+    /// Copy all data into a file, while the cluster works. `almadia-store restore` starts a new
+    /// cluster with this file.
     Backup {
         /// The file to write, a pipe, or `-` for the standard output.
         file: PathBuf,
@@ -167,11 +179,13 @@ enum Command {
     },
     /// Write all keys and values into a file, or to the standard output.
     Export(Transfer),
-    /// Set all keys that a file contains. Files that a spreadsheet program has saved are also accepted.
+    /// Set all keys that a file contains. Files that a spreadsheet program has saved are also
+    /// accepted.
     Import {
         #[command(flatten)]
         transfer: Transfer,
-        /// Set only keys that have no value. Use this for the output of `salvage`, which can be older than the cluster's data.
+        /// Set only keys that have no value. Use this for the output of `salvage`, which can be
+        /// older than the cluster's data.
         #[arg(long)]
         keep_existing: bool,
     },
@@ -187,11 +201,13 @@ enum Member {
         #[arg(required = true, value_delimiter = ',')]
         ids: Vec<u64>,
     },
-    /// Add a node to the cluster. Start this node with `--join` before this command, or while the command waits.
+    /// Add a node to the cluster. Start this node with `--join` before this command, or while the
+    /// command waits.
     Add {
         /// The id of the new node.
         id: u64,
-        /// The address at which the new node listens for other nodes. Needed only if its `--peers` names no other node.
+        /// The address at which the new node listens for other nodes. Needed only if its `--peers`
+        /// names no other node.
         #[arg(long)]
         peer: Option<String>,
     },
@@ -201,11 +217,13 @@ enum Member {
         old: u64,
         /// The id of the new node.
         new: u64,
-        /// The address at which the new node listens for other nodes. Needed only if its `--peers` names no other node.
+        /// The address at which the new node listens for other nodes. Needed only if its `--peers`
+        /// names no other node.
         #[arg(long)]
         peer: Option<String>,
     },
-    /// Remove a node from the cluster. With placement, its regions first move to other nodes. Stop this node afterwards.
+    /// Remove a node from the cluster. With placement, its regions first move to other nodes. Stop
+    /// this node afterwards.
     Remove {
         /// The id of the node.
         id: u64,
@@ -213,7 +231,8 @@ enum Member {
 }
 
 impl Cli {
-    /// Runs the command. Commands that do not end by themselves, such as `watch`, end when `stop` completes.
+    /// Runs the command. Commands that do not end by themselves, such as `watch`, end when `stop`
+    /// completes.
     pub(crate) async fn run(self, stop: impl Future<Output = ()>) -> Result<(), Failure> {
         let own = self.tls_cert.as_deref().zip(self.tls_key.as_deref());
         let tls = self
@@ -221,7 +240,7 @@ impl Cli {
             .map(|ca| ClientTls::open(&ca, own))
             .transpose()
             .map_err(|error| format!("TLS: {error}"))?;
-        let mut nodes = Nodes::new(self.node, tls, PATIENCE);
+        let mut nodes = Nodes::new(self.node, tls, ANSWER_TIMEOUT);
         match self.command {
             Command::Put { key, value } => {
                 let params = json!({ "key": encode(&key), "value": encode(&value) });
@@ -252,7 +271,7 @@ impl Cli {
                 print(&Seen::default().lines(&address, &status))
             }
             Command::Watch => {
-                let nodes = nodes.again(STATUS_PATIENCE);
+                let nodes = nodes.again(STATUS_TIMEOUT);
                 tokio::select! {
                     result = screen::watch(nodes) => result,
                     () = stop => Ok(()),
@@ -449,8 +468,8 @@ async fn change_members(nodes: Nodes, member: Member) -> Result<(), Failure> {
         .ok_or_else(|| unknown(&"the change is not confirmed"))
 }
 
-/// The connections to the given nodes. Each request first goes to one node. If this node does not answer, or answers with an
-/// error in [`ANOTHER_MAY`], the next node receives the request.
+/// The connections to the given nodes. Each request first goes to one node. If this node does not
+/// answer, or answers with an error in [`ANOTHER_MAY`], the next node receives the request.
 pub(crate) struct Nodes {
     clients: Vec<Client>,
     tls: Option<ClientTls>,
@@ -478,8 +497,8 @@ impl Nodes {
         Self::new(addresses.collect(), self.tls.clone(), timeout)
     }
 
-    /// Sends a write with a sequence number. Because of this number, the write is applied only once, even if several nodes
-    /// receive it.
+    /// Sends a write with a sequence number. Because of this number, the write is applied only
+    /// once, even if several nodes receive it.
     pub(crate) async fn write(&mut self, method: &str, mut params: Value) -> Result<(), Failure> {
         params["encoding"] = "base64".into();
         params["client"] = format!("cli-{:032x}", rand::random::<u128>()).into();

@@ -11,9 +11,11 @@ use crate::region::{Region, RegionId};
 /// A command in the log of a region. Later releases can add variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Command {
-    /// Changes keys. If a `Cas` among the writes finds another value than expected, none of the writes takes effect.
+    /// Changes keys. If a `Cas` among the writes finds another value than expected, none of the
+    /// writes takes effect.
     Write {
-        /// The name of the client, and the number of this write. `None` if the client does not number its writes.
+        /// The name of the client, and the number of this write. `None` if the client does not
+        /// number its writes.
         session: Option<Session>,
         writes: Vec<Write>,
     },
@@ -31,13 +33,15 @@ pub(crate) enum Command {
     Hold(u64),
     /// Makes the region accept writes again, if it refuses them because of the backup with this id.
     Release(u64),
-    /// Makes each replica compute a checksum of its data, for the comparison with this id. Only earlier releases write it.
+    /// Makes each replica compute a checksum of its data, for the comparison with this id. Only
+    /// earlier releases write it.
     Compare(u64),
     /// Passes a message to all nodes through the first group. It changes no data.
     Tell(Message),
     /// Turns placement on, with this number of replicas for each region. Only for the first group.
     Place(usize),
-    /// Ends the regions on all nodes, because placed regions have all keys. Only for the first group.
+    /// Ends the regions on all nodes, because placed regions have all keys. Only for the first
+    /// group.
     Vacate,
     Placed(PlacedCommand),
 }
@@ -51,13 +55,15 @@ pub(crate) enum PlacedCommand {
     Open(Region),
     /// The side of the old region in a split: gives up the key `at` and all later ones.
     Cede { at: Vec<u8> },
-    /// The side of the new region, which begins as a copy of the old one. If that one refuses, this one gets no keys.
+    /// The side of the new region, which begins as a copy of the old one. If that one refuses, this
+    /// one gets no keys.
     Inherit { parent: RegionId, at: Vec<u8> },
     /// Ends the hold of this backup, and keeps the current data readable for it.
     Pin(u64),
     /// Drops the hold and the data of this backup.
     Unpin(u64),
-    /// Announces a split, so that the region `new` need not store the earlier keys of its copy. A split is also correct without this.
+    /// Announces a split, so that the region `new` need not store the earlier keys of its copy. A
+    /// split is also correct without this.
     Intend { at: Vec<u8>, new: RegionId },
 }
 

@@ -31,13 +31,17 @@ enum Command {
     Cluster(Cluster),
     /// Start a new cluster with the data of a backup. Afterwards, start this node with `serve`.
     Restore(Restore),
-    /// Bring the data of the remaining nodes to this stopped node, after a majority was lost forever. If a node runs, prefer `cli recover`.
+    /// Bring the data of the remaining nodes to this stopped node, after a majority was lost
+    /// forever. If a node runs, prefer `cli recover`.
     Recover(Recover),
-    /// Print the keys in the files of placed regions as JSON Lines, for `cli import` after a recovery.
+    /// Print the keys in the files of placed regions as JSON Lines, for `cli import` after a
+    /// recovery.
     Salvage(cli::Salvage),
-    /// Run clusters, cause faults such as crashes and full disks, and check that clients do not notice these faults.
+    /// Run clusters, cause faults such as crashes and full disks, and check that clients do not
+    /// notice these faults.
     Check(check::options::Check),
-    /// Measure the speed of a cluster with three nodes. If etcd is installed, also measure an etcd cluster.
+    /// Measure the speed of a cluster with three nodes. If etcd is installed, also measure an etcd
+    /// cluster.
     Bench(bench::options::Bench),
     /// Read and write keys, and manage a cluster.
     Cli(cli::Cli),
@@ -51,8 +55,8 @@ struct Cluster {
     /// The directory for the data of all nodes.
     #[arg(long)]
     data: PathBuf,
-    /// The port at which the first node accepts clients. The other nodes use the next ports. For connections between nodes, each
-    /// node uses a port that is higher by 100.
+    /// The port at which the first node accepts clients. The other nodes use the next ports. For
+    /// connections between nodes, each node uses a port that is higher by 100.
     #[arg(long, default_value_t = 7001)]
     port: u16,
     #[command(flatten)]
@@ -63,7 +67,8 @@ struct Cluster {
 struct Restore {
     /// The backup file that `cli backup` has written, a pipe, or `-` for the standard input.
     file: PathBuf,
-    /// Spread the placed regions over this node and these further ones, so that no disk needs room for all. Start them with `serve --join`.
+    /// Spread the placed regions over this node and these further ones, so that no disk needs room
+    /// for all. Start them with `serve --join`.
     #[arg(long, value_delimiter = ',', value_name = "IDS", value_parser = clap::value_parser!(u64).range(1..))]
     members: Vec<u64>,
     #[command(flatten)]
@@ -72,8 +77,8 @@ struct Restore {
 
 #[derive(Args)]
 struct Recover {
-    /// The ids of all nodes that are lost forever, separated by commas. Stop this node before you run the command, but leave the
-    /// other remaining nodes running.
+    /// The ids of all nodes that are lost forever, separated by commas. Stop this node before you
+    /// run the command, but leave the other remaining nodes running.
     #[arg(long, value_delimiter = ',', required = true)]
     lost: Vec<u64>,
     /// Do not ask for confirmation that the lost nodes will stay off.
@@ -114,7 +119,8 @@ pub fn main() -> std::process::ExitCode {
 async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Serve(node) => {
-            // Tools send this signal after they have renewed a file. In a terminal, it still ends the node together with its parent.
+            // Tools send this signal after they have renewed a file. In a terminal, it still ends
+            // the node together with its parent.
             if std::fs::File::open("/dev/tty").is_err() {
                 drop(signal(SignalKind::hangup())?);
             }

@@ -1,7 +1,8 @@
 //! The regions of a node, and the Raft group of each region.
 //!
-//! Owns the groups of the regions that are on all nodes. `database/placed.rs` looks after placed regions, and `database/routes.rs` finds the
-//! region of a key. The requests of clients are in `database/requests.rs`.
+//! Owns the groups of the regions that are on all nodes. `database/placed.rs` looks after placed
+//! regions, and `database/routes.rs` finds the region of a key. The requests of clients are in
+//! `database/requests.rs`.
 
 mod backup;
 mod checkpoints;
@@ -46,7 +47,8 @@ use crate::options::Options;
 use crate::region::{Region, RegionId, gaps};
 use crate::state::{RegionFiles, RegionMachine, State};
 
-/// The maximum time between two checks of the regions. A signal that regions have changed causes an earlier check.
+/// The maximum time between two checks of the regions. A signal that regions have changed causes an
+/// earlier check.
 const LOOK: Duration = Duration::from_millis(500);
 /// The timeout for a request that this node makes itself.
 const OWN_REQUEST: Duration = Duration::from_secs(5);
@@ -116,8 +118,8 @@ impl Database {
         self.has_gap.load(Ordering::Relaxed) && self.lacks_routes()
     }
 
-    /// Opens the groups of new regions, as long as the node runs. Also announces the address of this node to the others, and ends
-    /// abandoned backups.
+    /// Opens the groups of new regions, as long as the node runs. Also announces the address of
+    /// this node to the others, and ends abandoned backups.
     pub(crate) async fn maintain(self: Arc<Self>) {
         let mut regions_changed = self.state.changed.subscribe();
         let mut held = BTreeMap::new();
@@ -177,7 +179,8 @@ impl Database {
             self.state.fill_gaps()?;
         }
         if missing.is_empty() && has_gap {
-            // An older release has split the regions, and has not stored which region comes from which one.
+            // An older release has split the regions, and has not stored which region comes from
+            // which one.
             missing = known;
         }
         for id in missing {
@@ -187,14 +190,16 @@ impl Database {
         Ok(())
     }
 
-    /// Opens the group of a region. Does nothing if the group is already open. If the group cannot be opened, the other regions
-    /// still work, and the next check of the regions tries to open this group again.
+    /// Opens the group of a region. Does nothing if the group is already open. If the group cannot
+    /// be opened, the other regions still work, and the next check of the regions tries to open
+    /// this group again.
     async fn open(self: &Arc<Self>, id: RegionId, has_state: bool) {
         if self.groups.lock().contains_key(&id) || !self.opening.lock().insert(id) {
             return;
         }
         let (database, runtime) = (Arc::clone(self), Handle::current());
-        // A new region first makes its data durable. This can take long, and the requests of other regions must not wait.
+        // A new region first makes its data durable. This can take long, and the requests of other
+        // regions must not wait.
         let opening = tokio::task::spawn_blocking(move || {
             let is_open = runtime.block_on(database.open_here(id, has_state));
             database.opening.lock().remove(&id);

@@ -1,6 +1,7 @@
 //! The directory in which a node keeps its data.
 //!
-//! Owns the checks that the directory belongs to this node, that its format is known, and that no other process uses it.
+//! Owns the checks that the directory belongs to this node, that its format is known, and that no
+//! other process uses it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
@@ -14,8 +15,9 @@ use serde::{Deserialize, Serialize};
 use crate::Failure;
 use crate::state::FOLDER;
 
-/// The number of the current directory format. Format 1 is the format of the first release, whose server is in the crate
-/// `almadia-store-1`. Format 2 differs only in the file format of the database.
+/// The number of the current directory format. Format 1 is the format of the first release, whose
+/// server is in the crate `almadia-store-1`. Format 2 differs only in the file format of the
+/// database.
 pub(crate) const FORMAT: u32 = 3;
 /// A directory gets this format when placement is turned on. It adds the files of placed regions.
 pub(crate) const PLACED_FORMAT: u32 = 4;
@@ -25,7 +27,8 @@ const KEPT: &str = "replaced-";
 /// The name of this folder while it does not contain all files yet.
 const INCOMPLETE: &str = "incomplete-replaced";
 
-/// A node whose directory contains this file only joins a cluster. If all nodes lose their data, they must not begin an empty database.
+/// A node whose directory contains this file only joins a cluster. If all nodes lose their data,
+/// they must not begin an empty database.
 pub(crate) const ONLY_JOINS: &str = "only-joins";
 
 /// The content of the file `identity.json`, which says to which node a directory belongs.
@@ -38,12 +41,14 @@ pub(crate) struct Identity {
     /// How often the node was started. Only format 1 uses this field.
     #[serde(default)]
     pub(crate) starts: u32,
-    /// The plan for the conversion of the data from format 1. `None` if the data have the current format.
+    /// The plan for the conversion of the data from format 1. `None` if the data have the current
+    /// format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) upgrade: Option<Plan>,
 }
 
-/// How the nodes of a cluster of format 1 continue. They have agreed on it before they convert their data.
+/// How the nodes of a cluster of format 1 continue. They have agreed on it before they convert
+/// their data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
     /// The id of the new cluster.
@@ -53,8 +58,8 @@ pub(crate) struct Plan {
 }
 
 impl Identity {
-    /// Creates an identity with the current format. If the data still have to be converted from format 1, `upgrade` is the plan
-    /// for this conversion.
+    /// Creates an identity with the current format. If the data still have to be converted from
+    /// format 1, `upgrade` is the plan for this conversion.
     pub(crate) fn new(cluster: &str, node: u64, upgrade: Option<Plan>) -> Self {
         Self {
             version: FORMAT,
@@ -75,8 +80,8 @@ pub(crate) struct NodeDirectory {
 }
 
 impl NodeDirectory {
-    /// Opens the directory of this node, and creates it if it does not exist.
-    /// Fails if the directory cannot be used, belongs to another node, or was written by a later release.
+    /// Opens the directory of this node, and creates it if it does not exist. Fails if the
+    /// directory cannot be used, belongs to another node, or was written by a later release.
     pub(crate) fn open(path: &Path, cluster: &str, node: u64) -> Result<Self, Failure> {
         let failed = |path: &Path| {
             let path = path.display().to_string();
@@ -119,7 +124,8 @@ impl NodeDirectory {
             .into());
         }
         if let Some(found @ Identity { version: 2, .. }) = &mut identity {
-            // Programs that only know format 2 cannot read the database after this one has opened it.
+            // Programs that only know format 2 cannot read the database after this one has opened
+            // it.
             found.version = FORMAT;
             write(&file, found).map_err(failed(&file))?;
         }
@@ -130,7 +136,8 @@ impl NodeDirectory {
         })
     }
 
-    /// Stores durably that the directory belongs to this node, and that the data have the current format.
+    /// Stores durably that the directory belongs to this node, and that the data have the current
+    /// format.
     pub(crate) fn store_identity(&mut self, cluster: &str, node: u64) -> Result<(), Failure> {
         let identity = Identity::new(cluster, node, None);
         let path = self.path.join("identity.json");
@@ -185,9 +192,9 @@ fn read(directory: &Path, file: &Path, bytes: &[u8]) -> Result<Identity, Failure
     })
 }
 
-/// Moves the files of a node into a separate folder, so that the node begins again without data. Returns the name of the folder.
-/// The folders of earlier calls stay, because they can contain the last copy of some keys. After a crash during this call,
-/// [`NodeDirectory::open`] calls it again.
+/// Moves the files of a node into a separate folder, so that the node begins again without data.
+/// Returns the name of the folder. The folders of earlier calls stay, because they can contain the
+/// last copy of some keys. After a crash during this call, [`NodeDirectory::open`] calls it again.
 pub(crate) fn set_aside(data: &Path) -> io::Result<String> {
     let incomplete = data.join(INCOMPLETE);
     if !incomplete.is_dir() {
@@ -226,7 +233,8 @@ pub(crate) fn rejoin(data: &Path) -> io::Result<String> {
     set_aside(data)
 }
 
-/// Writes an identity into a file. After a crash, the file contains either the old or the new identity.
+/// Writes an identity into a file. After a crash, the file contains either the old or the new
+/// identity.
 pub(crate) fn write(file: &Path, identity: &Identity) -> io::Result<()> {
     let new = file.with_extension("new");
     let mut writer = File::create(&new)?;

@@ -1,8 +1,10 @@
 //! An ordered map on the disk, with the latest changes in memory.
 //!
-//! Owns the redb database, and the newer changes in memory. A checkpoint writes all of these changes into the database, in one
-//! transaction. There is no transaction for each batch of commands, because these transactions would take longer than replicating
-//! the commands. After a crash, the map is in the state of the last checkpoint. Does not know the meaning of the keys and values.
+//! Owns the redb database, and the newer changes in memory. A checkpoint writes all of these
+//! changes into the database, in one transaction. There is no transaction for each batch of
+//! commands, because these transactions would take longer than replicating the commands. After a
+//! crash, the map is in the state of the last checkpoint. Does not know the meaning of the keys and
+//! values.
 
 mod checked;
 mod compacting;
@@ -36,12 +38,13 @@ pub(crate) use self::rewriting::remove_files;
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 /// The memory in which the database caches its pages, in bytes.
 const CACHE_BYTES: usize = 256 << 20;
-/// If more than this number of bytes still have to be written to the disk, they are written before the next change.
+/// If more than this number of bytes still have to be written to the disk, they are written before
+/// the next change.
 const MAX_UNWRITTEN_BYTES: usize = if cfg!(test) { 4 << 20 } else { 256 << 20 };
 /// The maximum time for which [`Kv::try_checkpoint`] waits for other threads.
 const TURN: Duration = Duration::from_millis(200);
-/// The disk space for the pages that a checkpoint copies for each changed key, in bytes. These are the page that contains the
-/// key, and the page above it in the B-tree of the database.
+/// The disk space for the pages that a checkpoint copies for each changed key, in bytes. These are
+/// the page that contains the key, and the page above it in the B-tree of the database.
 const COPIED_BYTES: u64 = 2 * 4096;
 /// The free disk space that every checkpoint needs in addition, in bytes.
 const SPARE_BYTES: u64 = 16 << 20;
@@ -79,11 +82,13 @@ pub(crate) struct Kv {
     cache_bytes: usize,
     /// Whether the map was [closed](Self::close) for good.
     has_ended: AtomicBool,
-    /// The database. Only one thread at a time writes to it. `None` after an error, until the database is open again.
+    /// The database. Only one thread at a time writes to it. `None` after an error, until the
+    /// database is open again.
     database: Mutex<Option<OpenFile>>,
     layers: RwLock<Layers>,
-    /// The space that the database takes on the disk, in bytes. It is measured when the map is opened, and after each checkpoint.
-    /// [`space_needed`](Self::space_needed) uses this value instead of the disk, because it must not wait for a disk that hangs.
+    /// The space that the database takes on the disk, in bytes. It is measured when the map is
+    /// opened, and after each checkpoint. [`space_needed`](Self::space_needed) uses this value
+    /// instead of the disk, because it must not wait for a disk that hangs.
     stored: AtomicU64,
     waste: Waste,
 }
@@ -120,7 +125,8 @@ fn open_file(
         }
         Ok(database) if needs_check => {
             if free_bytes(path)? > SPARE_BYTES {
-                // This stores which pages are free. Otherwise redb would read the whole file again after a crash.
+                // This stores which pages are free. Otherwise redb would read the whole file again
+                // after a crash.
                 begin_write(&database)?.commit().map_err(failed)?;
             }
             file.trust().map(|()| Ok(OpenFile { database, file }))
@@ -159,7 +165,8 @@ fn open_table(path: &Path, health: &Health, cache_bytes: usize) -> io::Result<(O
 
 fn begin_write(database: &Database) -> io::Result<WriteTransaction> {
     let mut transaction = database.begin_write().map_err(failed)?;
-    // Without this, the whole database would be read after a crash. The checksums also need it: all pages then come before their header.
+    // Without this, the whole database would be read after a crash. The checksums also need it: all
+    // pages then come before their header.
     transaction.set_quick_repair(true);
     Ok(transaction)
 }
@@ -219,7 +226,8 @@ impl Kv {
         self.layers.read()
     }
 
-    /// Locks the map for changes. Call [`Layers::commit`] before you drop the lock, so that the changes take effect.
+    /// Locks the map for changes. Call [`Layers::commit`] before you drop the lock, so that the
+    /// changes take effect.
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Layers> {
         let mut layers = self.layers.write();
         // A thread that has failed or panicked can have left changes behind.
@@ -234,10 +242,12 @@ impl Kv {
         layers.clone()
     }
 
-    /// Returns the size of all changes that no checkpoint has written into the database yet, in bytes.
+    /// Returns the size of all changes that no checkpoint has written into the database yet, in
+    /// bytes.
     ///
-    /// After an error of the disk, the database cannot be read until it is opened again. This function then returns
-    /// `usize::MAX`, so that a checkpoint begins soon, which opens the database again.
+    /// After an error of the disk, the database cannot be read until it is opened again. This
+    /// function then returns `usize::MAX`, so that a checkpoint begins soon, which opens the
+    /// database again.
     pub(crate) fn unwritten_bytes(&self) -> usize {
         let layers = self.layers.read();
         match layers.base {
@@ -268,16 +278,18 @@ impl Kv {
         self.change_database(|_| Ok(()))
     }
 
-    /// Like [`checkpoint`](Self::checkpoint), but returns an error if other threads write to the database for long.
+    /// Like [`checkpoint`](Self::checkpoint), but returns an error if other threads write to the
+    /// database for long.
     pub(crate) fn try_checkpoint(&self) -> io::Result<()> {
         let busy = || io::Error::new(io::ErrorKind::ResourceBusy, "another write is in progress");
         let mut database = self.database.try_lock_for(TURN).ok_or_else(busy)?;
         self.change_locked(&mut database, |_| Ok(()))
     }
 
-    /// Writes all committed changes into the database, and then calls `change` in the same transaction. `change` changes the
-    /// database directly. The caller must ensure that no other thread changes the same keys during this call. After an error, the
-    /// content of the map is unchanged.
+    /// Writes all committed changes into the database, and then calls `change` in the same
+    /// transaction. `change` changes the database directly. The caller must ensure that no other
+    /// thread changes the same keys during this call. After an error, the content of the map is
+    /// unchanged.
     pub(crate) fn change_database(
         &self,
         change: impl FnOnce(&mut Records<'_>) -> io::Result<()>,
@@ -358,7 +370,8 @@ impl Kv {
         Ok(())
     }
 
-    /// Returns an error if the disk has no room for these changes. A write that fails midway would be harder to recover from.
+    /// Returns an error if the disk has no room for these changes. A write that fails midway would
+    /// be harder to recover from.
     fn check_space(&self, database: &Database, frozen: &[Arc<Layer>]) -> io::Result<()> {
         let stored = stored_bytes(&self.path)?;
         let needed = space_needed(frozen.iter().map(|layer| layer.size()), stored);
@@ -366,7 +379,8 @@ impl Kv {
         if needed <= free {
             return Ok(());
         }
-        // The database reuses the free pages in its file. It counts them by reading all pages, so only a full disk pays for that.
+        // The database reuses the free pages in its file. It counts them by reading all pages, so
+        // only a full disk pays for that.
         let pages = database.begin_write().map_err(failed)?;
         let pages = pages.stats().map_err(failed)?;
         let used = pages.allocated_pages() * pages.page_size() as u64;
@@ -406,13 +420,15 @@ impl<'a, 'txn> Filling<'a, 'txn> {
     }
 }
 
-/// Returns the space that a file takes on the disk, in bytes. Parts that were never written take none.
+/// Returns the space that a file takes on the disk, in bytes. Parts that were never written take
+/// none.
 fn stored_bytes(path: &Path) -> io::Result<u64> {
     Ok(std::fs::metadata(path)?.blocks() * 512)
 }
 
-/// Returns how much free disk space a checkpoint of these layers needs at most, in bytes. For each layer, `layers` contains the
-/// number of changed keys and the size of the changes. `stored` is the space that the database already takes.
+/// Returns how much free disk space a checkpoint of these layers needs at most, in bytes. For each
+/// layer, `layers` contains the number of changed keys and the size of the changes. `stored` is the
+/// space that the database already takes.
 fn space_needed(layers: impl Iterator<Item = (u64, u64)>, stored: u64) -> u64 {
     let (keys, bytes) = layers.fold((0, 0), |all, layer| (all.0 + layer.0, all.1 + layer.1));
     match keys {

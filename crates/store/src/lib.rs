@@ -1,8 +1,8 @@
 //! A small distributed key-value database, which uses `almadia-host` to replicate its data.
 //!
-//! You can copy this crate as an example for your own service. It shows how several Raft groups can share one database on the
-//! disk. `almadia-host` replicates the commands and the list of members. This crate defines the commands, the keys and the
-//! regions. Its README describes the modules.
+//! You can copy this crate as an example for your own service. It shows how several Raft groups can
+//! share one database on the disk. `almadia-host` replicates the commands and the list of members.
+//! This crate defines the commands, the keys and the regions. Its README describes the modules.
 
 mod admin;
 mod api;

@@ -1,4 +1,5 @@
-//! Adds the metrics of `almadia-host` to the Prometheus metrics of this node. `almadia-store-front` defines the other metrics.
+//! Adds the metrics of `almadia-host` to the Prometheus metrics of this node. `almadia-store-front`
+//! defines the other metrics.
 
 use std::sync::OnceLock;
 
@@ -7,7 +8,8 @@ use prometheus_client::metrics::counter::Counter;
 
 static APPLIED: OnceLock<Counter> = OnceLock::new();
 
-/// Returns the metrics of a node, which receive the measurements of this process. Only tests have further nodes in one process.
+/// Returns the metrics of a node, which receive the measurements of this process. Only tests have
+/// further nodes in one process.
 pub(crate) fn install() -> Metrics {
     let mut metrics = Metrics::new();
     APPLIED.get_or_init(|| metrics.applied.clone());

@@ -1,6 +1,7 @@
 //! Replaces `upgrade.rs` in a program without the feature `format-1`.
 //!
-//! Owns the error for directories of earlier formats. Their data stay unchanged, so that another program can convert them.
+//! Owns the error for directories of earlier formats. Their data stay unchanged, so that another
+//! program can convert them.
 
 use std::io;
 use std::path::Path;

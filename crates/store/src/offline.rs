@@ -1,4 +1,5 @@
-//! The command `recover`, which lets a stopped node continue with the data of the remaining nodes, after the cluster has lost a majority.
+//! The command `recover`, which lets a stopped node continue with the data of the remaining nodes,
+//! after the cluster has lost a majority.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::sync::Arc;
@@ -12,10 +13,11 @@ use crate::region::{RegionId, gaps};
 use crate::state::{RegionMachine, State};
 use crate::upgrade::convert;
 
-/// Turns this node into a new cluster, after a majority of the nodes was lost forever. `lost` contains the ids of all nodes that
-/// will stay off. If `is_confirmed` is false, asks the operator whether that is certain.
-/// Fails if the cluster can continue without a recovery, or if a node does not answer, but is not in `lost` either. Also fails if
-/// another node has data that this node cannot take over. In this case, recover the other node.
+/// Turns this node into a new cluster, after a majority of the nodes was lost forever. `lost`
+/// contains the ids of all nodes that will stay off. If `is_confirmed` is false, asks the operator
+/// whether that is certain. Fails if the cluster can continue without a recovery, or if a node does
+/// not answer, but is not in `lost` either. Also fails if another node has data that this node
+/// cannot take over. In this case, recover the other node.
 pub(crate) fn recover(options: &Options, lost: &[u64], is_confirmed: bool) -> Result<(), Failure> {
     let mut directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
     let (path, identity) = (options.data.display(), directory.identity.clone());
@@ -65,7 +67,8 @@ pub(crate) fn recover(options: &Options, lost: &[u64], is_confirmed: bool) -> Re
     Ok(())
 }
 
-/// Asks the operator whether the lost nodes will stay off. Returns an error unless the answer is yes.
+/// Asks the operator whether the lost nodes will stay off. Returns an error unless the answer is
+/// yes.
 pub(crate) fn confirm(lost: &[u64]) -> io::Result<()> {
     let lost: Vec<String> = lost.iter().map(u64::to_string).collect();
     ask(&format!(
@@ -116,8 +119,8 @@ mod tests {
         options: Options,
     }
 
-    /// Creates the directory of node 1 in a cluster of two nodes. The node has applied the splits of region 1, but has not received
-    /// the data of the new regions.
+    /// Creates the directory of node 1 in a cluster of two nodes. The node has applied the splits
+    /// of region 1, but has not received the data of the new regions.
     fn without_regions(options: &Options, new: &[u64]) {
         let mut directory = NodeDirectory::open(&options.data, "almadia", 1).unwrap();
         let state = State::open(&directory.path("state.redb")).unwrap();

@@ -17,10 +17,11 @@ use crate::directory::{NodeDirectory, ONLY_JOINS};
 
 /// By default, the log takes at most 1 / `LOG_PART` of the free disk space.
 const LOG_PART: u64 = 16;
-/// The default for the maximum size of the log, in bytes. If the disk has little free space, the default is lower: see
-/// [`LOG_PART`].
+/// The default for the maximum size of the log, in bytes. If the disk has little free space, the
+/// default is lower: see [`LOG_PART`].
 const LOG_BYTES: u64 = 256 << 20;
-/// The size of the regions that move to or from a node at once. More would delay the writes of the other regions.
+/// The size of the regions that move to or from a node at once. More would delay the writes of the
+/// other regions.
 const MOVING_BYTES: u64 = 64 << 20;
 
 #[derive(Args)]
@@ -34,10 +35,12 @@ pub(crate) struct Options {
     /// The address at which this node accepts clients.
     #[arg(long, default_value = "127.0.0.1:7001")]
     pub(crate) listen: String,
-    /// All nodes of the cluster, each as ID=HOST:PORT, separated by commas. The nodes reach each other at these addresses.
+    /// All nodes of the cluster, each as ID=HOST:PORT, separated by commas. The nodes reach each
+    /// other at these addresses.
     #[arg(long, value_delimiter = ',', required = true, value_parser = parse_peer)]
     peers: Vec<(u64, String)>,
-    /// The address at which this node accepts other nodes, if it differs from its address in `--peers`.
+    /// The address at which this node accepts other nodes, if it differs from its address in
+    /// `--peers`.
     #[arg(long)]
     listen_peers: Option<String>,
     /// The name of the cluster.
@@ -46,24 +49,28 @@ pub(crate) struct Options {
     /// Join an existing cluster, as soon as this node is added there. Never form a new cluster.
     #[arg(long)]
     pub(crate) join: bool,
-    /// Allow reads with `"consistency": "lease"`, which the leader answers without asking other nodes. Set this option on all
-    /// nodes or on none.
+    /// Allow reads with `"consistency": "lease"`, which the leader answers without asking other
+    /// nodes. Set this option on all nodes or on none.
     #[arg(long)]
     pub(crate) lease_reads: bool,
-    /// Allow a downgrade to this release (`0.1.3` or `0.1.2`), also after all nodes are upgraded. Set this option on all nodes.
+    /// Allow a downgrade to this release (`0.1.3` or `0.1.2`), also after all nodes are upgraded.
+    /// Set this option on all nodes.
     #[arg(long, value_name = "RELEASE")]
     compatible_with: Option<String>,
-    /// Accepted for old scripts, but ignored. The size of the log is limited in bytes: see `--max-log-bytes`.
+    /// Accepted for old scripts, but ignored. The size of the log is limited in bytes: see
+    /// `--max-log-bytes`.
     #[arg(long, hide = true)]
     keep_entries: Option<u64>,
-    /// The maximum size of the log on the disk, in bytes. Default: 256 MiB, or less on a small disk.
+    /// The maximum size of the log on the disk, in bytes. Default: 256 MiB, or less on a small
+    /// disk.
     #[arg(long)]
     max_log_bytes: Option<u64>,
-    /// If a node is silent for this time, in seconds, a node with the same id and an empty directory can replace it.
+    /// If a node is silent for this time, in seconds, a node with the same id and an empty
+    /// directory can replace it.
     #[arg(long, default_value_t = 30)]
     replace_after: u64,
-    /// The certificate of this node (PEM). It must be valid for the host of this node in `--peers`, and for both server and
-    /// client use.
+    /// The certificate of this node (PEM). It must be valid for the host of this node in `--peers`,
+    /// and for both server and client use.
     #[arg(long, value_name = "FILE", requires_all = ["tls_key", "tls_ca"])]
     tls_cert: Option<PathBuf>,
     /// The private key of the certificate (PEM).
@@ -72,11 +79,12 @@ pub(crate) struct Options {
     /// The authority that has signed the certificates of the nodes (PEM).
     #[arg(long, value_name = "FILE", requires_all = ["tls_cert", "tls_key"])]
     tls_ca: Option<PathBuf>,
-    /// Accept only clients that have a certificate from this authority (PEM). Use another authority than for the nodes.
+    /// Accept only clients that have a certificate from this authority (PEM). Use another authority
+    /// than for the nodes.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_client_ca: Option<PathBuf>,
-    /// Accept only clients that have a certificate. Without `--tls-client-ca`, it comes from the authority in `--tls-ca`, so it also
-    /// passes the check between nodes.
+    /// Accept only clients that have a certificate. Without `--tls-client-ca`, it comes from the
+    /// authority in `--tls-ca`, so it also passes the check between nodes.
     #[arg(long, requires = "tls_cert")]
     tls_client_auth: bool,
     /// Allow connections from other machines without encryption.
@@ -87,11 +95,12 @@ pub(crate) struct Options {
     pub(crate) reserve_bytes: u64,
     #[command(flatten)]
     pub(crate) placing: Placing,
-    /// The zone of this node, such as a rack. The replicas of each region spread over the zones. Turns placement on, by default with 3
-    /// replicas.
+    /// The zone of this node, such as a rack. The replicas of each region spread over the zones.
+    /// Turns placement on, by default with 3 replicas.
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) zone: Option<String>,
-    /// With placement: if a node is silent or a replica is damaged for this time, other nodes get its replicas. Default: `--replace-after`.
+    /// With placement: if a node is silent or a replica is damaged for this time, other nodes get
+    /// its replicas. Default: `--replace-after`.
     #[arg(long, value_name = "SECONDS")]
     repair_after: Option<u64>,
     #[command(flatten)]
@@ -101,8 +110,8 @@ pub(crate) struct Options {
 /// The options of placement that should be the same on all nodes.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Placing {
-    /// Turn placement on for good: keep each region on this number of nodes. The node that starts last with this option sets it for the
-    /// cluster. Default: every node has every region.
+    /// Turn placement on for good: keep each region on this number of nodes. The node that starts
+    /// last with this option sets it for the cluster. Default: every node has every region.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     pub(crate) replicas: Option<u8>,
     /// With placement: split a region when its keys and values are larger than this. Minimum: 1024.
@@ -158,7 +167,8 @@ impl Options {
         })
     }
 
-    /// Returns the settings of `almadia-host` for this node. The host accepts other nodes on the socket `listener`.
+    /// Returns the settings of `almadia-host` for this node. The host accepts other nodes on the
+    /// socket `listener`.
     pub(crate) fn host(
         &self,
         directory: &NodeDirectory,

@@ -1,6 +1,7 @@
 //! A cluster on this machine, with one process for each node.
 //!
-//! Owns the child processes, their addresses and their directories. Dropping the cluster kills the processes.
+//! Owns the child processes, their addresses and their directories. Dropping the cluster kills the
+//! processes.
 
 #![expect(
     clippy::missing_errors_doc,
@@ -34,7 +35,8 @@ pub struct Node {
     pub client: String,
     /// The address at which the node listens for other nodes.
     pub peer: String,
-    /// The ids and addresses of the cluster's nodes, which this node receives as an option when it starts.
+    /// The ids and addresses of the cluster's nodes, which this node receives as an option when it
+    /// starts.
     pub peers: Vec<(u64, String)>,
     /// Whether the node joins an existing cluster instead of forming a new one.
     pub join: bool,
@@ -53,8 +55,9 @@ pub struct Processes {
 }
 
 impl Processes {
-    /// Creates a cluster with these nodes, without starting them. Each node gets the additional arguments `more`. Fails if the
-    /// path of the program that runs in this process cannot be found.
+    /// Creates a cluster with these nodes, without starting them. Each node gets the additional
+    /// arguments `more`. Fails if the path of the program that runs in this process cannot be
+    /// found.
     pub fn new(data: &Path, nodes: Vec<Node>, more: Vec<String>) -> io::Result<Self> {
         let children = nodes.iter().map(|_| None).collect();
         Ok(Self {
@@ -68,8 +71,9 @@ impl Processes {
         })
     }
 
-    /// Creates a cluster with `count` nodes, without starting them. If `first_port` is given, the nodes use consecutive ports from
-    /// this one on. Otherwise they use random free ports. Fails if no address is free.
+    /// Creates a cluster with `count` nodes, without starting them. If `first_port` is given, the
+    /// nodes use consecutive ports from this one on. Otherwise they use random free ports. Fails if
+    /// no address is free.
     pub fn local(
         data: &Path,
         count: u64,
@@ -94,7 +98,8 @@ impl Processes {
         Self::new(data, nodes.collect(), more)
     }
 
-    /// Makes the nodes run this program. By default, they run the program of the current process, which can be a test.
+    /// Makes the nodes run this program. By default, they run the program of the current process,
+    /// which can be a test.
     #[must_use]
     pub fn with_program(mut self, program: &Path) -> Self {
         program.clone_into(&mut self.program);
@@ -145,7 +150,8 @@ impl Processes {
         Ok(())
     }
 
-    /// Returns a command that runs the program with these arguments, and with the options of a node.
+    /// Returns a command that runs the program with these arguments, and with the options of a
+    /// node.
     #[must_use]
     pub fn command(&self, at: usize, arguments: &[&str]) -> Command {
         let node = &self.nodes[at];
@@ -168,7 +174,8 @@ impl Processes {
         command
     }
 
-    /// Starts all nodes, and waits until they answer. Fails if that takes longer than half a minute.
+    /// Starts all nodes, and waits until they answer. Fails if that takes longer than half a
+    /// minute.
     pub async fn start_all(&mut self) -> io::Result<()> {
         for at in 0..self.nodes.len() {
             self.start(at)?;
@@ -215,8 +222,8 @@ impl Processes {
         log.lines().last().unwrap_or_default().to_owned()
     }
 
-    /// Returns the exit status of a node that has ended by itself. Returns `None` if the node still runs. Fails if the operating
-    /// system cannot report the status.
+    /// Returns the exit status of a node that has ended by itself. Returns `None` if the node still
+    /// runs. Fails if the operating system cannot report the status.
     pub fn ended(&mut self, at: usize) -> io::Result<Option<std::process::ExitStatus>> {
         self.children[at]
             .as_mut()
@@ -249,7 +256,8 @@ impl Processes {
         }
     }
 
-    /// Asks a node to stop, and waits until it has stopped. Kills the node if this takes longer than ten seconds.
+    /// Asks a node to stop, and waits until it has stopped. Kills the node if this takes longer
+    /// than ten seconds.
     pub async fn stop(&mut self, at: usize) {
         drop(self.signal(at, Signal::SIGTERM));
         let deadline = Instant::now() + Duration::from_secs(10);

@@ -7,7 +7,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The id of a region. It is also the id of its Raft group, or the name of its placed group. Two regions never have the same id.
+/// The id of a region. It is also the id of its Raft group, or the name of its placed group. Two
+/// regions never have the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct RegionId(pub(crate) u64);
 
@@ -95,11 +96,13 @@ pub(crate) struct Region {
     pub(crate) sessions: u64,
     /// Whether the region has forgotten any clients, because there were too many.
     pub(crate) has_forgotten: bool,
-    /// The id of the backup for which the region refuses writes at the moment. `None` if the region accepts writes.
+    /// The id of the backup for which the region refuses writes at the moment. `None` if the region
+    /// accepts writes.
     pub(crate) held_by: Option<u64>,
 }
 
-/// The value of [`Region::held_by`] after a region on all nodes has passed its keys to a placed one. No backup has this id.
+/// The value of [`Region::held_by`] after a region on all nodes has passed its keys to a placed
+/// one. No backup has this id.
 pub(crate) const SEALED: u64 = u64::MAX;
 
 impl Region {

@@ -1,10 +1,12 @@
 //! The command `restore`, which starts a new cluster with a backup.
 //!
-//! `almadia-host` restores placed regions, and decides whether a restore can continue. This module adds what the host cannot know: the
-//! identity of the directory, and the keys that belong to no region.
+//! `almadia-host` restores placed regions, and decides whether a restore can continue. This module
+//! adds what the host cannot know: the identity of the directory, and the keys that belong to no
+//! region.
 //!
-//! Regions on all nodes share one file. A backup is converted into that file if it has such regions, if it has the format of an
-//! earlier release, or if the new cluster is to run without placement.
+//! Regions on all nodes share one file. A backup is converted into that file if it has such
+//! regions, if it has the format of an earlier release, or if the new cluster is to run without
+//! placement.
 
 use std::fs;
 use std::io::{self, Read};
@@ -28,18 +30,21 @@ use crate::region::{KeyRange, RegionId, gaps, gaps_between};
 use crate::server::{DATA, Parts, listen};
 use crate::state::{RegionMachine, State, UNPACKING, Unpacked};
 
-/// The upper limit of the random ids that [`found_cluster`] gives to the new cluster and its first replica. JSON clients can represent
-/// every integer below this limit exactly.
+/// The upper limit of the random ids that [`found_cluster`] gives to the new cluster and its first
+/// replica. JSON clients can represent every integer below this limit exactly.
 const MAX_ID: u64 = 1 << 53;
-/// The file that marks the data in a directory as an incomplete copy of a backup. It is empty unless other nodes take part.
+/// The file that marks the data in a directory as an incomplete copy of a backup. It is empty
+/// unless other nodes take part.
 const RESTORING: &str = "restoring";
 /// The most lines that show the progress.
 const REPORTS: usize = 50;
-/// The time for which the comparison of the ranges is repeated. Other nodes can already split the restored regions.
+/// The time for which the comparison of the ranges is repeated. Other nodes can already split the
+/// restored regions.
 const COMPARISON: Duration = Duration::from_secs(30);
 const LOST_KEYS: &str = "warning: the saved cluster had lost some keys";
 
-/// Returns whether a restore with further nodes has created its cluster in this directory, but has not ended.
+/// Returns whether a restore with further nodes has created its cluster in this directory, but has
+/// not ended.
 pub(crate) fn has_begun_cluster(directory: &NodeDirectory) -> bool {
     directory.identity.is_none()
         && directory
@@ -81,9 +86,9 @@ fn clear(options: &Options, directory: &NodeDirectory) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Creates the directory of a node with the data of a backup. The node then forms a cluster with only itself, which other nodes
-/// can join.
-/// Fails if the directory contains data already, or the backup cannot be read.
+/// Creates the directory of a node with the data of a backup. The node then forms a cluster with
+/// only itself, which other nodes can join. Fails if the directory contains data already, or the
+/// backup cannot be read.
 pub(crate) async fn on_one_node(options: &Options, path: &Path) -> Result<(), Failure> {
     let mut directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
     options.own_address()?;
@@ -167,14 +172,15 @@ fn found_cluster(
     Ok(())
 }
 
-/// Returns whether a backup has the first group, and otherwise only placed ones. The first group knows which keys have placed regions.
+/// Returns whether a backup has the first group, and otherwise only placed ones. The first group
+/// knows which keys have placed regions.
 fn is_placed(summary: &BackupSummary) -> bool {
     let on_all_nodes = summary.groups.iter().filter(|it| it.name.is_none());
     summary.has_placement && on_all_nodes.map(|it| it.id).eq([RegionId::FIRST.0])
 }
 
-/// Restores the placed regions of a backup on this node and on the running nodes `members`. A repetition continues the restore,
-/// also on one of these nodes.
+/// Restores the placed regions of a backup on this node and on the running nodes `members`. A
+/// repetition continues the restore, also on one of these nodes.
 pub(crate) async fn on_cluster(
     options: &Options,
     path: &Path,

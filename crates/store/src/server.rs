@@ -41,8 +41,9 @@ const TURN_SECONDS: u64 = 6;
 #[derive(PartialEq)]
 pub(crate) enum Served {
     Stopped,
-    /// The node has to continue in a new process, so start the program again with the same options. The new process converts the
-    /// data from format 1, or begins without data and receives all data from the other nodes.
+    /// The node has to continue in a new process, so start the program again with the same options.
+    /// The new process converts the data from format 1, or begins without data and receives all
+    /// data from the other nodes.
     StartAgain,
 }
 
@@ -105,9 +106,11 @@ fn is_damage(error: &Failure) -> bool {
     inner.unwrap_or(&**error).is::<Damaged>()
 }
 
-/// Returns whether a damaged node may give up its data. Until the others can replace it, its vote and its undamaged data are needed.
+/// Returns whether a damaged node may give up its data. Until the others can replace it, its vote
+/// and its undamaged data are needed.
 ///
-/// Several nodes can be damaged, so they take turns by their clocks. Each of them then sees whether the previous one has left.
+/// Several nodes can be damaged, so they take turns by their clocks. Each of them then sees whether
+/// the previous one has left.
 fn may_leave(status: &Status, seconds: u64) -> bool {
     let voters: Vec<_> = status.replicas.iter().filter(|it| it.1.is_voter).collect();
     let others = voters
@@ -186,7 +189,8 @@ impl Parts {
     }
 }
 
-/// Runs the node until `stop` completes, or until it has to begin with an empty directory. Returns the reason in the second case.
+/// Runs the node until `stop` completes, or until it has to begin with an empty directory. Returns
+/// the reason in the second case.
 async fn run(
     options: &Options,
     directory: &mut NodeDirectory,
@@ -283,8 +287,8 @@ impl Listeners {
     }
 }
 
-/// Listens at an address. Returns an error if other machines can reach it, unless connections are encrypted, or the operator has allowed
-/// connections without encryption.
+/// Listens at an address. Returns an error if other machines can reach it, unless connections are
+/// encrypted, or the operator has allowed connections without encryption.
 pub(crate) async fn listen(options: &Options, address: &str) -> Result<TcpListener, Failure> {
     let is_open = options.tls().is_some() || options.insecure;
     let failed =

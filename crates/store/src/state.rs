@@ -1,6 +1,8 @@
-//! The data of regions in an ordered map. The regions on all nodes share one map, and each placed region has its own.
+//! The data of regions in an ordered map. The regions on all nodes share one map, and each placed
+//! region has its own.
 //!
-//! Owns the kinds of records in the map, and their keys. The files in `state/` change, read and copy them.
+//! Owns the kinds of records in the map, and their keys. The files in `state/` change, read and
+//! copy them.
 
 mod changing;
 mod copying;
@@ -36,38 +38,42 @@ use crate::region::{KeyRange, Region, RegionId, gaps};
 
 // The first byte of a key tells the kind of the record.
 const DATA: u8 = b'd';
-/// The first byte of the keys that map a placed region, a backup and a key to the value from the moment of the backup. Such a record exists
-/// only if the key has changed since then.
+/// The first byte of the keys that map a placed region, a backup and a key to the value from the
+/// moment of the backup. Such a record exists only if the key has changed since then.
 const BEFORE: u8 = b'b';
-/// The first byte of the keys that map a placed region to the last split that was announced. In a copy, this comes before the data.
+/// The first byte of the keys that map a placed region to the last split that was announced. In a
+/// copy, this comes before the data.
 const INTENT: u8 = b'a';
-/// The key of the number of replicas, which exists while placement is on. It belongs to the first region.
+/// The key of the number of replicas, which exists while placement is on. It belongs to the first
+/// region.
 const REPLICAS: u8 = b'c';
 /// The first byte of the keys that map a placed region to its `Ledger`.
 const LEDGER: u8 = b'l';
 /// The first byte of the keys that map a region to its description.
 const REGION: u8 = b'g';
-/// The first byte of the keys that map a node to its address for clients. These records belong to the first region.
+/// The first byte of the keys that map a node to its address for clients. These records belong to
+/// the first region.
 const NODE: u8 = b'n';
 /// The first byte of the keys that map a region to its description in format 1.
 #[cfg(feature = "format-1")]
 const REGION_1: u8 = b'r';
-/// The first byte of the keys that map a region to a position in its log. After a restart, the node continues with the command
-/// after this position. The position differs between nodes.
+/// The first byte of the keys that map a region to a position in its log. After a restart, the node
+/// continues with the command after this position. The position differs between nodes.
 const POSITION: u8 = b'p';
 /// The first byte of the keys that map a region and a client to the last write of the client.
 const SESSION: u8 = b's';
 /// The first byte of the keys that list the clients of a region in the order of their last writes.
 const SESSION_BY_AGE: u8 = b't';
-/// The key of a flag that a node has after the recovery of its cluster, until all remaining regions are open.
+/// The key of a flag that a node has after the recovery of its cluster, until all remaining regions
+/// are open.
 const RECOVERED: u8 = b'z';
 /// The first byte of the keys that map a region to the region from which it was split off.
 const PARENT: u8 = b'q';
-/// The first byte of the keys that map a new region to the region from which it was split off. Such a record exists until the new
-/// region applies its first command.
+/// The first byte of the keys that map a new region to the region from which it was split off. Such
+/// a record exists until the new region applies its first command.
 ///
-/// Until then, possibly only one node has the data of the new region. So each copy of the old region also contains the new one:
-/// see [`RegionMachine::snapshot`].
+/// Until then, possibly only one node has the data of the new region. So each copy of the old
+/// region also contains the new one: see [`RegionMachine::snapshot`].
 const YOUNG: u8 = b'y';
 
 /// The first key of some records, and the key after the last one.
@@ -93,7 +99,8 @@ fn key_of(kind: u8, id: RegionId) -> Vec<u8> {
     [&[kind][..], &id.0.to_be_bytes()].concat()
 }
 
-/// Returns the first key of the records of this kind that belong to a region, and the key after the last one.
+/// Returns the first key of the records of this kind that belong to a region, and the key after the
+/// last one.
 fn bounds_of(kind: u8, id: RegionId) -> Bounds {
     (key_of(kind, id), key_of(kind, RegionId(id.0 + 1)))
 }
@@ -187,8 +194,8 @@ impl State {
         regions_in(&self.kv.read())
     }
 
-    /// Returns the regions that were split off from a region on this node, but whose data this node does not have. They exist on
-    /// a majority of the nodes.
+    /// Returns the regions that were split off from a region on this node, but whose data this node
+    /// does not have. They exist on a majority of the nodes.
     pub(crate) fn missing_regions(&self) -> io::Result<Vec<RegionId>> {
         let layers = self.kv.read();
         let known: BTreeMap<RegionId, Region> = regions_in(&layers)?;
@@ -203,26 +210,28 @@ impl State {
         Ok(clients.map(|(id, client)| (id.0, text(client))).collect())
     }
 
-    /// Returns whether this node has the data of a region, but has not applied any entry of the region's Raft group yet. For
-    /// example, this is the case directly after a split.
+    /// Returns whether this node has the data of a region, but has not applied any entry of the
+    /// region's Raft group yet. For example, this is the case directly after a split.
     pub(crate) fn has_first_state(&self, id: RegionId) -> io::Result<bool> {
         let layers = self.kv.read();
         let has_begun = layers.get(&key_of(POSITION, id))?.is_some();
         Ok(!has_begun && layers.get(&key_of(REGION, id))?.is_some())
     }
 
-    /// Writes all changes into the database file, and makes them durable.
-    /// Fails if the disk fails or is full. In this case, nothing is lost, because the log still contains the changes.
+    /// Writes all changes into the database file, and makes them durable. Fails if the disk fails
+    /// or is full. In this case, nothing is lost, because the log still contains the changes.
     pub(crate) fn checkpoint(&self) -> io::Result<()> {
         self.kv.checkpoint()
     }
 
-    /// Returns whether the database is closed after an error of the disk. The state can then be neither read nor changed.
+    /// Returns whether the database is closed after an error of the disk. The state can then be
+    /// neither read nor changed.
     pub(crate) fn is_closed(&self) -> bool {
         self.kv.read().is_closed()
     }
 
-    /// Converts all records of format 1 to the current format, durably. Has no effect if there are none.
+    /// Converts all records of format 1 to the current format, durably. Has no effect if there are
+    /// none.
     #[cfg(feature = "format-1")]
     pub(crate) fn convert(&self) -> io::Result<()> {
         let old = records_of(&self.kv.read(), REGION_1)?;
@@ -260,8 +269,8 @@ impl State {
         self.checkpoint()
     }
 
-    /// If the cluster was [recovered](Self::set_recovered), creates regions without data for all keys that belong to no region.
-    /// Call this only when all remaining regions are open.
+    /// If the cluster was [recovered](Self::set_recovered), creates regions without data for all
+    /// keys that belong to no region. Call this only when all remaining regions are open.
     pub(crate) fn fill_gaps(&self) -> io::Result<()> {
         if !self.is_recovered()? {
             return Ok(());
@@ -325,7 +334,8 @@ fn records_of(layers: &Layers, kind: u8) -> io::Result<Vec<(RegionId, Vec<u8>)>>
     Ok(records)
 }
 
-/// Returns the regions that were split off from the region `parent`, according to the records of this kind.
+/// Returns the regions that were split off from the region `parent`, according to the records of
+/// this kind.
 fn parts_of(layers: &Layers, kind: u8, parent: RegionId) -> io::Result<Vec<RegionId>> {
     let mut parts = records_of(layers, kind)?;
     parts.retain(|(_, of)| *of == encode(&parent));
@@ -438,9 +448,10 @@ impl DiskStateMachine for RegionMachine {
         }
     }
 
-    /// Returns a copy of this region. The copy also contains the regions that were split off from this one, if they have not
-    /// applied a command yet. Otherwise they would be lost if no other node has applied the split, and this node fails. Of the
-    /// other regions that were split off, the copy contains only the ids: see [`State::missing_regions`].
+    /// Returns a copy of this region. The copy also contains the regions that were split off from
+    /// this one, if they have not applied a command yet. Otherwise they would be lost if no other
+    /// node has applied the split, and this node fails. Of the other regions that were split off,
+    /// the copy contains only the ids: see [`State::missing_regions`].
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
         let layers = self.state.kv.view();
         let mut ids = vec![self.id];

@@ -1,8 +1,9 @@
 //! Directories of format 1, which the first release has written.
 //!
-//! Owns the conversion of these directories to the current format. As long as some nodes of the cluster run the old program, this
-//! node runs the old server in `almadia-store-1`. When all nodes run the new program, the old servers apply a last entry in each
-//! region, and stop. After this entry, all nodes have the same data. Each node then converts its own data.
+//! Owns the conversion of these directories to the current format. As long as some nodes of the
+//! cluster run the old program, this node runs the old server in `almadia-store-1`. When all nodes
+//! run the new program, the old servers apply a last entry in each region, and stop. After this
+//! entry, all nodes have the same data. Each node then converts its own data.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
@@ -28,7 +29,8 @@ const KEEP_ENTRIES: u64 = 20_000;
 /// The files that only format 1 uses. They are removed after the conversion.
 const OLD_FILES: [&str; 2] = ["log", "snapshots"];
 
-/// Runs the old server. Returns when this node can change to the current format, or when `stop` completes.
+/// Runs the old server. Returns when this node can change to the current format, or when `stop`
+/// completes.
 pub(crate) async fn serve_format_1(
     options: &Options,
     stop: impl Future<Output = ()>,
@@ -78,8 +80,8 @@ pub(crate) async fn serve_format_1(
     Ok(Served::StartAgain)
 }
 
-/// Stores durably how the next process of this node has to begin. If there is a `plan`, the next process converts the data.
-/// Otherwise it begins with an empty directory.
+/// Stores durably how the next process of this node has to begin. If there is a `plan`, the next
+/// process converts the data. Otherwise it begins with an empty directory.
 fn note(options: &Options, plan: Option<Plan>) -> Result<(), Failure> {
     let file = options.data.join("identity.json");
     match plan {
@@ -97,8 +99,9 @@ fn note(options: &Options, plan: Option<Plan>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Converts the data of this node from format 1, and creates the directory in which `almadia-host` keeps its files. If the node
-/// crashes during the conversion, it calls this function again after its restart.
+/// Converts the data of this node from format 1, and creates the directory in which `almadia-host`
+/// keeps its files. If the node crashes during the conversion, it calls this function again after
+/// its restart.
 pub(crate) fn convert(
     options: &Options,
     directory: &mut NodeDirectory,

@@ -13,24 +13,32 @@ use crate::status::Status;
 use crate::storage::HostMetadata;
 
 impl<M: Machine> Replicated<M> {
-    /// Returns the handle for the work of an operator. It has the [timeout](Self::with_timeout) of this handle.
+    /// Returns the handle for the work of an operator. It has the [timeout](Self::with_timeout) of
+    /// this handle.
     #[must_use]
     pub fn admin(&self) -> Admin {
-        Admin { client: self.client() }
+        Admin {
+            client: self.client(),
+        }
     }
 }
 
 impl Admin {
-    /// Returns a handle whose checks, backups, restores and recoveries end with an error after this time. Changes of the members have no limit.
+    /// Returns a handle whose checks, backups, restores and recoveries end with an error after this
+    /// time. Changes of the members have no limit.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { client: self.client.with_timeout(timeout) }
+        Self {
+            client: self.client.with_timeout(timeout),
+        }
     }
 
     /// Returns the handle that creates, moves and deletes placed groups.
     #[must_use]
     pub fn placement(&self) -> Placement {
-        Placement { client: self.client.clone() }
+        Placement {
+            client: self.client.clone(),
+        }
     }
 
     /// Returns the current status of this host and of its first group.
@@ -54,12 +62,14 @@ impl Admin {
         }
     }
 
-    /// Reads or changes what the host stores about itself, and returns when this is durable. Returns `None` if the host stops.
+    /// Reads or changes what the host stores about itself, and returns when this is durable.
+    /// Returns `None` if the host stops.
     pub(super) async fn update_metadata<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut HostMetadata) -> T + Send + 'static,
     ) -> Option<T> {
-        // The engine runs `change`, whose value waits in this channel. It answers the request itself only after persisting the change.
+        // The engine runs `change`, whose value waits in this channel. It answers the request
+        // itself only after persisting the change.
         let (sender, result) = oneshot::channel();
         let change = Box::new(|metadata: &mut HostMetadata| drop(sender.send(change(metadata))));
         self.client

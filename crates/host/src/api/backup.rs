@@ -19,14 +19,15 @@ const MAX_LINKS: usize = 40;
 
 const WHOLE_CLUSTER: &str = "this is the backup of a whole cluster. Call `cluster_restore`, or `BackupFile::extract` for one group";
 
-/// Returns the file that a backup to `path` creates or replaces. A rename would replace a symbolic link or a device itself, so this
-/// follows the former, and refuses the latter.
+/// Returns the file that a backup to `path` creates or replaces. A rename would replace a symbolic
+/// link or a device itself, so this follows the former, and refuses the latter.
 fn target_of(path: &Path) -> io::Result<PathBuf> {
     let refuse = |kind| Err(io::Error::new(kind, "it is no regular file. Name a file"));
     match path.metadata() {
         Ok(found) if found.is_dir() => return refuse(io::ErrorKind::IsADirectory),
         Ok(found) if !found.is_file() => return refuse(io::ErrorKind::InvalidInput),
-        // The system refuses to follow some links of other users, which `read_link` would not notice.
+        // The system refuses to follow some links of other users, which `read_link` would not
+        // notice.
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(_) | Err(_) => {}
     }
@@ -48,8 +49,9 @@ fn target_of(path: &Path) -> io::Result<PathBuf> {
     refuse(io::ErrorKind::InvalidInput)
 }
 
-/// The file of a backup that is being written. It has a temporary name until it is [complete](Self::complete), so an error does not damage
-/// an existing backup. Use it in a tool that receives backups from a host.
+/// The file of a backup that is being written. It has a temporary name until it is
+/// [complete](Self::complete), so an error does not damage an existing backup. Use it in a tool
+/// that receives backups from a host.
 #[derive(Debug)]
 pub struct NewBackup {
     file: NamedTempFile,
@@ -57,11 +59,13 @@ pub struct NewBackup {
 }
 
 impl NewBackup {
-    /// Creates an empty file beside `path`, or beside the target of this symbolic link. It has the permissions of the file that it replaces.
+    /// Creates an empty file beside `path`, or beside the target of this symbolic link. It has the
+    /// permissions of the file that it replaces.
     ///
     /// # Errors
     ///
-    /// If the file cannot be created, or if `path` names a directory, a device, a pipe or an open file such as `/dev/stdout`.
+    /// If the file cannot be created, or if `path` names a directory, a device, a pipe or an open
+    /// file such as `/dev/stdout`.
     pub fn create(path: impl AsRef<Path>) -> io::Result<Self> {
         let create = |target: PathBuf| {
             let old = target.metadata().map(|it| it.permissions()).ok();
@@ -72,7 +76,8 @@ impl NewBackup {
                 .permissions(old.clone().unwrap_or(Permissions::from_mode(0o660)))
                 .tempfile_in(target.parent().unwrap_or(&target))?;
             if let Some(permissions) = old {
-                // The umask may have removed some of them. An error is ignored, because some file systems have no permissions.
+                // The umask may have removed some of them. An error is ignored, because some file
+                // systems have no permissions.
                 drop(file.as_file().set_permissions(permissions));
             }
             Ok(Self { file, target })
@@ -100,12 +105,14 @@ impl NewBackup {
 }
 
 impl BackupSummary {
-    /// Checks that this backup may replace the file `path` without a confirmation. This reads the whole file.
+    /// Checks that this backup may replace the file `path` without a confirmation. This reads the
+    /// whole file.
     ///
     /// # Errors
     ///
-    /// [`BackupError::Protected`] if the file has the backup of another cluster or one that cannot be read. Also if this backup is
-    /// partial because of an unfinished restore. Other content is not protected.
+    /// [`BackupError::Protected`] if the file has the backup of another cluster or one that cannot
+    /// be read. Also if this backup is partial because of an unfinished restore. Other content is
+    /// not protected.
     pub fn may_replace(&self, path: impl AsRef<Path>) -> Result<(), BackupError> {
         let path = path.as_ref();
         if !path.is_file() {
@@ -126,22 +133,28 @@ pub(super) fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Writes the backup of one group: `content`, followed by its checksum. The file replaces `path` only when it is complete.
+/// Writes the backup of one group: `content`, followed by its checksum. The file replaces `path`
+/// only when it is complete.
 pub(super) fn write(content: &mut dyn Read, path: &Path) -> io::Result<()> {
     let mut new = NewBackup::create(path)?;
     write_checked(content, |chunk| new.file().write_all(chunk))?;
     new.complete()
 }
 
-/// Returns a function that opens the backup of one group in the file `path`. It refuses the backup of a cluster, which begins with
-/// `MAGIC`. Its reader returns the content, and verifies the checksum at the end of the file.
+/// Returns a function that opens the backup of one group in the file `path`. It refuses the backup
+/// of a cluster, which begins with `MAGIC`. Its reader returns the content, and verifies the
+/// checksum at the end of the file.
 pub(super) fn reader(path: &Path) -> Backup {
     let path = path.to_path_buf();
     Box::new(move || {
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let opened = opened.and_then(|(size, file)| {
             let mut file = BufReader::new(file);
-            if file.fill_buf()?.starts_with(MAGIC) { Err(io::Error::other(WHOLE_CLUSTER)) } else { Ok((size, file)) }
+            if file.fill_buf()?.starts_with(MAGIC) {
+                Err(io::Error::other(WHOLE_CLUSTER))
+            } else {
+                Ok((size, file))
+            }
         });
         let (size, file) = opened.map_err(|error| OpenError::Directory { path, error })?;
         let content = size.saturating_sub(Checked::<File>::CHECKSUM_BYTES);

@@ -23,7 +23,8 @@ pub struct BackupFile {
     path: PathBuf,
 }
 
-/// A reader with a position of its own. The file stays the same, even if a later backup takes its name.
+/// A reader with a position of its own. The file stays the same, even if a later backup takes its
+/// name.
 struct SharedFileReader {
     file: Arc<File>,
     offset: u64,
@@ -64,7 +65,8 @@ impl fmt::Debug for BackupFile {
 }
 
 impl BackupFile {
-    /// Reads and checks the whole file. This needs no cluster. A pipe, and `-` for the standard input, are [stored](Self::store) first.
+    /// Reads and checks the whole file. This needs no cluster. A pipe, and `-` for the standard
+    /// input, are [stored](Self::store) first.
     ///
     /// # Errors
     ///
@@ -86,7 +88,8 @@ impl BackupFile {
         }
     }
 
-    /// Copies a stream into a temporary file without a name, and checks it. The folder in the variable `TMPDIR` needs room for it.
+    /// Copies a stream into a temporary file without a name, and checks it. The folder in the
+    /// variable `TMPDIR` needs room for it.
     ///
     /// # Errors
     ///
@@ -112,7 +115,8 @@ impl BackupFile {
         Self::scan(stored.map_err(advise)?)
     }
 
-    /// Returns whether a file begins like the backup of a cluster, of any release. This reads only its first bytes, so it finds no damage.
+    /// Returns whether a file begins like the backup of a cluster, of any release. This reads only
+    /// its first bytes, so it finds no damage.
     ///
     /// # Errors
     ///
@@ -124,10 +128,17 @@ impl BackupFile {
     /// Checks the whole backup in `file`, and keeps the file open for reading its groups.
     fn scan(file: File) -> Result<Self, BackupError> {
         let file = Arc::new(file);
-        Archive::new(move || Ok(Box::new(SharedFileReader { file: Arc::clone(&file), offset: 0 }))).map(Self::from)
+        Archive::new(move || {
+            Ok(Box::new(SharedFileReader {
+                file: Arc::clone(&file),
+                offset: 0,
+            }))
+        })
+        .map(Self::from)
     }
 
-    /// Writes the backup into a stream. With the [id](crate::GroupBackup::id) of a group, writes a partial backup with only this group.
+    /// Writes the backup into a stream. With the [id](crate::GroupBackup::id) of a group, writes a
+    /// partial backup with only this group.
     ///
     /// # Errors
     ///
@@ -149,12 +160,14 @@ impl BackupFile {
         &self.archive.summary
     }
 
-    /// Writes the group with this [id](crate::GroupBackup::id) into a file of its own. [`Placement::restore`](crate::Placement::restore)
-    /// creates a group from that file, under any name and in any cluster.
+    /// Writes the group with this [id](crate::GroupBackup::id) into a file of its own.
+    /// [`Placement::restore`](crate::Placement::restore) creates a group from that file, under any
+    /// name and in any cluster.
     ///
     /// # Errors
     ///
-    /// If the backup has no such group, if a file cannot be read or written, or if `path` is the backup itself.
+    /// If the backup has no such group, if a file cannot be read or written, or if `path` is the
+    /// backup itself.
     pub fn extract(&self, id: u64, path: impl AsRef<Path>) -> Result<(), BackupError> {
         let path = path.as_ref();
         let own = self.path.canonicalize().ok();
@@ -177,12 +190,14 @@ impl BackupFile {
         )?)
     }
 
-    /// Gives an empty state machine the saved state of the group with this [id](crate::GroupBackup::id), and returns it. This needs no
-    /// cluster. Use it to look into a backup, or to check that your program can read it.
+    /// Gives an empty state machine the saved state of the group with this
+    /// [id](crate::GroupBackup::id), and returns it. This needs no cluster. Use it to look into a
+    /// backup, or to check that your program can read it.
     ///
     /// # Errors
     ///
-    /// If the backup has no such group, if the file cannot be read, or if the state machine refuses the data.
+    /// If the backup has no such group, if the file cannot be read, or if the state machine refuses
+    /// the data.
     pub fn load<M: Machine>(&self, id: u64, machine: M) -> Result<M, BackupError> {
         let content = self.archive.content(GroupId(id))?;
         let mut replica = Replica::new(machine);
@@ -190,8 +205,9 @@ impl BackupFile {
         Ok(replica.into_machine())
     }
 
-    /// Opens the group with this [id](crate::GroupBackup::id) with a new program, and lists the values that it would lose or change. Pass
-    /// the first state of the service. Run this before an upgrade: a renamed field whose alias was forgotten looks like a removed one.
+    /// Opens the group with this [id](crate::GroupBackup::id) with a new program, and lists the
+    /// values that it would lose or change. Pass the first state of the service. Run this before an
+    /// upgrade: a renamed field whose alias was forgotten looks like a removed one.
     ///
     /// # Errors
     ///
@@ -205,11 +221,13 @@ impl BackupFile {
     }
 }
 
-/// Like [`BackupFile::check`], for the backup of [one group](crate::Replicated::backup), or for a file that a host has set aside.
+/// Like [`BackupFile::check`], for the backup of [one group](crate::Replicated::backup), or for a
+/// file that a host has set aside.
 ///
 /// # Errors
 ///
-/// If the file cannot be read, if the program refuses its data, or if it cannot save the state again.
+/// If the file cannot be read, if the program refuses its data, or if it cannot save the state
+/// again.
 pub fn check_backup<S: Service>(
     path: impl AsRef<Path>,
     first_state: S,
@@ -217,7 +235,8 @@ pub fn check_backup<S: Service>(
     check(backup::reader(path.as_ref()), first_state)
 }
 
-/// Restores the backup of one group into a temporary service, and returns the stored values that this program would drop or change.
+/// Restores the backup of one group into a temporary service, and returns the stored values that
+/// this program would drop or change.
 fn check<S: Service>(backup: Backup, first_state: S) -> Result<Vec<LostValue>, BackupError> {
     let mut replica = Replica::new(Served::new(first_state));
     while_opening(|| replica.restore_backup(backup()?).map_err(OpenError::State))?;

@@ -43,7 +43,8 @@ pub struct HostBuilder {
 }
 
 impl Host {
-    /// Returns the default settings of a host that keeps its data in `directory`. [`HostBuilder::open`] starts the host.
+    /// Returns the default settings of a host that keeps its data in `directory`.
+    /// [`HostBuilder::open`] starts the host.
     pub fn builder(directory: impl Into<PathBuf>) -> HostBuilder {
         HostBuilder {
             settings: Settings::new(directory.into()),
@@ -58,155 +59,176 @@ impl Host {
 }
 
 impl HostBuilder {
-    /// Sets the address at which this host accepts connections from the other hosts. The host binds the address immediately, but
-    /// reports an error only in [`open`](Self::open).
+    /// Sets the address at which this host accepts connections from the other hosts. The host binds
+    /// the address immediately, but reports an error only in [`open`](Self::open).
     pub fn listen(self, address: impl ToSocketAddrs) -> Self {
         let listener = Some(TcpListener::bind(address));
         Self { listener, ..self }
     }
 
-    /// Accepts connections from the other hosts on a socket that is already bound. Replaces [`listen`](Self::listen).
+    /// Accepts connections from the other hosts on a socket that is already bound. Replaces
+    /// [`listen`](Self::listen).
     pub fn listener(self, listener: TcpListener) -> Self {
         let listener = Some(Ok(listener));
         Self { listener, ..self }
     }
 
-    /// Lists the addresses of the hosts that form the cluster, including this host. Each of these hosts needs the same list and
-    /// an empty directory. They form the cluster once, as soon as all of them run. After that, a host uses the list only to find
-    /// the other hosts.
+    /// Lists the addresses of the hosts that form the cluster, including this host. Each of these
+    /// hosts needs the same list and an empty directory. They form the cluster once, as soon as all
+    /// of them run. After that, a host uses the list only to find the other hosts.
     ///
-    /// Without a list, this host forms a cluster with only itself, unless [`join`](Self::join) is set.
+    /// Without a list, this host forms a cluster with only itself, unless [`join`](Self::join) is
+    /// set.
     pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.settings.cluster = addresses.into_iter().map(Into::into).collect();
         self.has_only_empty_addresses = false;
         self
     }
 
-    /// Makes a host with an empty directory wait for an existing cluster that it can join. It never forms a new cluster. The
-    /// [list of addresses](Self::cluster) then needs only one host of that cluster. The list can even be empty if a host of the
-    /// cluster [calls](Replicated::call_host) this one.
+    /// Makes a host with an empty directory wait for an existing cluster that it can join. It never
+    /// forms a new cluster. The [list of addresses](Self::cluster) then needs only one host of that
+    /// cluster. The list can even be empty if a host of the cluster [calls](Replicated::call_host)
+    /// this one.
     pub fn join(mut self) -> Self {
         self.settings.only_joins = true;
         self
     }
 
-    /// Sets the name by which the cluster identifies this host. The name stays the same when the address of the host changes or
-    /// its directory is lost. Each host of a cluster needs a different name.
+    /// Sets the name by which the cluster identifies this host. The name stays the same when the
+    /// address of the host changes or its directory is lost. Each host of a cluster needs a
+    /// different name.
     ///
-    /// By default, the name is the address of this host in the [list of the cluster](Self::cluster). If the list does not contain
-    /// this host, the name is the address that it [advertises](Self::advertise). If it advertises none, the name is the address
-    /// at which it listens.
+    /// By default, the name is the address of this host in the [list of the
+    /// cluster](Self::cluster). If the list does not contain this host, the name is the address
+    /// that it [advertises](Self::advertise). If it advertises none, the name is the address at
+    /// which it listens.
     ///
-    /// A host can get a new name while it is the only member, or if it has had no name. Otherwise a host that starts under another
-    /// name stops with [`State::Failed`](crate::State::Failed).
+    /// A host can get a new name while it is the only member, or if it has had no name. Otherwise a
+    /// host that starts under another name stops with [`State::Failed`](crate::State::Failed).
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.settings.name = Some(name.into());
         self
     }
 
-    /// Sets the address at which the other hosts can reach this one. This is needed only if two conditions are true. First, the
-    /// host listens on all addresses of its machine, for example on `0.0.0.0`. Second, the [list of the cluster](Self::cluster)
-    /// does not contain the address of this host.
+    /// Sets the address at which the other hosts can reach this one. This is needed only if two
+    /// conditions are true. First, the host listens on all addresses of its machine, for example on
+    /// `0.0.0.0`. Second, the [list of the cluster](Self::cluster) does not contain the address of
+    /// this host.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.settings.advertised = Some(address.into());
         self
     }
 
-    /// Sets how long a member must be silent before a new host with the same name replaces it. A host that has lost its directory
-    /// counts as a new host. Default: 30 seconds.
+    /// Sets how long a member must be silent before a new host with the same name replaces it. A
+    /// host that has lost its directory counts as a new host. Default: 30 seconds.
     pub fn replace_after(mut self, replace_after: Duration) -> Self {
         self.settings.replace_after = replace_after;
         self
     }
 
-    /// Sets how long the hosts wait for a message from the leader before they elect a new one. Each host waits for a random time
-    /// between this value and twice this value. The value must be the same on all hosts, and much longer than a write to the disk
-    /// takes. Default: 1 second.
+    /// Sets how long the hosts wait for a message from the leader before they elect a new one. Each
+    /// host waits for a random time between this value and twice this value. The value must be the
+    /// same on all hosts, and much longer than a write to the disk takes. Default: 1 second.
     pub fn election_timeout(mut self, election_timeout: Duration) -> Self {
         self.settings.election_timeout = election_timeout;
         self
     }
 
-    /// Limits the size of the log on the disk, in bytes. Minimum: 1 MiB. Default: 256 MiB, or five times the size of the snapshots of
-    /// the busy groups in memory while the disk has room for this.
+    /// Limits the size of the log on the disk, in bytes. Minimum: 1 MiB. Default: 256 MiB, or five
+    /// times the size of the snapshots of the busy groups in memory while the disk has room for
+    /// this.
     ///
-    /// When the log exceeds the limit, the host writes snapshots, and removes the entries that they contain. If writes are faster
-    /// than this, they are slowed down. So writes keep the log below twice the limit, plus one command.
+    /// When the log exceeds the limit, the host writes snapshots, and removes the entries that they
+    /// contain. If writes are faster than this, they are slowed down. So writes keep the log below
+    /// twice the limit, plus one command.
     pub fn max_log_bytes(mut self, max_log_bytes: u64) -> Self {
         self.settings.max_log_bytes = max_log_bytes.max(1 << 20);
         self.settings.may_log_grow = false;
         self
     }
 
-    /// Limits the speed at which this host sends snapshots to all other hosts together, in bytes per second. A new host catches up
-    /// only if this is clearly faster than the writes. Default: 128 MiB. Minimum: 1 KiB.
+    /// Limits the speed at which this host sends snapshots to all other hosts together, in bytes
+    /// per second. A new host catches up only if this is clearly faster than the writes. Default:
+    /// 128 MiB. Minimum: 1 KiB.
     ///
-    /// The entries after a snapshot are paced too, while the group has writers and does not need the receiver. In each group, it then
-    /// gains on the leader at about a quarter of this speed, but at least by 20 MiB in an election timeout. Its reads wait meanwhile.
+    /// The entries after a snapshot are paced too, while the group has writers and does not need
+    /// the receiver. In each group, it then gains on the leader at about a quarter of this speed,
+    /// but at least by 20 MiB in an election timeout. Its reads wait meanwhile.
     pub fn snapshot_bytes_per_second(mut self, bytes: u64) -> Self {
         self.settings.snapshot_bytes_per_second = bytes.max(1 << 10);
         self
     }
 
-    /// Limits the speed at which this host reads its stored files to find damage, in bytes per second. 0 turns this check off.
-    /// Default: 1 MiB.
+    /// Limits the speed at which this host reads its stored files to find damage, in bytes per
+    /// second. 0 turns this check off. Default: 1 MiB.
     ///
-    /// The host replaces a damaged file by itself if it can, and reports [`Problem::DamagedFile`](crate::Problem::DamagedFile) until
-    /// then. Each file counts as at least 64 KiB, and one pass over all files as at least 64 MiB.
+    /// The host replaces a damaged file by itself if it can, and reports
+    /// [`Problem::DamagedFile`](crate::Problem::DamagedFile) until then. Each file counts as at
+    /// least 64 KiB, and one pass over all files as at least 64 MiB.
     pub fn scrub_bytes_per_second(mut self, bytes: u64) -> Self {
         self.settings.scrub_bytes_per_second = bytes;
         self
     }
 
-    /// Enables lease reads: the leader answers reads immediately, without asking the other hosts. A host uses no lease
-    /// while another one lacks this setting or has a shorter election timeout, and reports [`Notice::NoLeases`](crate::Notice::NoLeases).
-    /// Hosts of commit c0cd8d3b and earlier do not check this, so change neither setting beside them.
+    /// Enables lease reads: the leader answers reads immediately, without asking the other hosts. A
+    /// host uses no lease while another one lacks this setting or has a shorter election timeout,
+    /// and reports [`Notice::NoLeases`](crate::Notice::NoLeases). Hosts of commit c0cd8d3b and
+    /// earlier do not check this, so change neither setting beside them.
     ///
-    /// Lease reads are safe only under two conditions. The clocks of all hosts must run at the same speed, to within 5 percent.
-    /// And a running host must never be suspended, or moved to another machine. Otherwise, a read can miss recent writes for a
-    /// moment when the leader changes.
+    /// Lease reads are safe only under two conditions. The clocks of all hosts must run at the same
+    /// speed, to within 5 percent. And a running host must never be suspended, or moved to another
+    /// machine. Otherwise, a read can miss recent writes for a moment when the leader changes.
     ///
-    /// With lease reads, elections after a start, and in groups that sleep, take one more election timeout. A group sleeps only after three
-    /// election timeouts without reads. For one election timeout after its sleep, reads ask the other hosts.
+    /// With lease reads, elections after a start, and in groups that sleep, take one more election
+    /// timeout. A group sleeps only after three election timeouts without reads. For one election
+    /// timeout after its sleep, reads ask the other hosts.
     pub fn lease_reads(mut self) -> Self {
         self.settings.has_leases = true;
         self
     }
 
-    /// Sets whether a busy host may poll: it then looks for its next event for up to half a millisecond, before its thread sleeps.
-    /// Default: false. A process with only one processor never polls.
+    /// Sets whether a busy host may poll: it then looks for its next event for up to half a
+    /// millisecond, before its thread sleeps. Default: false. A process with only one processor
+    /// never polls.
     ///
-    /// With a fast disk and network, polling lowers the latency by about a tenth, and can double the processor time. From about 2,000 events
-    /// a second, it can keep one processor busy. It gives way to other threads.
+    /// With a fast disk and network, polling lowers the latency by about a tenth, and can double
+    /// the processor time. From about 2,000 events a second, it can keep one processor busy. It
+    /// gives way to other threads.
     ///
-    /// A host with several busy groups polls only for the next writes of callers that it has just answered.
+    /// A host with several busy groups polls only for the next writes of callers that it has just
+    /// answered.
     pub const fn polling(mut self, is_allowed: bool) -> Self {
         self.settings.may_poll = is_allowed;
         self
     }
 
-    /// Sets what this host does if the results of its replicas differ from those of other hosts. Use the same value on all hosts. Default:
-    /// [`Divergence::Stop`] for a [`Service`](crate::Service), and [`Divergence::Report`] for other state machines.
+    /// Sets what this host does if the results of its replicas differ from those of other hosts.
+    /// Use the same value on all hosts. Default: [`Divergence::Stop`] for a
+    /// [`Service`](crate::Service), and [`Divergence::Report`] for other state machines.
     ///
-    /// The replies of a service are compared as decoded values. The results of other state machines must have equal bytes. Each group keeps
-    /// up to 32 MiB of replies or hashes for up to 30 election timeouts, until all members have compared them.
+    /// The replies of a service are compared as decoded values. The results of other state machines
+    /// must have equal bytes. Each group keeps up to 32 MiB of replies or hashes for up to 30
+    /// election timeouts, until all members have compared them.
     pub const fn on_divergence(mut self, divergence: Divergence) -> Self {
         self.settings.divergence = Some(divergence);
         self
     }
 
-    /// Sets how far the [time](crate::Context::time) that a leader stamps may be from the clocks of a majority. So one wrong clock neither
-    /// fires all timers nor stops them. Default: 1 second.
+    /// Sets how far the [time](crate::Context::time) that a leader stamps may be from the clocks of
+    /// a majority. So one wrong clock neither fires all timers nor stops them. Default: 1 second.
     ///
-    /// The time never goes backwards. If the clocks of a majority were ahead, it stands still until they have reached it again.
+    /// The time never goes backwards. If the clocks of a majority were ahead, it stands still until
+    /// they have reached it again.
     pub const fn max_clock_offset(mut self, offset: Duration) -> Self {
         self.settings.max_clock_offset = offset;
         self
     }
 
-    /// Sets how long a group keeps the idempotency key of a [`call_once`](Replicated::call_once) of this host. Default: 10 minutes.
+    /// Sets how long a group keeps the idempotency key of a [`call_once`](Replicated::call_once) of
+    /// this host. Default: 10 minutes.
     ///
-    /// The monotonic clock of the leader measures this time, so a wrong wall clock has no effect. A change of the leader can prolong it.
+    /// The monotonic clock of the leader measures this time, so a wrong wall clock has no effect. A
+    /// change of the leader can prolong it.
     ///
     /// Choose far more time than a call takes, because a slower call can end with
     /// [`KeyForgotten`](crate::CallError::KeyForgotten). The time is rounded down to milliseconds.
@@ -217,45 +239,55 @@ impl HostBuilder {
         self
     }
 
-    /// Limits the memory of each group for the keys of [`call_once`](Replicated::call_once), in bytes. Default: 64 MiB. Minimum: 4 KiB.
+    /// Limits the memory of each group for the keys of [`call_once`](Replicated::call_once), in
+    /// bytes. Default: 64 MiB. Minimum: 4 KiB.
     ///
-    /// Half of it is for the keys, each of which counts as its size plus 200 bytes. Beyond that, the oldest keys are dropped early, and
-    /// the metric `almadia_keys_dropped_early` counts them. The other half is for the replies. A key whose reply was dropped still prevents
-    /// a second application.
+    /// Half of it is for the keys, each of which counts as its size plus 200 bytes. Beyond that,
+    /// the oldest keys are dropped early, and the metric `almadia_keys_dropped_early` counts them.
+    /// The other half is for the replies. A key whose reply was dropped still prevents a second
+    /// application.
     pub fn max_key_bytes(mut self, bytes: u64) -> Self {
         self.settings.key_limits.max_bytes = bytes.max(4 << 10);
         self
     }
 
-    /// Keeps the stored data of the cluster readable for an earlier release of this crate, so that you can upgrade all hosts and still
-    /// downgrade. The names are `0.1.3` and `0.1.2`, or their commits `220a3bf7` and `c0cd8d3b`. Set it on every host: it counts only while such a host is a member.
-    /// To end the upgrade, restart the hosts without it.
+    /// Keeps the stored data of the cluster readable for an earlier release of this crate, so that
+    /// you can upgrade all hosts and still downgrade. The names are `0.1.3` and `0.1.2`, or their
+    /// commits `220a3bf7` and `c0cd8d3b`. Set it on every host: it counts only while such a host is
+    /// a member. To end the upgrade, restart the hosts without it.
     ///
-    /// Without the setting, the upgrade ends as soon as all members run this release. The cluster then admits no earlier one, and the
-    /// setting causes [`Problem::UpgradeEnded`](crate::Problem::UpgradeEnded). Until then, only the call of
-    /// [`delete`](crate::Placement::delete) waits for a deleted group, and other users of its name do not. With `0.1.2`, replicas also
-    /// cannot refuse a [call](Replicated::call_once) that has waited for longer than its key is kept.
+    /// Without the setting, the upgrade ends as soon as all members run this release. The cluster
+    /// then admits no earlier one, and the setting causes
+    /// [`Problem::UpgradeEnded`](crate::Problem::UpgradeEnded). Until then, only the call of
+    /// [`delete`](crate::Placement::delete) waits for a deleted group, and other users of its name
+    /// do not. With `0.1.2`, replicas also cannot refuse a [call](Replicated::call_once) that has
+    /// waited for longer than its key is kept.
     #[doc(alias = "downgrade")]
     pub fn compatible_with(mut self, release: impl AsRef<str>) -> Self {
         self.settings.compatible_with = Some(release.as_ref().trim().to_lowercase());
         self
     }
 
-    /// Keeps the [versions](crate::Service::VERSION) of all services from rising above this one, so that you can try a new program on
-    /// all hosts and still roll back. The setting of one host is enough, if that host has the group or the kind. To let the versions rise,
-    /// start this host without it. [`Replicated::hold_version`] does the same without a restart.
+    /// Keeps the [versions](crate::Service::VERSION) of all services from rising above this one, so
+    /// that you can try a new program on all hosts and still roll back. The setting of one host is
+    /// enough, if that host has the group or the kind. To let the versions rise, start this host
+    /// without it. [`Replicated::hold_version`] does the same without a restart.
     ///
-    /// Meanwhile, the hosts keep the entries that the old program would need. See [`Notice::KeepsEntries`](crate::Notice::KeepsEntries).
+    /// Meanwhile, the hosts keep the entries that the old program would need. See
+    /// [`Notice::KeepsEntries`](crate::Notice::KeepsEntries).
     #[doc(alias = "pin_version")]
     pub const fn hold_version(mut self, version: u32) -> Self {
         self.settings.held_version = version;
         self
     }
 
-    /// Registers a kind of [placed](Replicated::placement) groups whose state is in memory. `new` returns the first state, which must be
-    /// the same on all hosts. For a [`Service`](crate::Service), return [`Served::new`](crate::Served::new). Its groups store their first state.
+    /// Registers a kind of [placed](Replicated::placement) groups whose state is in memory. `new`
+    /// returns the first state, which must be the same on all hosts. For a
+    /// [`Service`](crate::Service), return [`Served::new`](crate::Served::new). Its groups store
+    /// their first state.
     ///
-    /// The host calls `new` whenever it opens a replica, also after a restart. It receives only replicas of the kinds that it knows.
+    /// The host calls `new` whenever it opens a replica, also after a restart. It receives only
+    /// replicas of the kinds that it knows.
     pub fn kind<M: Machine + Placeable>(
         self,
         name: impl Into<String>,
@@ -270,13 +302,15 @@ impl HostBuilder {
         self.kind_on_disk(name, move |group| Ok(new(group)), |_| Ok(()))
     }
 
-    /// Like [`kind`](Self::kind), for a state machine that is [`OnDisk`](crate::OnDisk). Each group needs its own data, for example a file that
-    /// is named after its [id](GroupInfo::id).
+    /// Like [`kind`](Self::kind), for a state machine that is [`OnDisk`](crate::OnDisk). Each group
+    /// needs its own data, for example a file that is named after its [id](GroupInfo::id).
     ///
-    /// `open` opens or creates this data. `remove` removes it durably, after the host has dropped the state machine. It must also
-    /// succeed if the data does not exist. Both can block, and the host calls them again after an error.
+    /// `open` opens or creates this data. `remove` removes it durably, after the host has dropped
+    /// the state machine. It must also succeed if the data does not exist. Both can block, and the
+    /// host calls them again after an error.
     ///
-    /// Only the directory of the host records which data exists. If you delete that directory, delete this data too.
+    /// Only the directory of the host records which data exists. If you delete that directory,
+    /// delete this data too.
     pub fn kind_on_disk<M: Machine + Placeable>(
         mut self,
         name: impl Into<String>,
@@ -287,8 +321,9 @@ impl HostBuilder {
         self
     }
 
-    /// Like [`kind_on_disk`](Self::kind_on_disk), for groups that also [execute](crate::Placed::execute) transactions. For a state machine in
-    /// memory, pass `|_| Ok(())` as `remove`. An existing kind can change to this call.
+    /// Like [`kind_on_disk`](Self::kind_on_disk), for groups that also
+    /// [execute](crate::Placed::execute) transactions. For a state machine in memory, pass
+    /// `|_| Ok(())` as `remove`. An existing kind can change to this call.
     pub fn transactional_kind<M: Machine + Transactional>(
         mut self,
         name: impl Into<String>,
@@ -307,49 +342,56 @@ impl HostBuilder {
         self.kinds.clone()
     }
 
-    /// Names the zone of this host: the hosts that can fail together, such as a rack or a data center. The replicas of a placed group spread
-    /// over the zones. All hosts without this setting are in one zone. Letter case and surrounding spaces make no difference.
+    /// Names the zone of this host: the hosts that can fail together, such as a rack or a data
+    /// center. The replicas of a placed group spread over the zones. All hosts without this setting
+    /// are in one zone. Letter case and surrounding spaces make no difference.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.settings.zone = zone.into();
         self
     }
 
-    /// Sets how long a host must be silent, or a replica must fail, before other hosts take over its placed replicas. Use the same value on
-    /// all hosts, and a longer one than a restart takes. Default: 5 minutes. Minimum: the election timeout.
+    /// Sets how long a host must be silent, or a replica must fail, before other hosts take over
+    /// its placed replicas. Use the same value on all hosts, and a longer one than a restart takes.
+    /// Default: 5 minutes. Minimum: the election timeout.
     pub const fn repair_after(mut self, time: Duration) -> Self {
         self.settings.repair_after = time;
         self
     }
 
-    /// Sets the number of threads that apply commands and answer queries, from 1 to 256. A group uses one of them at a time. Raise it if
-    /// many groups wait for the disk in `apply`. Default: one for each processor, but at most 4.
+    /// Sets the number of threads that apply commands and answer queries, from 1 to 256. A group
+    /// uses one of them at a time. Raise it if many groups wait for the disk in `apply`. Default:
+    /// one for each processor, but at most 4.
     pub fn apply_threads(mut self, threads: usize) -> Self {
         self.settings.apply_threads = Some(threads.clamp(1, 256));
         self
     }
 
-    /// Limits the number of replicas that the planner moves to or from one host at the same time. Use the same value on all hosts. Default: 16.
-    /// Minimum: 1. [`snapshot_bytes_per_second`](Self::snapshot_bytes_per_second) limits their speed.
+    /// Limits the number of replicas that the planner moves to or from one host at the same time.
+    /// Use the same value on all hosts. Default: 16. Minimum: 1.
+    /// [`snapshot_bytes_per_second`](Self::snapshot_bytes_per_second) limits their speed.
     pub fn max_moves(mut self, moves: usize) -> Self {
         self.settings.max_moves = moves.max(1);
         self
     }
 
-    /// Sets the free space below which this host gives placed replicas away and receives none, in bytes. This ends with a quarter more.
-    /// Balancing leaves twice this space free.
-    /// Default: a tenth of the disk of the directory, but at most 10 GiB.
+    /// Sets the free space below which this host gives placed replicas away and receives none, in
+    /// bytes. This ends with a quarter more. Balancing leaves twice this space free. Default: a
+    /// tenth of the disk of the directory, but at most 10 GiB.
     pub const fn min_free_bytes(mut self, bytes: u64) -> Self {
         self.settings.min_free_bytes = Some(bytes);
         self
     }
 
-    /// Encrypts the connections between the hosts with TLS. `certificate` must be valid for the address at which the other hosts
-    /// reach this host, and for both server and client use. `key` is the private key of this certificate. The hosts accept only
-    /// certificates that `authority` has signed. All files have the PEM format.
+    /// Encrypts the connections between the hosts with TLS. `certificate` must be valid for the
+    /// address at which the other hosts reach this host, and for both server and client use. `key`
+    /// is the private key of this certificate. The hosts accept only certificates that `authority`
+    /// has signed. All files have the PEM format.
     ///
-    /// The host reads the files again every two seconds, so renewed certificates need no restart. It keeps a working
-    /// certificate while other hosts would refuse the new one. [`Problem::Certificates`](crate::Problem::Certificates) reports this, a
-    /// current certificate that they would refuse, and one with less than 14 days and less than a sixth of its lifetime left.
+    /// The host reads the files again every two seconds, so renewed certificates need no restart.
+    /// It keeps a working certificate while other hosts would refuse the new one.
+    /// [`Problem::Certificates`](crate::Problem::Certificates) reports this, a current certificate
+    /// that they would refuse, and one with less than 14 days and less than a sixth of its lifetime
+    /// left.
     #[doc(alias = "ca", alias = "mtls")]
     pub fn tls(
         self,
@@ -370,30 +412,34 @@ impl HostBuilder {
         }
     }
 
-    /// Notes that a `Config` lists only empty addresses. `settings` then refuses a host that listens, unless it only joins.
+    /// Notes that a `Config` lists only empty addresses. `settings` then refuses a host that
+    /// listens, unless it only joins.
     pub(super) fn with_only_empty_addresses(mut self) -> Self {
         self.has_only_empty_addresses = true;
         self
     }
 
-    /// Notes that a `Config` lacks one of the three TLS files, which `settings` reports as an error.
+    /// Notes that a `Config` lacks one of the three TLS files, which `settings` reports as an
+    /// error.
     pub(super) fn with_incomplete_tls(mut self) -> Self {
         self.has_incomplete_tls = true;
         self
     }
 
-    /// Allows the host to listen on an address that other machines can reach, even without [`tls`](Self::tls). Then every machine
-    /// that can connect can read and change the data. Use this only in a network that you trust.
+    /// Allows the host to listen on an address that other machines can reach, even without
+    /// [`tls`](Self::tls). Then every machine that can connect can read and change the data. Use
+    /// this only in a network that you trust.
     pub fn insecure(mut self) -> Self {
         self.is_insecure = true;
         self
     }
 
-    /// Starts the host with this state machine. Pass an empty state machine, because the host restores the state from its
-    /// directory. A state machine that is [`OnDisk`](crate::OnDisk) keeps its own data.
+    /// Starts the host with this state machine. Pass an empty state machine, because the host
+    /// restores the state from its directory. A state machine that is [`OnDisk`](crate::OnDisk)
+    /// keeps its own data.
     ///
-    /// Returns without waiting for the other hosts. Writes and reads wait until the cluster has a leader. [`Replicated::status`]
-    /// tells which hosts are missing.
+    /// Returns without waiting for the other hosts. Writes and reads wait until the cluster has a
+    /// leader. [`Replicated::status`] tells which hosts are missing.
     ///
     /// # Errors
     ///
@@ -402,7 +448,8 @@ impl HostBuilder {
         self.start(|settings, files, _| Ok((start::open(settings, files)?, machine)))
     }
 
-    /// Checks the address and the times, and returns the settings for the engine. This is not part of the API.
+    /// Checks the address and the times, and returns the settings for the engine. This is not part
+    /// of the API.
     ///
     /// # Errors
     ///
@@ -424,10 +471,15 @@ impl HostBuilder {
             return Err(OpenError::BlankAddresses);
         }
         let is_safe = self.is_insecure || self.tls.is_some();
-        if let Some(address) = listening && !address.ip().is_loopback() && !is_safe {
+        if let Some(address) = listening
+            && !address.ip().is_loopback()
+            && !is_safe
+        {
             return Err(OpenError::Insecure(address));
         }
-        if let Some(release) = &self.settings.compatible_with && Features::formats_of(release).is_none() {
+        if let Some(release) = &self.settings.compatible_with
+            && Features::formats_of(release).is_none()
+        {
             return Err(OpenError::UnknownRelease(release.clone()));
         }
         let timeout = self.settings.election_timeout;
@@ -452,7 +504,8 @@ impl HostBuilder {
         &self.settings.cluster
     }
 
-    /// Loads the TLS files, if any. Returns the blocking network access that a host uses before its runtime starts.
+    /// Loads the TLS files, if any. Returns the blocking network access that a host uses before its
+    /// runtime starts.
     pub(super) fn environment(&self) -> Result<Blocking, OpenError> {
         let socket = self.listener.as_ref().and_then(|it| it.as_ref().ok());
         let settings = Settings {
@@ -481,13 +534,15 @@ impl HostBuilder {
         Ok((settings, AnyFiles::new(directory), environment, lock))
     }
 
-    /// Starts a host, and returns the handle of its first group. `begin` is the step in which the ways to start differ: it opens, founds
-    /// or restores the locked directory. It returns this directory and the state machine of the first group.
+    /// Starts a host, and returns the handle of its first group. `begin` is the step in which the
+    /// ways to start differ: it opens, founds or restores the locked directory. It returns this
+    /// directory and the state machine of the first group.
     pub(super) fn start<M: Machine, E: From<OpenError>>(
         self,
         begin: impl FnOnce(&Settings, AnyFiles, &mut Blocking) -> Result<(HostDirectory, M), E>,
     ) -> Result<Replicated<M>, E> {
-        // The metrics are registered first, because Prometheus misses the first event of an unregistered counter.
+        // The metrics are registered first, because Prometheus misses the first event of an
+        // unregistered counter.
         super::register_counters();
         let (settings, files, mut environment, lock) = self.prepare()?;
         let (directory, machine) = begin(&settings, files, &mut environment)?;
@@ -500,7 +555,8 @@ impl HostBuilder {
         Ok(Replicated::of_host(host, replica))
     }
 
-    /// Builds the engine with the replica of the first group, and starts the runtime, which takes over the lock of the directory.
+    /// Builds the engine with the replica of the first group, and starts the runtime, which takes
+    /// over the lock of the directory.
     fn run(
         self,
         (settings, environment, lock): (Settings, Blocking, Lock),

@@ -23,17 +23,21 @@ pub(super) enum ComparedGroup<'a> {
 }
 
 impl Admin {
-    /// Returns the checksum of the [data to verify](crate::DiskStateMachine::data_to_verify) of each replica of the group with this id, or
-    /// the reason why it has none. The keys are the names of the members. A placed group needs no replica on this host.
-    /// [`ChecksumReport::collect`](crate::ChecksumReport::collect) judges the results of all groups.
+    /// Returns the checksum of the [data to verify](crate::DiskStateMachine::data_to_verify) of
+    /// each replica of the group with this id, or the reason why it has none. The keys are the
+    /// names of the members. A placed group needs no replica on this host.
+    /// [`ChecksumReport::collect`](crate::ChecksumReport::collect) judges the results of all
+    /// groups.
     ///
-    /// Unlike [`verify`](crate::Replicated::verify), this gives up on a group that answers no read for five election timeouts. So the
-    /// [timeout](Self::with_timeout) can be as long as your largest group needs.
+    /// Unlike [`verify`](crate::Replicated::verify), this gives up on a group that answers no read
+    /// for five election timeouts. So the [timeout](Self::with_timeout) can be as long as your
+    /// largest group needs.
     ///
     /// # Errors
     ///
-    /// If the group does not exist, does not work or is not compared. Also while a member runs a release without `data_to_verify`,
-    /// which would compare snapshots, and could report equal replicas as diverged.
+    /// If the group does not exist, does not work or is not compared. Also while a member runs a
+    /// release without `data_to_verify`, which would compare snapshots, and could report equal
+    /// replicas as diverged.
     pub async fn checksums(
         &self,
         group: u64,
@@ -59,21 +63,26 @@ impl Admin {
         })
     }
 
-    /// Compares the replicas of a group. Returns a reason instead if checksums cannot be compared now, if the group stops answering
-    /// reads, or if its state machine supplies no data.
+    /// Compares the replicas of a group. Returns a reason instead if checksums cannot be compared
+    /// now, if the group stops answering reads, or if its state machine supplies no data.
     async fn compare_if_possible(&self, group: ComparedGroup<'_>) -> Result<Verification, String> {
-        // The engine refuses if it knows no leader, or if a member runs a release without checksums.
+        // The engine refuses if it knows no leader, or if a member runs a release without
+        // checksums.
         let obstacle = self.ask_health(HealthRequest::MayCompareChecksums).await;
         obstacle.map_err(|_| "this host has stopped")??;
         let found = race(self.compare(group), async {
             Err(self.wait_for_read_failure(group).await)
         })
         .await?;
-        if found.checksums.is_empty() && found.is_confirmed() { Err("its state machine has no data to verify".to_owned()) } else { Ok(found) }
+        if found.checksums.is_empty() && found.is_confirmed() {
+            Err("its state machine has no data to verify".to_owned())
+        } else {
+            Ok(found)
+        }
     }
 
-    /// Probes a group with reads, and returns the reason only when one fails.
-    /// Callers race it against a comparison, which would otherwise wait forever for a group that does not work.
+    /// Probes a group with reads, and returns the reason only when one fails. Callers race it
+    /// against a comparison, which would otherwise wait forever for a group that does not work.
     pub(super) async fn wait_for_read_failure(&self, group: ComparedGroup<'_>) -> String {
         loop {
             self.sleep_ticks(ELECTION_TICKS).await;
@@ -83,14 +92,19 @@ impl Admin {
         }
     }
 
-    /// Starts the comparison of a group's replicas, and waits for its result. For a local group, adds this host to `same`.
+    /// Starts the comparison of a group's replicas, and waits for its result. For a local group,
+    /// adds this host to `same`.
     async fn compare(&self, group: ComparedGroup<'_>) -> Result<Verification, String> {
         match group {
-            ComparedGroup::Placed(id, name) => {
-                self.client.verify(id, name).await.map_err(|it| it.to_string())
-            }
+            ComparedGroup::Placed(id, name) => self
+                .client
+                .verify(id, name)
+                .await
+                .map_err(|it| it.to_string()),
             ComparedGroup::Local(id) => {
-                let found = self.ask_health(|caller| HealthRequest::Verify(id, caller)).await;
+                let found = self
+                    .ask_health(|caller| HealthRequest::Verify(id, caller))
+                    .await;
                 let found = found.map_err(|_| "it does not exist, or does not run on this host")?;
                 let mut found = found.map_err(|it| it.to_string())?;
                 let status = self.status();
@@ -109,7 +123,8 @@ impl Admin {
                     self.sleep_ticks(VERIFY_TIMEOUT_TICKS).await;
                     Err("this host reaches no leader with a majority".to_owned())
                 };
-                // If the timeout wins, the long poll cancels the request, which would otherwise stay with the leader.
+                // If the timeout wins, the long poll cancels the request, which would otherwise
+                // stay with the leader.
                 let read = self.client.long_poll_leader(id, name, ReadRequest::Ready);
                 race(
                     async { read.await.map(drop).map_err(|it| it.to_string()) },

@@ -1,4 +1,5 @@
-//! The steps of the calls that use the catalog: bringing its local copy up to date, submitting a change, waiting for its effect, and asking the leader of a group.
+//! The steps of the calls that use the catalog: bringing its local copy up to date, submitting a
+//! change, waiting for its effect, and asking the leader of a group.
 
 use std::mem;
 use std::pin::pin;
@@ -23,7 +24,8 @@ use crate::tuning::{ELECTION_TICKS, VERSION_WAIT_TICKS};
 
 pub(super) type PlacementResult<T> = Result<T, PlacementError>;
 
-/// A host and the timeout of a handle. `Admin`, `Placement` and `Placed` make their calls through it.
+/// A host and the timeout of a handle. `Admin`, `Placement` and `Placed` make their calls through
+/// it.
 #[derive(Clone, Debug)]
 pub(super) struct Client {
     pub(super) host: Arc<Host>,
@@ -38,7 +40,10 @@ struct CancelOnDrop<'a> {
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        self.host.send(CallerRequest::Place(Box::new(PlacementRequest::Cancel(self.group))));
+        self.host
+            .send(CallerRequest::Place(Box::new(PlacementRequest::Cancel(
+                self.group,
+            ))));
     }
 }
 
@@ -58,7 +63,8 @@ impl Client {
         within(self.timeout, pin!(call), PlacementError::TimedOut).await
     }
 
-    /// Sends a request to the placement part of the engine, and waits for the answer without a timeout.
+    /// Sends a request to the placement part of the engine, and waits for the answer without a
+    /// timeout.
     pub(super) async fn ask<T>(
         &self,
         request: impl FnOnce(Sender<T>) -> PlacementRequest,
@@ -68,7 +74,8 @@ impl Client {
         answer.map_err(|_| PlacementError::Stopped)
     }
 
-    /// Sends a read request to the leader of a placed group, within the timeout of this handle. `name` is only for the error.
+    /// Sends a read request to the leader of a placed group, within the timeout of this handle.
+    /// `name` is only for the error.
     pub(super) async fn ask_leader(
         &self,
         id: GroupId,
@@ -77,20 +84,24 @@ impl Client {
     ) -> PlacementResult<Bytes> {
         let ask = |caller| PlacementRequest::Ask(id, request, caller);
         let answer = self.within_timeout(self.ask(ask)).await?;
-        // `None` means that the group does not exist. The inner error is the message of a leader that could not answer.
+        // `None` means that the group does not exist. The inner error is the message of a leader
+        // that could not answer.
         let answer = answer.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))?;
         answer.map_err(PlacementError::Machine)
     }
 
-    /// Like `ask_leader`, for a request that the leader can keep open for a long time, such as a watch.
-    /// Cancels the request if the call fails or is dropped.
+    /// Like `ask_leader`, for a request that the leader can keep open for a long time, such as a
+    /// watch. Cancels the request if the call fails or is dropped.
     pub(super) async fn long_poll_leader(
         &self,
         id: GroupId,
         name: &str,
         request: ReadRequest,
     ) -> PlacementResult<Bytes> {
-        let guard = CancelOnDrop { host: &self.host, group: id };
+        let guard = CancelOnDrop {
+            host: &self.host,
+            group: id,
+        };
         let answer = self.ask_leader(id, name, request).await?;
         // The request has its answer, so the guard must not cancel it.
         mem::forget(guard);
@@ -104,8 +115,9 @@ impl Client {
         decode_verification(&answer).ok_or_else(unknown)
     }
 
-    /// Waits until `condition` returns a value. It runs in the engine, at once and then at each tick.
-    /// The `WatchContext` has the local copy of the catalog, and in `waited` the number of ticks since the first run.
+    /// Waits until `condition` returns a value. It runs in the engine, at once and then at each
+    /// tick. The `WatchContext` has the local copy of the catalog, and in `waited` the number of
+    /// ticks since the first run.
     pub(super) async fn wait_until<T: Send + 'static>(
         &self,
         condition: impl Fn(&WatchContext<'_>) -> Option<T> + Send + 'static,
@@ -114,7 +126,9 @@ impl Client {
             let mut caller = Some(caller);
             PlacementRequest::Watch(Box::new(move |context| {
                 let found = condition(context);
-                if let Some(found) = found && let Some(caller) = caller.take() {
+                if let Some(found) = found
+                    && let Some(caller) = caller.take()
+                {
                     drop(caller.send(found));
                 }
                 // True ends the watcher: the value is sent, or the caller has given up.
@@ -124,7 +138,8 @@ impl Client {
         .await
     }
 
-    /// Runs `read` once in the engine, and returns its result. The local copy of the catalog can be stale before `sync_catalog`.
+    /// Runs `read` once in the engine, and returns its result. The local copy of the catalog can be
+    /// stale before `sync_catalog`.
     pub(super) fn inspect<T: Send + 'static>(
         &self,
         read: impl Fn(&WatchContext<'_>) -> T + Send + 'static,
@@ -132,7 +147,8 @@ impl Client {
         self.wait_until(move |context| Some(read(context)))
     }
 
-    /// Waits until the record of a group meets a condition. Returns false if the group is deleted first.
+    /// Waits until the record of a group meets a condition. Returns false if the group is deleted
+    /// first.
     pub(super) async fn wait_for_record(
         &self,
         id: GroupId,
@@ -145,12 +161,19 @@ impl Client {
         .await
     }
 
-    /// Waits until these hosts no longer serve the deleted or replaced replicas of a group. Silent hosts delay this only for a limited time.
-    pub(super) async fn wait_until_unserved(&self, id: GroupId, hosts: Vec<HostId>) -> PlacementResult<()> {
-        self.ask(|caller| PlacementRequest::Retire(id, hosts, caller)).await
+    /// Waits until these hosts no longer serve the deleted or replaced replicas of a group. Silent
+    /// hosts delay this only for a limited time.
+    pub(super) async fn wait_until_unserved(
+        &self,
+        id: GroupId,
+        hosts: Vec<HostId>,
+    ) -> PlacementResult<()> {
+        self.ask(|caller| PlacementRequest::Retire(id, hosts, caller))
+            .await
     }
 
-    /// Returns whether placement is enabled, as far as this host knows. The answer can be stale before `sync_first_group`.
+    /// Returns whether placement is enabled, as far as this host knows. The answer can be stale
+    /// before `sync_first_group`.
     pub(super) async fn is_enabled(&self) -> PlacementResult<bool> {
         self.inspect(|context| context.is_enabled).await
     }
@@ -159,14 +182,17 @@ impl Client {
     pub(super) async fn sync_first_group(&self) -> PlacementResult<()> {
         let first_group = None;
         let needs_majority = true;
-        let read = self.host.ask(|reader| CallerRequest::Read(first_group, needs_majority, reader));
+        let read = self
+            .host
+            .ask(|reader| CallerRequest::Read(first_group, needs_majority, reader));
         let read = read.await.ok().and_then(Result::ok).map(drop);
         read.ok_or(PlacementError::Stopped)
     }
 
     /// Waits until the copy of the catalog contains all changes that have returned.
     pub(super) async fn sync_catalog(&self) -> PlacementResult<()> {
-        // The first group records whether placement is enabled, and this host may not have applied that entry yet.
+        // The first group records whether placement is enabled, and this host may not have applied
+        // that entry yet.
         if !self.is_enabled().await? {
             self.sync_first_group().await?;
             if !self.is_enabled().await? {
@@ -177,16 +203,19 @@ impl Client {
         read.map(drop).map_err(|_| PlacementError::Stopped)
     }
 
-    /// Like [`sync_catalog`](Self::sync_catalog), but returns false if the catalog has no leader, or does not answer soon.
+    /// Like [`sync_catalog`](Self::sync_catalog), but returns false if the catalog has no leader,
+    /// or does not answer soon.
     pub(super) async fn try_sync_catalog(&self) -> PlacementResult<bool> {
         let gives_up = self.wait_until(|context| {
-            (context.is_enabled && (!context.has_leader || context.waited > ELECTION_TICKS)).then_some(false)
+            (context.is_enabled && (!context.has_leader || context.waited > ELECTION_TICKS))
+                .then_some(false)
         });
         race(async { self.sync_catalog().await.map(|()| true) }, gives_up).await
     }
 
-    /// Returns whether the next deletions and recoveries of this host begin a retirement in the catalog. The first group records when they
-    /// do, and other hosts can have applied that earlier. A cluster whose first group does not work must still be able to delete groups.
+    /// Returns whether the next deletions and recoveries of this host begin a retirement in the
+    /// catalog. The first group records when they do, and other hosts can have applied that
+    /// earlier. A cluster whose first group does not work must still be able to delete groups.
     pub(super) async fn records_retirements(&self) -> PlacementResult<bool> {
         let is_recorded = || self.inspect(|context| context.view.records_retirements);
         if is_recorded().await? {
@@ -197,20 +226,23 @@ impl Client {
         is_recorded().await
     }
 
-    /// Asks the hosts about one placed group, or about all if `of` is the catalog, and builds the report.
-    /// `is_current` is the result of `try_sync_catalog`: whether the local copy of the catalog is known to be up to date.
+    /// Asks the hosts about one placed group, or about all if `of` is the catalog, and builds the
+    /// report. `is_current` is the result of `try_sync_catalog`: whether the local copy of the
+    /// catalog is known to be up to date.
     pub(super) async fn report(
         &self,
         of: GroupId,
         is_current: bool,
     ) -> PlacementResult<PlacementReport> {
-        let findings = self.ask(|caller| PlacementRequest::Status(of, caller)).await?;
+        let findings = self
+            .ask(|caller| PlacementRequest::Status(of, caller))
+            .await?;
         let request = |caller| PlacementRequest::Report((of, findings, is_current), caller);
         self.ask(request).await
     }
 
-    /// Brings the local catalog up to date, and submits one change to it.
-    /// Returns the result, which is usually the id of a group. Returns `None` after a short backoff if the caller must retry.
+    /// Brings the local catalog up to date, and submits one change to it. Returns the result, which
+    /// is usually the id of a group. Returns `None` after a short backoff if the caller must retry.
     pub(super) async fn try_submit(
         &self,
         request: impl FnOnce(OrderSender) -> PlacementRequest,
@@ -219,17 +251,20 @@ impl Client {
         let id = self.ask(request).await??;
         if id.is_none() {
             // The backoff lasts two ticks.
-            self.wait_until(|context| (context.waited > 1).then_some(())).await?;
+            self.wait_until(|context| (context.waited > 1).then_some(()))
+                .await?;
         }
         Ok(id)
     }
 
-    /// Submits a change to the catalog, with retries. Returns the id of the group that it has created or changed.
+    /// Submits a change to the catalog, with retries. Returns the id of the group that it has
+    /// created or changed.
     pub(super) async fn submit(&self, order: Order) -> PlacementResult<GroupId> {
         self.submit_for_result(order).await.map(GroupId)
     }
 
-    /// Submits a change to the catalog, with retries. Returns its result, which is a count for some orders.
+    /// Submits a change to the catalog, with retries. Returns its result, which is a count for some
+    /// orders.
     pub(super) async fn submit_for_result(&self, order: Order) -> PlacementResult<u64> {
         loop {
             let request = |caller| PlacementRequest::Order(order.clone(), caller);
@@ -239,26 +274,28 @@ impl Client {
         }
     }
 
-    /// Enables placement unless it is enabled already. After enabling it, waits until all healthy members have reported their zones and
-    /// their kinds of state machines (their profiles) to the catalog.
+    /// Enables placement unless it is enabled already. After enabling it, waits until all healthy
+    /// members have reported their zones and their kinds of state machines (their profiles) to the
+    /// catalog.
     pub(super) async fn enable(&self) -> PlacementResult<()> {
         if self.is_enabled().await? {
             return Ok(());
         }
         self.sync_first_group().await?;
         self.ask(PlacementRequest::Enable).await??;
-        self.wait_until(|context| context.view.has_profiles().then_some(())).await
+        self.wait_until(|context| context.view.has_profiles().then_some(()))
+            .await
     }
 
-    /// Before a restore, waits until the cluster uses this program's version of the group's kind. Fails after `VERSION_WAIT_TICKS`.
-    /// A restored group begins with a snapshot of this program, which the old one may be unable to read after a rollback.
+    /// Before a restore, waits until the cluster uses this program's version of the group's kind.
+    /// Fails after `VERSION_WAIT_TICKS`. A restored group begins with a snapshot of this program,
+    /// which the old one may be unable to read after a rollback.
     pub(super) async fn wait_for_version(&self, description: &Description) -> PlacementResult<()> {
         self.sync_catalog().await?;
         let kind = description.kind.clone();
         let own = self.host.kinds.version(&description.kind);
         let is_version_used = self.wait_until(move |context| {
-            let is_version_used = own <= context.versions.get(&kind).map_or(1, |it| *it)
-                ;
+            let is_version_used = own <= context.versions.get(&kind).map_or(1, |it| *it);
             planted!(ServiceRestoreOnTrial => let is_version_used = true);
             (is_version_used || context.waited > VERSION_WAIT_TICKS).then_some(is_version_used)
         });
@@ -270,20 +307,23 @@ impl Client {
         Ok(())
     }
 
-    /// Creates a group from the backup of one group, and returns its id when a majority of its replicas has the data.
+    /// Creates a group from the backup of one group, and returns its id when a majority of its
+    /// replicas has the data.
     pub(super) async fn restore(
         &self,
         description: Description,
         backup: impl Fn() -> Backup,
     ) -> PlacementResult<GroupId> {
         loop {
-            // Each attempt needs a new reader of the backup. If the engine cannot restore it, it sends the reason through `failure`.
+            // Each attempt needs a new reader of the backup. If the engine cannot restore it, it
+            // sends the reason through `failure`.
             let (failure, mut reason) = oneshot::channel();
             let backup = backup();
             let own_description = description.clone();
             // The engine passes the id of this host, and the token under which it keeps the backup.
             let order = Box::new(move |host, token| Order::Restore(own_description, host, token));
-            let Some(id) = self.try_submit(|caller| PlacementRequest::Restore(order, backup, failure, caller))
+            let Some(id) = self
+                .try_submit(|caller| PlacementRequest::Restore(order, backup, failure, caller))
                 .await?
             else {
                 continue;

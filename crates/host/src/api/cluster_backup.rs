@@ -37,10 +37,12 @@ impl fmt::Debug for ClusterBackup<'_> {
 }
 
 impl Admin {
-    /// Prepares a backup of all groups of the cluster, including the placed ones with their names, kinds and policies.
+    /// Prepares a backup of all groups of the cluster, including the placed ones with their names,
+    /// kinds and policies.
     ///
-    /// The backup shows one moment: if it contains a write, it contains every write to any group that had returned before this one began.
-    /// The cluster continues to work. Writes wait while the moment is chosen, usually for two round trips and at most for half a second.
+    /// The backup shows one moment: if it contains a write, it contains every write to any group
+    /// that had returned before this one began. The cluster continues to work. Writes wait while
+    /// the moment is chosen, usually for two round trips and at most for half a second.
     ///
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -64,8 +66,8 @@ impl Admin {
 }
 
 impl<'a> ClusterBackup<'a> {
-    /// Leaves out the groups that are unavailable for five election timeouts. The [summary](BackupSummary::missing) names them.
-    /// A backup without any group still fails.
+    /// Leaves out the groups that are unavailable for five election timeouts. The
+    /// [summary](BackupSummary::missing) names them. A backup without any group still fails.
     pub fn allow_partial(self) -> Self {
         Self {
             is_partial: true,
@@ -73,7 +75,8 @@ impl<'a> ClusterBackup<'a> {
         }
     }
 
-    /// Lets [`save`](Self::save) replace a backup that is [protected](BackupSummary::may_replace), such as that of another cluster.
+    /// Lets [`save`](Self::save) replace a backup that is [protected](BackupSummary::may_replace),
+    /// such as that of another cluster.
     pub fn overwrite(self) -> Self {
         Self {
             overwrites: true,
@@ -89,13 +92,13 @@ impl<'a> ClusterBackup<'a> {
         }
     }
 
-    /// Writes the backup into a file on this host. Blocks the thread. After an error, an existing file with this name is unchanged.
-    /// If `path` is a symbolic link, its target gets the backup.
+    /// Writes the backup into a file on this host. Blocks the thread. After an error, an existing
+    /// file with this name is unchanged. If `path` is a symbolic link, its target gets the backup.
     ///
     /// # Errors
     ///
-    /// If `path` is no regular file, such as a device or a pipe, or if it is [protected](BackupSummary::may_replace).
-    /// Also the errors of [`write_to`](Self::write_to).
+    /// If `path` is no regular file, such as a device or a pipe, or if it is
+    /// [protected](BackupSummary::may_replace). Also the errors of [`write_to`](Self::write_to).
     pub fn save(self, path: impl AsRef<Path>) -> Result<BackupSummary, BackupError> {
         let mut file = NewBackup::create(&path)?;
         let overwrites = self.overwrites;
@@ -111,7 +114,8 @@ impl<'a> ClusterBackup<'a> {
     ///
     /// # Errors
     ///
-    /// If a group is unavailable or being restored, if a host runs an older release, or if `out` fails. The stream is then incomplete.
+    /// If a group is unavailable or being restored, if a host runs an older release, or if `out`
+    /// fails. The stream is then incomplete.
     pub fn write_to(self, out: impl Write) -> Result<BackupSummary, BackupError> {
         block_on(self.write_async(out))
     }
@@ -133,8 +137,9 @@ impl<'a> ClusterBackup<'a> {
 }
 
 impl Lister for Client {
-    /// Lists all groups for a backup: the placed ones from the catalog, and those on all hosts. Returns `None` if the host has stopped.
-    /// First tries to read the first group and the catalog. If one does not answer soon, the list is marked as not current.
+    /// Lists all groups for a backup: the placed ones from the catalog, and those on all hosts.
+    /// Returns `None` if the host has stopped. First tries to read the first group and the catalog.
+    /// If one does not answer soon, the list is marked as not current.
     async fn list(&mut self) -> Option<Listing> {
         let mut timer = self.clone();
         let late = async {
@@ -150,8 +155,16 @@ impl Lister for Client {
             (catalog.listing(), catalog.unrestored())
         });
         let ((groups, splitting), restoring) = from_catalog.await.ok()?;
-        let mut listing = Listing { restoring, groups, splitting, is_current, has_placement, unix_millis: self.host.published.unix_millis() };
-        // The groups on all hosts have no description. The catalog is not saved, because the summary describes the placed groups.
+        let mut listing = Listing {
+            restoring,
+            groups,
+            splitting,
+            is_current,
+            has_placement,
+            unix_millis: self.host.published.unix_millis(),
+        };
+        // The groups on all hosts have no description. The catalog is not saved, because the
+        // summary describes the placed groups.
         for id in listed
             .into_iter()
             .filter(|&id| !has_placement || id != CATALOG)

@@ -1,9 +1,12 @@
 //! The call that starts a new cluster with the backup of a whole one.
 //!
-//! The first group and the other groups on all hosts are written into the directory before the host starts. The placed groups follow when the members have joined. The catalog reserves their names until they are complete.
+//! The first group and the other groups on all hosts are written into the directory before the host
+//! starts. The placed groups follow when the members have joined. The catalog reserves their names
+//! until they are complete.
 //!
-//! The directory records the stage: `Begun`, `Reserved` once the catalog has the names, and `Shared` once other hosts can need this one.
-//! Before `Shared`, the host refuses an ordinary start with an unfinished restore.
+//! The directory records the stage: `Begun`, `Reserved` once the catalog has the names, and
+//! `Shared` once other hosts can need this one. Before `Shared`, the host refuses an ordinary start
+//! with an unfinished restore.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,7 +33,8 @@ use crate::runtime::block_on;
 use crate::storage::RestoreStage;
 use crate::tuning::{ELECTION_TICKS, RESTORE_TIMEOUT_TICKS};
 
-/// The start of a new cluster from a backup, before it has begun. See [`HostBuilder::cluster_restore`].
+/// The start of a new cluster from a backup, before it has begun. See
+/// [`HostBuilder::cluster_restore`].
 #[must_use = "nothing is restored before `open`"]
 pub struct ClusterRestore<'a> {
     builder: HostBuilder,
@@ -50,8 +54,10 @@ impl fmt::Debug for ClusterRestore<'_> {
 }
 
 impl HostBuilder {
-    /// Prepares a new cluster of any size with all groups of a [backup](Replicated::cluster_backup). Call this on one host, with a new
-    /// directory and all kinds. Start the other hosts with new directories, [`join`](Self::join) and [`open`](Self::open).
+    /// Prepares a new cluster of any size with all groups of a
+    /// [backup](Replicated::cluster_backup). Call this on one host, with a new directory and all
+    /// kinds. Start the other hosts with new directories, [`join`](Self::join) and
+    /// [`open`](Self::open).
     ///
     /// ```no_run
     /// # fn restore(builder: almadia_host::HostBuilder, machine: impl almadia_host::Machine) -> Result<(), almadia_host::BackupError> {
@@ -71,8 +77,9 @@ impl HostBuilder {
 }
 
 impl<'a> ClusterRestore<'a> {
-    /// Adds the hosts with these names as voters. The restore begins when all have joined, or ten election timeouts after a majority has.
-    /// The log and the status name the missing ones, which can join later. After a wrong name, call [`Admin::remove_member`].
+    /// Adds the hosts with these names as voters. The restore begins when all have joined, or ten
+    /// election timeouts after a majority has. The log and the status name the missing ones, which
+    /// can join later. After a wrong name, call [`Admin::remove_member`].
     pub fn members(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.members
             .extend(names.into_iter().map(|it| (it.into(), false)));
@@ -94,17 +101,20 @@ impl<'a> ClusterRestore<'a> {
         }
     }
 
-    /// Starts this host, and returns when all groups are restored. Blocks the thread. At later starts, call [`HostBuilder::open`].
-    /// Pass an empty state machine of the type that the first group had. Meanwhile, no host [can serve](Admin::can_serve).
+    /// Starts this host, and returns when all groups are restored. Blocks the thread. At later
+    /// starts, call [`HostBuilder::open`]. Pass an empty state machine of the type that the first
+    /// group had. Meanwhile, no host [can serve](Admin::can_serve).
     ///
-    /// The placed groups keep their names and their policies, but get new ids. They spread over all members, and only a few of them are on
-    /// this host at a time. With too few hosts, a group gets fewer replicas until you add further ones. Open the groups on all hosts as usual.
+    /// The placed groups keep their names and their policies, but get new ids. They spread over all
+    /// members, and only a few of them are on this host at a time. With too few hosts, a group gets
+    /// fewer replicas until you add further ones. Open the groups on all hosts as usual.
     ///
     /// # Errors
     ///
-    /// If this host lacks a kind, if its directory is not new, or if a listed host belongs to a cluster. Nothing has changed then. After
-    /// any other error, and after a crash, call this again with the same directory. The hosts that have joined can also
-    /// [continue the restore](Admin::restore).
+    /// If this host lacks a kind, if its directory is not new, or if a listed host belongs to a
+    /// cluster. Nothing has changed then. After any other error, and after a crash, call this again
+    /// with the same directory. The hosts that have joined can also [continue the
+    /// restore](Admin::restore).
     pub fn open<M: Machine>(self, machine: M) -> Result<Replicated<M>, BackupError> {
         RestoreJob::new(self.backup)
             .check_kinds(&self.builder.kinds())
@@ -144,7 +154,8 @@ impl Admin {
         if summary.has_placement {
             client.enable().await.map_err(failed)?;
             client.sync_catalog().await.map_err(failed)?;
-            // No host may join before the catalog has the names. A retry must not bring back a restore that was given up.
+            // No host may join before the catalog has the names. A retry must not bring back a
+            // restore that was given up.
             let stage = client.host.ask(CallerRequest::RestoreStage).await;
             if stage.map_err(|_| BackupError::Stopped)? == RestoreStage::Begun {
                 job.reserve(client, ReservationPurpose::Cluster).await?;
@@ -157,7 +168,8 @@ impl Admin {
             self.wait_for_members(&members, summary.has_placement),
         )
         .await?;
-        // The job has only the placed groups. The others are restored already, so the progress counts them as done.
+        // The job has only the placed groups. The others are restored already, so the progress
+        // counts them as done.
         let on_all_hosts = summary.groups.len() - job.groups().len();
         let report = |it: BackupProgress| {
             progress(BackupProgress {
@@ -191,14 +203,17 @@ impl Admin {
         stored.await.ok_or(BackupError::Stopped)
     }
 
-    /// Restores all placed groups. Then waits, without a timeout, until none of them lacks a majority.
+    /// Restores all placed groups. Then waits, without a timeout, until none of them lacks a
+    /// majority.
     async fn fill_cluster(
         &self,
         job: &RestoreJob<'_>,
         mut progress: OnProgress<'_>,
     ) -> Result<(), BackupError> {
-        // The empty sets mean that no group is skipped. `lost_groups` waits before it reports a group, so the loop does not spin.
-        job.fill(&self.client, &BTreeSet::new(), &mut progress).await?;
+        // The empty sets mean that no group is skipped. `lost_groups` waits before it reports a
+        // group, so the loop does not spin.
+        job.fill(&self.client, &BTreeSet::new(), &mut progress)
+            .await?;
         // An error would stop this host, which the other groups may need.
         while let [first, ..] = &job.lost_groups(&self.client, BTreeSet::new()).await?[..] {
             tracing::warn!(
@@ -208,11 +223,16 @@ impl Admin {
         Ok(())
     }
 
-    /// Adds all `members` to the cluster; the flag marks a learner. Returns only on an error, so the caller races it against
-    /// `wait_for_members`. The additions also wait for the groups on all hosts, which the user can open only after the restore.
+    /// Adds all `members` to the cluster; the flag marks a learner. Returns only on an error, so
+    /// the caller races it against `wait_for_members`. The additions also wait for the groups on
+    /// all hosts, which the user can open only after the restore.
     async fn add_all(&self, members: &Mutex<Vec<(String, bool)>>) -> Result<(), BackupError> {
         let add = async |(name, is_learner): &(String, bool)| {
-            let added = if *is_learner { self.add_learner(name).await } else { self.add_member(name).await };
+            let added = if *is_learner {
+                self.add_learner(name).await
+            } else {
+                self.add_member(name).await
+            };
             // An operator has removed a wrong name.
             if added == Err(WriteError::Cancelled) {
                 members.lock().retain(|(other, _)| other != name);
@@ -225,8 +245,9 @@ impl Admin {
         pending().await
     }
 
-    /// Waits until all `members` have joined; the flag marks a learner. Once a majority has joined, waits only `RESTORE_TIMEOUT_TICKS`
-    /// for the others. With placement, also persists the stage `Shared` when the cluster has a second host, or expects none.
+    /// Waits until all `members` have joined; the flag marks a learner. Once a majority has joined,
+    /// waits only `RESTORE_TIMEOUT_TICKS` for the others. With placement, also persists the stage
+    /// `Shared` when the cluster has a second host, or expects none.
     async fn wait_for_members(
         &self,
         members: &Mutex<Vec<(String, bool)>>,
@@ -243,8 +264,9 @@ impl Admin {
             }
             let count = all.len();
             let voters = count_voters(&all);
-            // The closure runs in the engine, and answers at the next tick, so each iteration takes a tick. With placement, a member must
-            // also work, and must have reported its kinds of state machines.
+            // The closure runs in the engine, and answers at the next tick, so each iteration takes
+            // a tick. With placement, a member must also work, and must have reported its kinds of
+            // state machines.
             let absent = self.client.wait_until(move |context| {
                 let is_absent = |(name, is_learner): &&(String, bool)| {
                     let mut replicas = status.replicas.values();
@@ -255,8 +277,7 @@ impl Admin {
             });
             let absent = absent.await.map_err(failed)?;
             // This host is not in `count` and `voters`, so half of the others are enough.
-            let has_majority =
-                2 * absent.len() <= count && 2 * count_voters(&absent) <= voters;
+            let has_majority = 2 * absent.len() <= count && 2 * count_voters(&absent) <= voters;
             if has_majority {
                 remaining_ticks -= 1;
             }

@@ -14,9 +14,10 @@ use crate::settings::Divergence;
 
 /// The settings of a host, for any format of serde. [`Host::from_config`] uses them.
 ///
-/// Each field sets the method of [`HostBuilder`] with the same name, and has its default. Durations are texts such as `30s` or `1h 30m`.
-/// Sizes are numbers of bytes, or texts such as `256MiB` or `1.5 GB`.
-/// All fields are on one level, so a crate such as `envy` can read them from the environment. An unknown field is an error.
+/// Each field sets the method of [`HostBuilder`] with the same name, and has its default. Durations
+/// are texts such as `30s` or `1h 30m`. Sizes are numbers of bytes, or texts such as `256MiB` or
+/// `1.5 GB`. All fields are on one level, so a crate such as `envy` can read them from the
+/// environment. An unknown field is an error.
 ///
 /// ```
 /// let config: almadia_host::Config = toml::from_str(
@@ -139,7 +140,11 @@ fn size<'a, D: Deserializer<'a>>(from: D) -> Result<Option<u64>, D::Error> {
         }
 
         fn visit_some<D: Deserializer<'a>>(self, from: D) -> Result<Self::Value, D::Error> {
-            if from.is_human_readable() { from.deserialize_any(self) } else { from.deserialize_u64(self) }
+            if from.is_human_readable() {
+                from.deserialize_any(self)
+            } else {
+                from.deserialize_u64(self)
+            }
         }
 
         fn visit_u64<E>(self, bytes: u64) -> Result<Self::Value, E> {
@@ -160,11 +165,14 @@ fn size<'a, D: Deserializer<'a>>(from: D) -> Result<Option<u64>, D::Error> {
     from.deserialize_option(Size)
 }
 
-/// Deserializes a path, and refuses an empty one, which often comes from a variable that is not set.
+/// Deserializes a path, and refuses an empty one, which often comes from a variable that is not
+/// set.
 fn directory<'a, D: Deserializer<'a>>(from: D) -> Result<PathBuf, D::Error> {
     let path = PathBuf::deserialize(from)?;
     if path.as_os_str().is_empty() {
-        return Err(D::Error::custom("the directory is empty. For the current directory, write \".\""));
+        return Err(D::Error::custom(
+            "the directory is empty. For the current directory, write \".\"",
+        ));
     }
     Ok(path)
 }

@@ -1,4 +1,5 @@
-//! The registration of the metrics that the parts of a host report. Their table in the README is also the source of their help texts.
+//! The registration of the metrics that the parts of a host report. Their table in the README is
+//! also the source of their help texts.
 
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 
@@ -27,14 +28,15 @@ const BY_OUTCOME: [(&str, &[&str]); 5] = [
     ("almadia_writes", &["ok", "refused", "unknown"]),
 ];
 
-/// Registers the counters, the histograms and the help texts of a host with the recorder of the crate `metrics`.
-/// Prometheus misses the first event of an unregistered counter.
+/// Registers the counters, the histograms and the help texts of a host with the recorder of the
+/// crate `metrics`. Prometheus misses the first event of an unregistered counter.
 ///
 /// A host does this when it starts. Call it only if you install your recorder later.
 pub fn register_counters() {
     use MoveReason::{Balance, Drain, Load, Operator, Policy, Repair, Size, Space, Zones};
     for [name, kind, help] in table() {
-        // The table names a label as ", by `label`". A metric with labels must not be registered without them.
+        // The table names a label as ", by `label`". A metric with labels must not be registered
+        // without them.
         let has_labels = name.starts_with("almadia_peer_") || help.contains(", by `");
         match kind {
             "counter" => describe_counter!(name, help),

@@ -1,6 +1,9 @@
-//! The runner of effects. It lists the pending effects of each group whose state has changed, and calls the handler when the `EffectSchedule` allows it. It then writes the command that the handler returns, which removes the effect.
+//! The runner of effects. It lists the pending effects of each group whose state has changed, and
+//! calls the handler when the `EffectSchedule` allows it. It then writes the command that the
+//! handler returns, which removes the effect.
 //!
-//! One list reads only a window of the pending effects. The window grows with the retried effects, so that they block no later ones.
+//! One list reads only a window of the pending effects. The window grows with the retried effects,
+//! so that they block no later ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
@@ -32,7 +35,8 @@ use crate::service::{EffectId, Effects, Served, Work, decode_reply, encode_call}
 /// The length to which a log message truncates the error of a handler.
 const MAX_LOGGED_CHARS: usize = 500;
 
-/// Carries out the [effects](Effects) of the groups that this host leads. Run one on each host that can have a replica.
+/// Carries out the [effects](Effects) of the groups that this host leads. Run one on each host that
+/// can have a replica.
 ///
 /// [`Placement::effects`] and [`Replicated::effects`] return it.
 #[must_use = "nothing happens before `run` is awaited or spawned"]
@@ -135,16 +139,18 @@ impl<M> fmt::Debug for EffectRunner<M> {
 }
 
 impl<S: Effects> EffectRunner<Served<S>> {
-    /// Passes each pending effect to `handler`, and applies the command that it returns. That command has to remove the effect from the state.
+    /// Passes each pending effect to `handler`, and applies the command that it returns. That
+    /// command has to remove the effect from the state.
     ///
-    /// After an error, a panic or the [timeout](Self::time_limit), the effect gets another attempt. The pause before it begins at 100 ms,
-    /// and doubles. To give up, return a command.
+    /// After an error, a panic or the [timeout](Self::time_limit), the effect gets another attempt.
+    /// The pause before it begins at 100 ms, and doubles. To give up, return a command.
     ///
-    /// **An effect can be carried out several times**, even at once on two hosts, and its command can be applied several times. So pass
-    /// [`Work::id`] to the receiver. Effects can also end in any order.
+    /// **An effect can be carried out several times**, even at once on two hosts, and its command
+    /// can be applied several times. So pass [`Work::id`] to the receiver. Effects can also end in
+    /// any order.
     ///
-    /// The future needs no particular runtime, and runs all attempts in one task. It keeps the host running like a handle, and ends when the
-    /// host or the group stops.
+    /// The future needs no particular runtime, and runs all attempts in one task. It keeps the host
+    /// running like a handle, and ends when the host or the group stops.
     ///
     /// # Errors
     ///
@@ -169,7 +175,8 @@ enum RunnerEvent {
     Ended {
         group: GroupId,
         id: EffectId,
-        /// The group, if its last list is outdated: the attempt has not found its effect, or this host no longer leads.
+        /// The group, if its last list is outdated: the attempt has not found its effect, or this
+        /// host no longer leads.
         outdated: Option<EffectSource>,
     },
     Ticked,
@@ -183,7 +190,8 @@ async fn next_of<F: Future>(all: &mut FuturesUnordered<F>) -> F::Output {
     }
 }
 
-/// Calls `read` with the state of a group. Returns `None` if this host does not lead it, if the state is unreadable, or if `read` panics.
+/// Calls `read` with the state of a group. Returns `None` if this host does not lead it, if the
+/// state is unreadable, or if `read` panics.
 async fn read_if_leading<M: Machine, R>(
     source: &EffectSource,
     read: impl FnOnce(&M) -> R,
@@ -203,7 +211,8 @@ async fn read_if_leading<M: Machine, R>(
 }
 
 impl<M: Machine> EffectRunner<M> {
-    /// Creates a runner with the default limits. It drops the timeout of the handle, because `time_limit` limits each attempt.
+    /// Creates a runner with the default limits. It drops the timeout of the handle, because
+    /// `time_limit` limits each attempt.
     fn new(client: &Client, groups: EffectSources) -> Self {
         Self {
             client: Client {
@@ -221,7 +230,8 @@ impl<M: Machine> EffectRunner<M> {
         }
     }
 
-    /// Limits the number of attempts that run at the same time, in all groups together and in each one. Default: 256 and 16. Minimum: 1.
+    /// Limits the number of attempts that run at the same time, in all groups together and in each
+    /// one. Default: 256 and 16. Minimum: 1.
     pub fn concurrency(mut self, total: usize, per_group: usize) -> Self {
         self.limits.total = total.max(1);
         self.limits.per_group = per_group.max(1);
@@ -267,8 +277,8 @@ impl<M: Machine> EffectRunner<M> {
         Ok(())
     }
 
-    /// Puts a group on all hosts into the inbox after each change of its state, until the group ends.
-    /// For placed groups, the engine fills the inbox, and this never returns.
+    /// Puts a group on all hosts into the inbox after each change of its state, until the group
+    /// ends. For placed groups, the engine fills the inbox, and this never returns.
     async fn follow(&self, inbox: &Inbox) {
         let EffectSources::One(source, _) = &self.groups else {
             return pending().await;
@@ -283,13 +293,14 @@ impl<M: Machine> EffectRunner<M> {
         }
     }
 
-    /// Runs the main loop: lists the pending effects of each changed group, and starts the attempts that the schedule allows.
-    /// Never returns.
+    /// Runs the main loop: lists the pending effects of each changed group, and starts the attempts
+    /// that the schedule allows. Never returns.
     async fn work(&self, inbox: &Inbox, handler: &impl EffectHandler<M>) {
         let mut lists = FuturesUnordered::new();
         let mut attempts = FuturesUnordered::new();
         let mut schedule = EffectSchedule::<EffectSource>::new(self.limits);
-        // The groups whose effects are being listed. Those with a source have changed again meanwhile.
+        // The groups whose effects are being listed. Those with a source have changed again
+        // meanwhile.
         let mut listing = BTreeMap::<GroupId, Option<EffectSource>>::new();
         loop {
             let ticked = self.client.host.published.ticked.notified();
@@ -300,21 +311,35 @@ impl<M: Machine> EffectRunner<M> {
             // A tick matters only while an effect waits for the end of its backoff.
             let has_backoffs = schedule.has_backoffs();
             let ticked = async {
-                if has_backoffs { ticked.map(|()| RunnerEvent::Ticked).await } else { pending().await }
+                if has_backoffs {
+                    ticked.map(|()| RunnerEvent::Ticked).await
+                } else {
+                    pending().await
+                }
             };
             let ended = race(next_of(&mut attempts), next_of(&mut lists));
             let mut changed = Vec::new();
             match race(ended, race(inbox.take().map(RunnerEvent::Changed), ticked)).await {
                 RunnerEvent::Changed(sources) => changed.extend(sources.into_values()),
-                RunnerEvent::Listed { source, pending, window } => {
+                RunnerEvent::Listed {
+                    source,
+                    pending,
+                    window,
+                } => {
                     // A group that has changed during its list needs another one.
                     changed.extend(listing.remove(&source.id).flatten());
                     schedule.found(source.id, source, &pending, window);
                 }
-                RunnerEvent::Ended { group, id, outdated } => {
-                    // The effect gets a backoff, and stays until a list lacks it. The group is also listed again if its last list was full and its window has grown since.
+                RunnerEvent::Ended {
+                    group,
+                    id,
+                    outdated,
+                } => {
+                    // The effect gets a backoff, and stays until a list lacks it. The group is also
+                    // listed again if its last list was full and its window has grown since.
                     schedule.end(group, id, self.now());
-                    let outdated = outdated.or_else(|| schedule.source_to_list_again(group).cloned());
+                    let outdated =
+                        outdated.or_else(|| schedule.source_to_list_again(group).cloned());
                     changed.extend(outdated.filter(|it| !listing.contains_key(&it.id)));
                 }
                 RunnerEvent::Ticked => {}
@@ -331,18 +356,23 @@ impl<M: Machine> EffectRunner<M> {
         }
     }
 
-    /// Reads the ids of the first `window` pending effects of a group. The list is empty if this host does not lead the group.
+    /// Reads the ids of the first `window` pending effects of a group. The list is empty if this
+    /// host does not lead the group.
     async fn list(
         window: usize,
         source: EffectSource,
         handler: &impl EffectHandler<M>,
     ) -> RunnerEvent {
         let pending = read_if_leading(&source, |it| handler.list(it, window)).await;
-        RunnerEvent::Listed { source, pending: pending.unwrap_or_default(), window }
+        RunnerEvent::Listed {
+            source,
+            pending: pending.unwrap_or_default(),
+            window,
+        }
     }
 
-    /// Makes one attempt at an effect, within the timeout, and records its outcome. A panic of the handler counts as a failure.
-    /// Logs only the attempts 1, 2, 4, 8 and so on.
+    /// Makes one attempt at an effect, within the timeout, and records its outcome. A panic of the
+    /// handler counts as a failure. Logs only the attempts 1, 2, 4, 8 and so on.
     async fn attempt(
         &self,
         source: EffectSource,
@@ -362,7 +392,13 @@ impl<M: Machine> EffectRunner<M> {
         let panicked = |_| Some(Err("the handler has panicked".to_owned()));
         let carried_out = carried_out.catch_unwind();
         match race(carried_out.map(|it| it.unwrap_or_else(panicked)), late).await {
-            None => return RunnerEvent::Ended { group, id, outdated: Some(source) },
+            None => {
+                return RunnerEvent::Ended {
+                    group,
+                    id,
+                    outdated: Some(source),
+                };
+            }
             Some(Ok(())) => counter!("almadia_effects", "outcome" => "ok").increment(1),
             Some(Err(error)) => {
                 counter!("almadia_effects", "outcome" => "failed").increment(1);
@@ -381,7 +417,11 @@ impl<M: Machine> EffectRunner<M> {
                 }
             }
         }
-        RunnerEvent::Ended { group, id, outdated: None }
+        RunnerEvent::Ended {
+            group,
+            id,
+            outdated: None,
+        }
     }
 
     /// Runs the handler for one effect, and writes the command that it returns to the group.
@@ -407,7 +447,13 @@ impl<M: Machine> EffectRunner<M> {
         let applied = async {
             let command = handler.handle(work).await?;
             // The timeout of the attempt also limits its write.
-            let result = writes.write(&self.client.host, None, GuardedCommand::plain(command), OnOverload::Wait, |_| ());
+            let result = writes.write(
+                &self.client.host,
+                None,
+                GuardedCommand::plain(command),
+                OnOverload::Wait,
+                |_| (),
+            );
             let result = result.await.map_err(|it| it.to_string())?;
             handler.refusal(&result).map_or(Ok(()), Err)
         };

@@ -1,6 +1,8 @@
-//! Reads on the leader, and the writes that depend on them. `machine/fence.rs` has the rule that the replicas apply.
+//! Reads on the leader, and the writes that depend on them. `machine/fence.rs` has the rule that
+//! the replicas apply.
 //!
-//! A fence names the term of the last applied entry, and a number that rises when a split of the group begins or ends.
+//! A fence names the term of the last applied entry, and a number that rises when a split of the
+//! group begins or ends.
 
 use std::pin::pin;
 
@@ -20,14 +22,18 @@ use crate::membership::FIRST_GROUP;
 use crate::placement::{LeadershipEvents, Placeable, PlacementError, PlacementRequest};
 use crate::service::{Served, Service, decode_reply, encode_call};
 
-/// The condition for a write that was computed from a read on the leader: since that read, the group has had no other leader and no split.
+/// The condition for a write that was computed from a read on the leader: since that read, the
+/// group has had no other leader and no split.
 ///
-/// An ordinary write is retried under the next leader, where it could overwrite a newer value. A fenced write is refused instead.
-/// Prefer [`Placed::execute`], which works on any host, and manages the fences and the locks for you.
+/// An ordinary write is retried under the next leader, where it could overwrite a newer value. A
+/// fenced write is refused instead. Prefer [`Placed::execute`], which works on any host, and
+/// manages the fences and the locks for you.
 ///
-/// A fence does not order the writes under one leader, with or without a fence. Lock your keys in this process from the read until the write
-/// has returned. If the write [may still be applied](WriteError::may_be_applied), or if you drop its future, write none of them until a read
-/// returns another fence. Compare whole fences, because a split can move a key to a group with a lower [term](Self::term).
+/// A fence does not order the writes under one leader, with or without a fence. Lock your keys in
+/// this process from the read until the write has returned. If the write [may still be
+/// applied](WriteError::may_be_applied), or if you drop its future, write none of them until a read
+/// returns another fence. Compare whole fences, because a split can move a key to a group with a
+/// lower [term](Self::term).
 ///
 /// ```
 /// # use almadia_host::{Fence, Replicated, StateMachine, WriteError};
@@ -72,8 +78,9 @@ impl Fence {
         }
     }
 
-    /// Returns the part of the fence that the replicas check, or `Fenced` if the fence is from another cluster or group.
-    /// The replicas cannot check these two, because a restore applies the same entries elsewhere.
+    /// Returns the part of the fence that the replicas check, or `Fenced` if the fence is from
+    /// another cluster or group. The replicas cannot check these two, because a restore applies the
+    /// same entries elsewhere.
     fn period_in(self, host: &Host, group: GroupId) -> Result<Period, WriteError> {
         if self != Self::new(host, group, self.period) {
             return Err(WriteError::Fenced);
@@ -83,7 +90,8 @@ impl Fence {
 }
 
 impl<M: Machine> Replicated<M> {
-    /// Follows which groups this host leads: the first one, those on all hosts, and the placed ones.
+    /// Follows which groups this host leads: the first one, those on all hosts, and the placed
+    /// ones.
     #[must_use]
     pub fn leadership_events(&self) -> LeadershipEvents {
         let (events, listener) = LeadershipEvents::new();
@@ -91,16 +99,19 @@ impl<M: Machine> Replicated<M> {
         events
     }
 
-    /// Returns the id of the group of this handle. Only the handle of the first group has no `target`.
+    /// Returns the id of the group of this handle. Only the handle of the first group has no
+    /// `target`.
     pub(super) fn group_id(&self) -> GroupId {
         self.target.map_or(FIRST_GROUP, |it| it.group)
     }
 
-    /// Like [`read`](Self::read), but only on the leader. Also returns the [`Fence`] for writes that depend on the result.
+    /// Like [`read`](Self::read), but only on the leader. Also returns the [`Fence`] for writes
+    /// that depend on the result.
     ///
     /// # Errors
     ///
-    /// If this host [does not lead](ReadError::is_not_leader) the group, and the errors of [`read`](Self::read).
+    /// If this host [does not lead](ReadError::is_not_leader) the group, and the errors of
+    /// [`read`](Self::read).
     pub async fn read_fenced<R>(
         &self,
         read: impl FnOnce(&M) -> R,
@@ -111,7 +122,8 @@ impl<M: Machine> Replicated<M> {
             loop {
                 let ticked = self.host.published.ticked.notified();
                 let term = self.leading_term()?;
-                // After this wait, the state has all acknowledged writes. It can still be incomplete or from another term, so the loop retries at the next tick.
+                // After this wait, the state has all acknowledged writes. It can still be
+                // incomplete or from another term, so the loop retries at the next tick.
                 let needs_majority = false;
                 self.await_read_index(needs_majority).await?;
                 let result = self
@@ -126,7 +138,8 @@ impl<M: Machine> Replicated<M> {
         measure_read(self.within_timeout(pin!(attempts), ReadError::TIMED_OUT)).await
     }
 
-    /// Returns the current term if this host leads the group. Otherwise the error names the leader, if it is known.
+    /// Returns the current term if this host leads the group. Otherwise the error names the leader,
+    /// if it is known.
     fn leading_term(&self) -> Result<u64, ReadError> {
         let status = self.status.lock();
         if status.is_leader {
@@ -142,13 +155,16 @@ impl<M: Machine> Replicated<M> {
         Err(ReadError::not_leader(name))
     }
 
-    /// Like [`write`](Self::write), but the replicas apply the command only if its [`Fence`] is still valid.
+    /// Like [`write`](Self::write), but the replicas apply the command only if its [`Fence`] is
+    /// still valid.
     ///
-    /// After the first fenced write, no host of the cluster can be downgraded to a release without them.
+    /// After the first fenced write, no host of the cluster can be downgraded to a release without
+    /// them.
     ///
     /// # Errors
     ///
-    /// [`WriteError::Fenced`], [`WriteError::NeedsUpgrade`], and the errors of [`write`](Self::write).
+    /// [`WriteError::Fenced`], [`WriteError::NeedsUpgrade`], and the errors of
+    /// [`write`](Self::write).
     pub async fn write_fenced(
         &self,
         fence: Fence,
@@ -163,20 +179,32 @@ impl<M: Machine> Replicated<M> {
         self.write_with_fence(fence, command.into()).await
     }
 
-    /// Writes a command that the replicas apply only if the group has had no other leader since the read that returned `fence`.
-    async fn write_with_fence(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
+    /// Writes a command that the replicas apply only if the group has had no other leader since the
+    /// read that returned `fence`.
+    async fn write_with_fence(
+        &self,
+        fence: Fence,
+        command: Bytes,
+    ) -> Result<M::Output, WriteError> {
         let period = fence.period_in(&self.host, self.group_id())?;
-        let write = GuardedCommand { command, guard: Some(Guard::Fence(period)) };
-        self.writes.write(&self.host, self.timeout, write, OnOverload::Wait, |_| ()).await
+        let write = GuardedCommand {
+            command,
+            guard: Some(Guard::Fence(period)),
+        };
+        self.writes
+            .write(&self.host, self.timeout, write, OnOverload::Wait, |_| ())
+            .await
     }
 }
 
 impl<M: Machine + Placeable> Placed<M> {
-    /// Like [`read_local`](Self::read_local), but only on the leader. Also returns the [`Fence`] for writes that depend on the result.
+    /// Like [`read_local`](Self::read_local), but only on the leader. Also returns the [`Fence`]
+    /// for writes that depend on the result.
     ///
     /// # Errors
     ///
-    /// If this host [does not lead](ReadError::is_not_leader) the group, if its disk is full, or if it stops.
+    /// If this host [does not lead](ReadError::is_not_leader) the group, if its disk is full, or if
+    /// it stops.
     pub async fn read_fenced<R>(
         &self,
         read: impl FnOnce(&M) -> R,
@@ -192,7 +220,8 @@ impl<M: Machine + Placeable> Placed<M> {
     ///
     /// # Errors
     ///
-    /// [`WriteError::Fenced`], [`WriteError::NeedsUpgrade`], and the errors of [`write`](Self::write).
+    /// [`WriteError::Fenced`], [`WriteError::NeedsUpgrade`], and the errors of
+    /// [`write`](Self::write).
     pub async fn write_fenced(
         &self,
         fence: Fence,
@@ -207,19 +236,25 @@ impl<M: Machine + Placeable> Placed<M> {
         self.write_with_fence(fence, command.into()).await
     }
 
-    /// Writes a command that the replicas apply only if the group has had no other leader and no split since the read that returned
-    /// `fence`.
-    async fn write_with_fence(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
+    /// Writes a command that the replicas apply only if the group has had no other leader and no
+    /// split since the read that returned `fence`.
+    async fn write_with_fence(
+        &self,
+        fence: Fence,
+        command: Bytes,
+    ) -> Result<M::Output, WriteError> {
         let period = fence.period_in(&self.client.host, self.id)?;
         self.write_bytes(command, Some(Guard::Fence(period))).await
     }
 
-    /// Like [`split`](Self::split), but only if no other split comes between the read of the fence and this one. So of two splits that were
-    /// planned from the same bounds, one is refused. Call this on the host that has read the fence.
+    /// Like [`split`](Self::split), but only if no other split comes between the read of the fence
+    /// and this one. So of two splits that were planned from the same bounds, one is refused. Call
+    /// this on the host that has read the fence.
     ///
     /// # Errors
     ///
-    /// [`PlacementError::Fenced`] after another split. A change of the leader can have the same result. Also the errors of `split`.
+    /// [`PlacementError::Fenced`] after another split. A change of the leader can have the same
+    /// result. Also the errors of `split`.
     pub async fn split_fenced(
         &self,
         fence: Fence,
@@ -237,7 +272,8 @@ impl<M: Machine + Placeable> Placed<M> {
         let commands = [own.into(), new.into()];
         let split = async {
             loop {
-                // The catalog accepts the split only at this epoch, so each retry checks the fence again.
+                // The catalog accepts the split only at this epoch, so each retry checks the fence
+                // again.
                 let order = self.split_order(
                     name,
                     commands.clone(),
@@ -254,15 +290,18 @@ impl<M: Machine + Placeable> Placed<M> {
         client.within_timeout(split).await
     }
 
-    /// Checks that `fence` is still valid, and returns the epoch (the version) of the group's catalog record, on which a split can
-    /// depend. It first waits until no move, split or restore is in progress: the log then has all splits, so a new read sees them.
-    /// Each later split raises the epoch.
+    /// Checks that `fence` is still valid, and returns the epoch (the version) of the group's
+    /// catalog record, on which a split can depend. It first waits until no move, split or restore
+    /// is in progress: the log then has all splits, so a new read sees them. Each later split
+    /// raises the epoch.
     async fn epoch_for_split(&self, fence: Fence) -> Result<u64, PlacementError> {
         let id = self.id;
-        let epoch = self.client.wait_until(move |context| match context.view.catalog.get(id) {
-            Some(record) => record.is_at_rest().then_some(Some(record.epoch)),
-            None => Some(None),
-        });
+        let epoch = self
+            .client
+            .wait_until(move |context| match context.view.catalog.get(id) {
+                Some(record) => record.is_at_rest().then_some(Some(record.epoch)),
+                None => Some(None),
+            });
         let epoch = epoch
             .await?
             .ok_or_else(|| PlacementError::NoSuchGroup(self.name().to_owned()))?;

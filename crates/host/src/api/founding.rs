@@ -1,4 +1,5 @@
-//! How to start a cluster whose hosts already have the same data, because another program has replicated it. This migrates a service to this crate.
+//! How to start a cluster whose hosts already have the same data, because another program has
+//! replicated it. This migrates a service to this crate.
 
 use std::collections::BTreeMap;
 
@@ -21,24 +22,27 @@ pub struct FirstMember {
 }
 
 impl HostBuilder {
-    /// Starts a new cluster whose hosts already have the same state, because another program has replicated it. Call this on
-    /// all of these hosts, with a new directory and these arguments:
+    /// Starts a new cluster whose hosts already have the same state, because another program has
+    /// replicated it. Call this on all of these hosts, with a new directory and these arguments:
     ///
     /// * `cluster` is a new random number below 2^53. It is the same on all hosts.
     /// * `replica` is the id of this host in `members`.
-    /// * `members` is the same on all hosts. Set [`name`](Self::name) to the name that this host has in `members`.
+    /// * `members` is the same on all hosts. Set [`name`](Self::name) to the name that this host
+    ///   has in `members`.
     /// * `machine` already contains the state.
     ///
-    /// When the host is started again, its directory already belongs to the cluster. This function then does the same as
-    /// [`open`](Self::open).
+    /// When the host is started again, its directory already belongs to the cluster. This function
+    /// then does the same as [`open`](Self::open).
     ///
-    /// If a host loses its directory later, do not call this function on it again. The replica has forgotten its votes, and could
-    /// vote twice in the same term. Instead, start the host with the [list of the cluster](Self::cluster) or with
-    /// [`join`](Self::join), and call [`open`](Self::open). The host then gets a new replica id.
+    /// If a host loses its directory later, do not call this function on it again. The replica has
+    /// forgotten its votes, and could vote twice in the same term. Instead, start the host with the
+    /// [list of the cluster](Self::cluster) or with [`join`](Self::join), and call
+    /// [`open`](Self::open). The host then gets a new replica id.
     ///
     /// # Errors
     ///
-    /// The same errors as [`open`](Self::open), and [`OpenError::Identity`] if `members` does not contain `replica`.
+    /// The same errors as [`open`](Self::open), and [`OpenError::Identity`] if `members` does not
+    /// contain `replica`.
     #[doc(alias = "bootstrap", alias = "migrate")]
     pub fn found<M: Machine>(
         self,
@@ -60,10 +64,11 @@ impl HostBuilder {
         self.start(|settings, files, _| start::found(settings, files, first))
     }
 
-    /// Asks the hosts at the [configured addresses](Self::cluster) to which cluster they belong. Returns the id of a cluster that
-    /// was [founded](Self::found) with at least one of the members in `known`, or `None` if no host belongs to such a cluster.
-    /// `known` contains the addresses of members, by their replica ids. Does not use the directory of this host. Blocks the
-    /// thread for up to two seconds, and while DNS resolves the addresses.
+    /// Asks the hosts at the [configured addresses](Self::cluster) to which cluster they belong.
+    /// Returns the id of a cluster that was [founded](Self::found) with at least one of the members
+    /// in `known`, or `None` if no host belongs to such a cluster. `known` contains the addresses
+    /// of members, by their replica ids. Does not use the directory of this host. Blocks the thread
+    /// for up to two seconds, and while DNS resolves the addresses.
     ///
     /// # Errors
     ///

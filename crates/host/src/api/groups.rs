@@ -15,7 +15,8 @@ use crate::machine::{Backup, Machine, SharedReplica, StateSource};
 use crate::membership::CATALOG;
 use crate::runtime::block_on;
 
-/// Waits for a group that is being opened. If the caller gives up after the group has opened, closes the group again.
+/// Waits for a group that is being opened. If the caller gives up after the group has opened,
+/// closes the group again.
 struct CloseOnDrop<'a> {
     host: &'a Host,
     result: Receiver<Result<Opened, OpenError>>,
@@ -23,7 +24,8 @@ struct CloseOnDrop<'a> {
 
 impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
-        // After this, no answer can arrive unnoticed. `Abandon` closes only this run of the group, and its result is not awaited.
+        // After this, no answer can arrive unnoticed. `Abandon` closes only this run of the group,
+        // and its result is not awaited.
         self.result.close();
         if let Ok(Ok((key, ..))) = self.result.try_recv() {
             self.host.ask(|caller| CallerRequest::Abandon(key, caller));
@@ -32,35 +34,42 @@ impl Drop for CloseOnDrop<'_> {
 }
 
 impl<M: Machine> Replicated<M> {
-    /// Opens another Raft group: a state machine with its own leader and its own order of commands. The group runs on the same
-    /// hosts. All groups of a host share its log, its connections and its threads. Idle groups cost very little.
+    /// Opens another Raft group: a state machine with its own leader and its own order of commands.
+    /// The group runs on the same hosts. All groups of a host share its log, its connections and
+    /// its threads. Idle groups cost very little.
     ///
-    /// Every host of the cluster has to open the group, with the same id. The id must be at least 2. Pass an empty state
-    /// machine, because the host restores the state from its directory. When a host opens a group for the first time, the call
-    /// waits until the cluster has a leader.
+    /// Every host of the cluster has to open the group, with the same id. The id must be at
+    /// least 2. Pass an empty state machine, because the host restores the state from its
+    /// directory. When a host opens a group for the first time, the call waits until the cluster
+    /// has a leader.
     ///
-    /// Every group has the same members as the cluster. The group stays open until [`close_group`](Self::close_group), even
-    /// without handles. If you drop the future, the host soon drops the state machine.
+    /// Every group has the same members as the cluster. The group stays open until
+    /// [`close_group`](Self::close_group), even without handles. If you drop the future, the host
+    /// soon drops the state machine.
     ///
     /// # Errors
     ///
-    /// If the group is open already, if it was deleted, if it is closed while this call waits for a leader, if its state cannot be
-    /// restored, or if this host stops.
+    /// If the group is open already, if it was deleted, if it is closed while this call waits for a
+    /// leader, if its state cannot be restored, or if this host stops.
     pub async fn group<N: Machine>(&self, id: u64, machine: N) -> Result<Replicated<N>, OpenError> {
         self.open(id, machine, StateSource::Empty).await
     }
 
-    /// Opens a group that begins with a part of the state of another group, for example after a split.
+    /// Opens a group that begins with a part of the state of another group, for example after a
+    /// split.
     ///
-    /// A command in the other group creates the first state of the new group. If this host has applied that command, `machine`
-    /// already contains the first state. In this case, pass `true` as `has_state`. Otherwise, pass `false`, and this host
-    /// receives the first state from the other hosts.
+    /// A command in the other group creates the first state of the new group. If this host has
+    /// applied that command, `machine` already contains the first state. In this case, pass `true`
+    /// as `has_state`. Otherwise, pass `false`, and this host receives the first state from the
+    /// other hosts.
     ///
-    /// At first, only the hosts that have applied the command have the first state. If all these hosts fail, the remaining
-    /// hosts have to apply the command themselves. But a host that receives a snapshot of the other group does not apply it.
+    /// At first, only the hosts that have applied the command have the first state. If all these
+    /// hosts fail, the remaining hosts have to apply the command themselves. But a host that
+    /// receives a snapshot of the other group does not apply it.
     ///
-    /// So let the snapshots of the other group also contain the first state of the new group, until the new group has applied a
-    /// command. A host that restores such a snapshot then passes `true` as `has_state` too.
+    /// So let the snapshots of the other group also contain the first state of the new group, until
+    /// the new group has applied a command. A host that restores such a snapshot then passes `true`
+    /// as `has_state` too.
     ///
     /// # Errors
     ///
@@ -75,8 +84,9 @@ impl<M: Machine> Replicated<M> {
             .await
     }
 
-    /// Returns the ids of all groups except the first one, whether they are open or not. Contains all groups in the directory of
-    /// this host, and those that it knows from other hosts. It does not contain [placed](Self::placement) groups.
+    /// Returns the ids of all groups except the first one, whether they are open or not. Contains
+    /// all groups in the directory of this host, and those that it knows from other hosts. It does
+    /// not contain [placed](Self::placement) groups.
     #[must_use]
     pub fn groups(&self) -> Vec<u64> {
         let published = &self.host.published;
@@ -87,12 +97,14 @@ impl<M: Machine> Replicated<M> {
         Vec::from_iter(listed.map(|id| id.0))
     }
 
-    /// Opens a new group with the data of a [backup](Self::backup). This is possible only while this host is the only member of
-    /// the cluster. The group runs its timers and effects, even if the backup is that of an inert group.
+    /// Opens a new group with the data of a [backup](Self::backup). This is possible only while
+    /// this host is the only member of the cluster. The group runs its timers and effects, even if
+    /// the backup is that of an inert group.
     ///
     /// # Errors
     ///
-    /// If the group has data already, if the cluster has other members, or if the backup cannot be read.
+    /// If the group has data already, if the cluster has other members, or if the backup cannot be
+    /// read.
     pub async fn restore_group<N: Machine>(
         &self,
         id: u64,
@@ -103,7 +115,8 @@ impl<M: Machine> Replicated<M> {
             .await
     }
 
-    /// Like [`restore_group`](Self::restore_group), but without a file. This is not part of the API.
+    /// Like [`restore_group`](Self::restore_group), but without a file. This is not part of the
+    /// API.
     ///
     /// # Errors
     ///
@@ -118,7 +131,8 @@ impl<M: Machine> Replicated<M> {
         self.open(id, machine, StateSource::Backup(backup)).await
     }
 
-    /// Opens a further group on all hosts with `machine`, and returns its handle. `beginning` is the source of its first state.
+    /// Opens a further group on all hosts with `machine`, and returns its handle. `beginning` is
+    /// the source of its first state.
     async fn open<N: Machine>(
         &self,
         id: u64,
@@ -135,19 +149,26 @@ impl<M: Machine> Replicated<M> {
                 caller,
             }))
         };
-        let mut guard = CloseOnDrop { host: &self.host, result: self.host.ask(open) };
-        // `key` identifies this run of the group. `room` is the semaphore that limits the memory of its unfinished writes.
-        let (key, status, room) = (&mut guard.result).await.unwrap_or(Err(OpenError::Stopped))?;
+        let mut guard = CloseOnDrop {
+            host: &self.host,
+            result: self.host.ask(open),
+        };
+        // `key` identifies this run of the group. `room` is the semaphore that limits the memory of
+        // its unfinished writes.
+        let (key, status, room) = (&mut guard.result)
+            .await
+            .unwrap_or(Err(OpenError::Stopped))?;
         let host = Arc::clone(&self.host);
         Ok(Replicated::new(host, Some(key), status, room, replica))
     }
 
-    /// Closes a group on this host. Its data stays in the directory, and [`group`](Self::group) opens it again. The other hosts
-    /// continue, if they are a majority. Does nothing if the group is not open, but ends a call that waits for a leader to open
-    /// it.
+    /// Closes a group on this host. Its data stays in the directory, and [`group`](Self::group)
+    /// opens it again. The other hosts continue, if they are a majority. Does nothing if the group
+    /// is not open, but ends a call that waits for a leader to open it.
     ///
-    /// If this host leads the group, it first hands over, for at most two election timeouts. Then all calls of the group's handles
-    /// end with an error. When this call returns, the host has dropped the state machine.
+    /// If this host leads the group, it first hands over, for at most two election timeouts. Then
+    /// all calls of the group's handles end with an error. When this call returns, the host has
+    /// dropped the state machine.
     ///
     /// # Errors
     ///
@@ -158,15 +179,18 @@ impl<M: Machine> Replicated<M> {
             .await
     }
 
-    /// Deletes a group in the whole cluster, whether it is open or not. Its id cannot be used again.
+    /// Deletes a group in the whole cluster, whether it is open or not. Its id cannot be used
+    /// again.
     ///
-    /// Each host closes the group, removes it from its log, and removes its snapshots. A host that is not running does this when
-    /// it comes back. The call returns when this host is done. If the state machine is [`OnDisk`](crate::OnDisk), remove its data
-    /// yourself on each host, as soon as [`groups`](Self::groups) no longer lists the group.
+    /// Each host closes the group, removes it from its log, and removes its snapshots. A host that
+    /// is not running does this when it comes back. The call returns when this host is done. If the
+    /// state machine is [`OnDisk`](crate::OnDisk), remove its data yourself on each host, as soon
+    /// as [`groups`](Self::groups) no longer lists the group.
     ///
     /// # Errors
     ///
-    /// If there never was such a group, if a member runs a release that cannot delete groups, or if this host stops.
+    /// If there never was such a group, if a member runs a release that cannot delete groups, or if
+    /// this host stops.
     pub async fn delete_group(&self, id: u64) -> Result<(), WriteError> {
         self.host
             .request(|caller| CallerRequest::Delete(GroupId(id), caller))

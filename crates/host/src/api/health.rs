@@ -40,17 +40,23 @@ pub enum Finding {
 }
 
 impl Admin {
-    /// Returns whether the configured redundancy exists, as far as this host knows. This asks no other host, so call it on each one.
+    /// Returns whether the configured redundancy exists, as far as this host knows. This asks no
+    /// other host, so call it on each one.
     #[must_use]
     pub fn health(&self) -> Health {
         self.health_with(self.status())
     }
 
-    /// Like [`health`](Self::health), for a caller that already has the status. This is not part of the API.
+    /// Like [`health`](Self::health), for a caller that already has the status. This is not part of
+    /// the API.
     #[doc(hidden)]
     #[must_use]
     pub fn health_with(&self, status: Status) -> Health {
-        let own = if status.state == State::Running { self.is_stuck(&status).then_some(Finding::Stuck) } else { Some(Finding::NotRunning(status.state)) };
+        let own = if status.state == State::Running {
+            self.is_stuck(&status).then_some(Finding::Stuck)
+        } else {
+            Some(Finding::NotRunning(status.state))
+        };
         let unhealthy = status.replicas.into_values().filter(|it| it.is_sick);
         let findings = own
             .into_iter()
@@ -68,7 +74,8 @@ impl Admin {
         }
     }
 
-    /// Returns false if only a restart can help this host, because it has stopped or is stuck. Use this for a liveness probe.
+    /// Returns false if only a restart can help this host, because it has stopped or is stuck. Use
+    /// this for a liveness probe.
     #[must_use]
     #[doc(alias = "liveness")]
     pub fn is_alive(&self) -> bool {
@@ -90,8 +97,8 @@ impl Health {
         self.findings.is_empty()
     }
 
-    /// Adds the replicas that have failed on other hosts. Without a report, only their own hosts show them before
-    /// [`repair_after`](crate::HostBuilder::repair_after).
+    /// Adds the replicas that have failed on other hosts. Without a report, only their own hosts
+    /// show them before [`repair_after`](crate::HostBuilder::repair_after).
     pub fn add_report(&mut self, report: &PlacementReport) {
         let is_known =
             |it: &Finding| matches!(it, Finding::Problem(Problem::ReplicasMissing { .. }));

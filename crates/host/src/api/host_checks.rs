@@ -1,6 +1,8 @@
-//! The checks of a whole host: whether it can stop, whether all its groups are ready, and whether their replicas agree.
+//! The checks of a whole host: whether it can stop, whether all its groups are ready, and whether
+//! their replicas agree.
 //!
-//! A group is ready on this host if its replica completes a linearizable read, or sleeps without a known fault.
+//! A group is ready on this host if its replica completes a linearizable read, or sleeps without a
+//! known fault.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::pending;
@@ -26,8 +28,9 @@ use crate::tuning::{MAX_INSPECTED, MAX_VERIFYING, VERIFY_TIMEOUT_TICKS};
 
 type PendingVerification = Receiver<Result<Verification, WriteError>>;
 
-/// Awaits the probe reads from the front of the queue, and removes each group whose read succeeds. Returns only if the queue becomes
-/// empty. It stays pending at a group without a running read, so the caller races it against the next tick.
+/// Awaits the probe reads from the front of the queue, and removes each group whose read succeeds.
+/// Returns only if the queue becomes empty. It stays pending at a group without a running read, so
+/// the caller races it against the next tick.
 async fn complete_reads(waiting: &mut VecDeque<Inspected>) {
     while let Some(read) = waiting.front_mut().and_then(|it| it.read.as_mut()) {
         match read.await {
@@ -50,8 +53,9 @@ impl Admin {
         self.client.host.ask(request)
     }
 
-    /// Asks the engine for the groups in `scope`. A result can carry a running probe read, whose success shows that its group is ready.
-    /// Only the scope `List` includes the groups that are known to be ready.
+    /// Asks the engine for the groups in `scope`. A result can carry a running probe read, whose
+    /// success shows that its group is ready. Only the scope `List` includes the groups that are
+    /// known to be ready.
     async fn inspect(&self, scope: InspectionScope) -> Result<Vec<Inspected>, WriteError> {
         let found = self
             .ask_health(|caller| HealthRequest::Inspect(scope, caller))
@@ -59,47 +63,58 @@ impl Admin {
         found.map_err(|_| WriteError::Stopped)
     }
 
-    /// Returns which groups would lose their majority if the members with these names stopped now. Pass one name before the restart of
-    /// a host, or all names of a zone.
+    /// Returns which groups would lose their majority if the members with these names stopped now.
+    /// Pass one name before the restart of a host, or all names of a zone.
     ///
-    /// A replica counts only if it works, has not spent the last election timeout on one command, and has caught up with its leader. The
-    /// call asks all hosts, but wakes no group. It waits for at most two election timeouts for those that do not answer. It reserves
-    /// nothing, so stop only the members of one call at a time.
+    /// A replica counts only if it works, has not spent the last election timeout on one command,
+    /// and has caught up with its leader. The call asks all hosts, but wakes no group. It waits for
+    /// at most two election timeouts for those that do not answer. It reserves nothing, so stop
+    /// only the members of one call at a time.
     ///
     /// # Errors
     ///
-    /// If a name is unknown, if a member runs a release without this call, or if this host takes no part in a cluster.
+    /// If a name is unknown, if a member runs a release without this call, or if this host takes no
+    /// part in a cluster.
     pub async fn can_stop(
         &self,
         members: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<StopCheck, WriteError> {
         let members: BTreeSet<String> = members.into_iter().map(Into::into).collect();
-        let replicas = self.client
-            .host
-            .request(|caller| CallerRequest::HealthCheck(Box::new(HealthRequest::CollectReplicas(caller))));
+        let replicas = self.client.host.request(|caller| {
+            CallerRequest::HealthCheck(Box::new(HealthRequest::CollectReplicas(caller)))
+        });
         let replicas = within(self.client.timeout, pin!(replicas), WriteError::TimedOut).await;
         replicas?.judge(&members)
     }
 
-    /// Waits until all groups of this host are [ready](crate::Replicated::ready): the first group, all [groups on all hosts](crate::Replicated::groups), the
-    /// catalog, and each placed group that has a voter here. The call wakes no idle group.
+    /// Waits until all groups of this host are [ready](crate::Replicated::ready): the first group,
+    /// all [groups on all hosts](crate::Replicated::groups), the catalog, and each placed group
+    /// that has a voter here. The call wakes no idle group.
     ///
-    /// Use it after a restart. A load balancer needs [`can_serve`](Self::can_serve) instead. A host is not ready while a group is
-    /// closed, while its disk stores nothing, during the restore of a new cluster, or after [`hand_over`](Self::hand_over).
+    /// Use it after a restart. A load balancer needs [`can_serve`](Self::can_serve) instead. A host
+    /// is not ready while a group is closed, while its disk stores nothing, during the restore of a
+    /// new cluster, or after [`hand_over`](Self::hand_over).
     ///
     /// # Errors
     ///
-    /// If the timeout passes, or this host stops. The error lists the groups that were not ready, with the reasons.
+    /// If the timeout passes, or this host stops. The error lists the groups that were not ready,
+    /// with the reasons.
     pub async fn ready_all(&self) -> Result<(), NotReady> {
         let mut waiting = VecDeque::new();
         let wait = self.wait_for_all(&mut waiting, u64::MAX);
         let result = within(self.client.timeout, pin!(wait), WriteError::TimedOut).await;
         // The engine has named no group, so the first group carries the reason.
-        if let Err(error) = result && waiting.is_empty() {
+        if let Err(error) = result
+            && waiting.is_empty()
+        {
             waiting.push_back(Inspected {
                 id: FIRST_GROUP,
                 name: None,
-                reason: if error == WriteError::TimedOut { "this host has not answered in time".into() } else { "this host has stopped".into() },
+                reason: if error == WriteError::TimedOut {
+                    "this host has not answered in time".into()
+                } else {
+                    "this host has stopped".into()
+                },
                 read: None,
             });
         }
@@ -122,8 +137,9 @@ impl Admin {
             .await
     }
 
-    /// Waits until each group in `scope` has answered a read, and retries failed reads.
-    /// Gives up after `ticks` ticks in which no group has become ready. After an error, `waiting` has the groups that are not ready.
+    /// Waits until each group in `scope` has answered a read, and retries failed reads. Gives up
+    /// after `ticks` ticks in which no group has become ready. After an error, `waiting` has the
+    /// groups that are not ready.
     pub(super) async fn wait_for_groups(
         &self,
         scope: InspectionScope,
@@ -140,9 +156,11 @@ impl Admin {
             if waiting.is_empty() {
                 return Ok(());
             }
-            // Each tick inspects only one batch, which then goes to the end of the queue. This limits the work of the engine.
+            // Each tick inspects only one batch, which then goes to the end of the queue. This
+            // limits the work of the engine.
             let count = waiting.len().min(MAX_INSPECTED);
-            // Returns whether the read has succeeded. A failed read is cleared, so that its group counts as stuck below.
+            // Returns whether the read has succeeded. A failed read is cleared, so that its group
+            // counts as stuck below.
             let has_succeeded = |it: &mut Inspected| {
                 let result = it.read.as_mut().map(Receiver::try_recv);
                 if !is_pending(result.as_ref()) {
@@ -157,8 +175,8 @@ impl Admin {
             let kept = batch.len();
             waiting.extend(batch);
             ticked = published.ticked.notified();
-            // This inspection renews the reasons and the reads of the stuck groups. Their old entries stay in `waiting` until it returns,
-            // because a timeout can drop this future.
+            // This inspection renews the reasons and the reads of the stuck groups. Their old
+            // entries stay in `waiting` until it returns, because a timeout can drop this future.
             let again = self.inspect(InspectionScope::Only(stuck)).await?;
             let batch = waiting.split_off(waiting.len() - kept).into_iter();
             waiting.extend(batch.filter(|it| it.read.is_some()).chain(again));
@@ -175,12 +193,13 @@ impl Admin {
         }
     }
 
-    /// Like [`verify`](crate::Replicated::verify), but for all groups of this host, including the placed ones that have a voter here. To cover all
-    /// placed groups, call this on each host.
+    /// Like [`verify`](crate::Replicated::verify), but for all groups of this host, including the
+    /// placed ones that have a voter here. To cover all placed groups, call this on each host.
     ///
-    /// The call compares up to 32 groups at a time, and logs its progress. The [timeout](Self::with_timeout) applies to each group.
-    /// The result also lists each group that does not work here. It leaves out the working groups whose replicas are
-    /// [not compared](crate::HostBuilder::on_divergence).
+    /// The call compares up to 32 groups at a time, and logs its progress. The
+    /// [timeout](Self::with_timeout) applies to each group. The result also lists each group that
+    /// does not work here. It leaves out the working groups whose replicas are [not
+    /// compared](crate::HostBuilder::on_divergence).
     ///
     /// # Errors
     ///
@@ -215,13 +234,19 @@ impl Admin {
             if done % 1000 == 999 {
                 tracing::info!(done, count, "this host is verifying its groups");
             }
-            self.collect_verification(group, verified, &mut found).await?;
+            self.collect_verification(group, verified, &mut found)
+                .await?;
         }
-        if found == HostVerification::default() { Err(WriteError::NotCompared) } else { Ok(found) }
+        if found == HostVerification::default() {
+            Err(WriteError::NotCompared)
+        } else {
+            Ok(found)
+        }
     }
 
     /// Waits for the comparison of one group, and adds it to `found` as compared or as not ready.
-    /// Skips a group that is not compared or has left this host. Fails only if the host has stopped or the cluster needs an upgrade.
+    /// Skips a group that is not compared or has left this host. Fails only if the host has stopped
+    /// or the cluster needs an upgrade.
     async fn collect_verification(
         &self,
         mut group: Inspected,
@@ -243,7 +268,8 @@ impl Admin {
             }),
             Err(WriteError::NotCompared) => {}
             Err(WriteError::NeedsUpgrade) => return Err(WriteError::NeedsUpgrade),
-            // A new inspection finds the cause. A result without a read has a known fault, which its reason describes.
+            // A new inspection finds the cause. A result without a read has a known fault, which
+            // its reason describes.
             Err(error) => match self.inspect(InspectionScope::Only(vec![id])).await?.pop() {
                 Some(now) if now.read.is_none() => found.unready.push(now.unready()),
                 // The group was deleted, or has moved.

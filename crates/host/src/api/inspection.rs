@@ -13,7 +13,8 @@ use crate::placement::read_replica_metadata;
 use crate::snapshots::Snapshots;
 use crate::storage::{read_diverged, read_host_metadata, read_version, snapshot_id};
 
-/// What the directory of a host contains. [`inspect_directory`] returns it, and `Display` writes it for people.
+/// What the directory of a host contains. [`inspect_directory`] returns it, and `Display` writes it
+/// for people.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct DirectorySummary {
@@ -51,11 +52,13 @@ pub struct StoredGroup {
     pub fault: Option<String>,
 }
 
-/// Reads the log and all snapshots in the directory of a stopped host. This changes nothing, and needs no state machine.
+/// Reads the log and all snapshots in the directory of a stopped host. This changes nothing, and
+/// needs no state machine.
 ///
 /// # Errors
 ///
-/// If the directory cannot be read or belongs to no host, or if its log is damaged. The files of a running host can look damaged.
+/// If the directory cannot be read or belongs to no host, or if its log is damaged. The files of a
+/// running host can look damaged.
 pub fn inspect_directory(path: impl AsRef<Path>) -> Result<DirectorySummary, OpenError> {
     let path = path.as_ref();
     let failed = |error| OpenError::Directory {

@@ -1,6 +1,9 @@
-//! The steps of a call with an idempotency key, for both sorts of groups. `service/bounds.rs` makes their decisions.
+//! The steps of a call with an idempotency key, for both sorts of groups. `service/bounds.rs` makes
+//! their decisions.
 //!
-//! A group keeps these keys only for some time. So a call carries a lower bound for the time of its first attempt, on the clock of the group. A host learns this clock only from refusals, so a first call can be refused for an outdated bound.
+//! A group keeps these keys only for some time. So a call carries a lower bound for the time of its
+//! first attempt, on the clock of the group. A host learns this clock only from refusals, so a
+//! first call can be refused for an outdated bound.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,8 +21,9 @@ use crate::service::REFUSED;
 use crate::service::{Key, Service, decode_reply, encode_call};
 
 impl Host {
-    /// Returns whether calls with idempotency keys carry a bound: a time by which replicas detect that they may have dropped the key.
-    /// A host that has not joined yet first waits for a read of the first group, to learn whether the cluster uses bounds.
+    /// Returns whether calls with idempotency keys carry a bound: a time by which replicas detect
+    /// that they may have dropped the key. A host that has not joined yet first waits for a read of
+    /// the first group, to learn whether the cluster uses bounds.
     async fn has_bounds(&self) -> bool {
         // A host has joined once it finds its own name among the members.
         let is_new = || {
@@ -30,13 +34,17 @@ impl Host {
             let first_group = None;
             let needs_majority = true;
             // An error can be ignored, because the write then fails too.
-            drop(self.ask(|reader| CallerRequest::Read(first_group, needs_majority, reader)).await);
+            drop(
+                self.ask(|reader| CallerRequest::Read(first_group, needs_majority, reader))
+                    .await,
+            );
         }
         self.published.has_bounds.load(Relaxed)
     }
 
-    /// Sends a call with an idempotency key through `write`, and returns its reply.
-    /// Retries if only an outdated bound has caused a refusal. `earlier` is the time of the first attempt if the caller is retrying.
+    /// Sends a call with an idempotency key through `write`, and returns its reply. Retries if only
+    /// an outdated bound has caused a refusal. `earlier` is the time of the first attempt if the
+    /// caller is retrying.
     pub(super) async fn call_with_key<S: Service, F: Future<Output = Result<Bytes, WriteError>>>(
         &self,
         group: GroupId,
@@ -56,8 +64,9 @@ impl Host {
         let send = async move {
             if !(needs_bound && self.has_bounds().await) {
                 let result = write(call).await?;
-                // The replicas have not looked for the key, so this refusal says nothing about the earlier attempt.
-                // `REFUSED` means that the command needs a later version of the service.
+                // The replicas have not looked for the key, so this refusal says nothing about the
+                // earlier attempt. `REFUSED` means that the command needs a later version of the
+                // service.
                 let is_unknown = earlier.is_some() && result.first() == Some(&REFUSED);
                 return if is_unknown {
                     Err(WriteError::ResultLost)
@@ -65,7 +74,8 @@ impl Host {
                     Ok(result)
                 };
             }
-            // Each retry follows a result, and is admitted like a new write. They end when the keys of the time `first` are gone.
+            // Each retry follows a result, and is admitted like a new write. They end when the keys
+            // of the time `first` are gone.
             loop {
                 let bounded = self.bounds.lock().add_to(&call, group.0, first);
                 let result = write(bounded).await?;

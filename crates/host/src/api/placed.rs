@@ -28,7 +28,8 @@ use crate::runtime::block_on;
 use crate::service::{Key, Served, Service, decode_reply, encode_call};
 use crate::status::Verification;
 
-/// The handle of a placed group. It works on every host, with or without a replica, and follows the group when it moves.
+/// The handle of a placed group. It works on every host, with or without a replica, and follows the
+/// group when it moves.
 ///
 /// [`Placement`](crate::Placement) returns it. Like every handle, it keeps its host running.
 #[doc(alias = "shard", alias = "range", alias = "region", alias = "tablet")]
@@ -87,15 +88,18 @@ impl<M: Machine + Placeable> Placed<M> {
         &self.name
     }
 
-    /// Returns the [id](crate::Status::replica) of the host that led the group at the last write of this handle, if that is known.
+    /// Returns the [id](crate::Status::replica) of the host that led the group at the last write of
+    /// this handle, if that is known.
     ///
-    /// This sends nothing, and can be outdated. Pass it to your clients as a hint: calls on that host save one way through the network.
+    /// This sends nothing, and can be outdated. Pass it to your clients as a hint: calls on that
+    /// host save one way through the network.
     #[must_use]
     pub fn last_leader(&self) -> Option<u64> {
         Some(self.last_leader.load(Relaxed)).filter(|&it| it > 0)
     }
 
-    /// Returns a handle whose calls end with an error after this time. For a backup, the limit applies to each MiB.
+    /// Returns a handle whose calls end with an error after this time. For a backup, the limit
+    /// applies to each MiB.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
@@ -112,8 +116,9 @@ impl<M: Machine + Placeable> Placed<M> {
         handle
     }
 
-    /// Returns a handle whose writes fail with [`WriteError::NoSuchGroup`] if the group was deleted before they were sent. You can then
-    /// send the command to a new group with the same name. After [`WriteError::GroupDeleted`], the old group may have applied it.
+    /// Returns a handle whose writes fail with [`WriteError::NoSuchGroup`] if the group was deleted
+    /// before they were sent. You can then send the command to a new group with the same name.
+    /// After [`WriteError::GroupDeleted`], the old group may have applied it.
     #[must_use]
     pub fn distinguish_unsent(mut self) -> Self {
         self.writes.if_unsent = WriteError::NoSuchGroup;
@@ -122,13 +127,14 @@ impl<M: Machine + Placeable> Placed<M> {
 
     /// Applies a command on all replicas, and returns its result.
     ///
-    /// The call waits while the group has no leader, or while too many writes of this handle and its clones are unfinished. The command
-    /// is applied only once, even if hosts fail or the group moves or splits meanwhile. If you drop the future, the command may still be applied.
+    /// The call waits while the group has no leader, or while too many writes of this handle and
+    /// its clones are unfinished. The command is applied only once, even if hosts fail or the group
+    /// moves or splits meanwhile. If you drop the future, the command may still be applied.
     ///
     /// # Errors
     ///
-    /// If the command is too large, the group is deleted, the disks of its hosts are full, or this host stops. A result of more than 48 MiB
-    /// is lost.
+    /// If the command is too large, the group is deleted, the disks of its hosts are full, or this
+    /// host stops. A result of more than 48 MiB is lost.
     pub async fn write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
         self.write_bytes(command.into(), None).await
@@ -143,7 +149,8 @@ impl<M: Machine + Placeable> Placed<M> {
         block_on(self.write(command))
     }
 
-    /// Writes an encoded command within the timeout of this handle. Ordinary writes have no `guard`.
+    /// Writes an encoded command within the timeout of this handle. Ordinary writes have no
+    /// `guard`.
     pub(super) async fn write_bytes(
         &self,
         command: Bytes,
@@ -161,18 +168,23 @@ impl<M: Machine + Placeable> Placed<M> {
         guard: Option<Guard>,
     ) -> impl Future<Output = Result<O, WriteError>> {
         let write = GuardedCommand { command, guard };
-        self.writes.write(&self.client.host, timeout, write, OnOverload::Wait, |delivery| {
-            self.last_leader.store(delivery.leader.0, Relaxed)
-        })
+        self.writes.write(
+            &self.client.host,
+            timeout,
+            write,
+            OnOverload::Wait,
+            |delivery| self.last_leader.store(delivery.leader.0, Relaxed),
+        )
     }
 
-    /// Returns the [answer](Placeable::answer) of the state machine. Its state contains every command whose write had returned on any host
-    /// before this call. The call waits while the group has no leader.
+    /// Returns the [answer](Placeable::answer) of the state machine. Its state contains every
+    /// command whose write had returned on any host before this call. The call waits while the
+    /// group has no leader.
     ///
     /// # Errors
     ///
-    /// If the group is deleted, if this host stops, if a value cannot be encoded or decoded, or if `answer` panics. Also if the leader runs a
-    /// program that does not know a field of the query.
+    /// If the group is deleted, if this host stops, if a value cannot be encoded or decoded, or if
+    /// `answer` panics. Also if the leader runs a program that does not know a field of the query.
     pub async fn query(&self, question: M::Question) -> Result<M::Answer, PlacementError> {
         self.query_as(ReadRequest::Query, question).await
     }
@@ -186,7 +198,8 @@ impl<M: Machine + Placeable> Placed<M> {
         block_on(self.query(question))
     }
 
-    /// Like [`query`](Self::query), but the leader asks a majority even with [`lease_reads`](crate::HostBuilder::lease_reads).
+    /// Like [`query`](Self::query), but the leader asks a majority even with
+    /// [`lease_reads`](crate::HostBuilder::lease_reads).
     ///
     /// # Errors
     ///
@@ -198,7 +211,8 @@ impl<M: Machine + Placeable> Placed<M> {
         self.query_as(ReadRequest::Confirmed, question).await
     }
 
-    /// Sends a query to the leader, and decodes the answer. `kind` chooses between a normal read and one that a majority confirms.
+    /// Sends a query to the leader, and decodes the answer. `kind` chooses between a normal read
+    /// and one that a majority confirms.
     async fn query_as(
         &self,
         kind: fn(Bytes) -> ReadRequest,
@@ -211,16 +225,19 @@ impl<M: Machine + Placeable> Placed<M> {
         decode_answer::<M>(&answer?).map_err(PlacementError::Machine)
     }
 
-    /// Sends a read request to the leader of this group, and returns the encoded answer within the timeout of this handle.
+    /// Sends a read request to the leader of this group, and returns the encoded answer within the
+    /// timeout of this handle.
     pub(super) async fn ask(&self, request: ReadRequest) -> PlacementResult<Bytes> {
         self.client.ask_leader(self.id, &self.name, request).await
     }
 
-    /// Returns where the group lives, which host leads it, whether it lacks replicas, and its current move.
+    /// Returns where the group lives, which host leads it, whether it lacks replicas, and its
+    /// current move.
     ///
-    /// The call asks only the hosts of the group, needs no leader, and does not wake the group. It waits for at most three election timeouts
-    /// for hosts that do not answer, and for half of one after the leader has answered.
-    /// [`LocalReplica::status`](crate::LocalReplica::status) has the details of one replica.
+    /// The call asks only the hosts of the group, needs no leader, and does not wake the group. It
+    /// waits for at most three election timeouts for hosts that do not answer, and for half of one
+    /// after the leader has answered. [`LocalReplica::status`](crate::LocalReplica::status) has the
+    /// details of one replica.
     ///
     /// # Errors
     ///
@@ -234,8 +251,9 @@ impl<M: Machine + Placeable> Placed<M> {
         own.ok_or_else(|| PlacementError::NoSuchGroup(self.name().to_owned()))
     }
 
-    /// Waits until this host reaches a leader of the group that has a majority, and has applied everything that was committed before the
-    /// call. It also waits while the leader runs a release without this call.
+    /// Waits until this host reaches a leader of the group that has a majority, and has applied
+    /// everything that was committed before the call. It also waits while the leader runs a release
+    /// without this call.
     ///
     /// # Errors
     ///
@@ -244,8 +262,9 @@ impl<M: Machine + Placeable> Placed<M> {
         self.ask(ReadRequest::Ready).await.map(drop)
     }
 
-    /// Like [`Replicated::verify`](crate::Replicated::verify). The leader compares its state with those of the other replicas, and is the first
-    /// member in [`same`](Verification::same), unless it cannot read its data. The call waits while the leader runs a release without it.
+    /// Like [`Replicated::verify`](crate::Replicated::verify). The leader compares its state with
+    /// those of the other replicas, and is the first member in [`same`](Verification::same), unless
+    /// it cannot read its data. The call waits while the leader runs a release without it.
     ///
     /// # Errors
     ///
@@ -254,22 +273,26 @@ impl<M: Machine + Placeable> Placed<M> {
         self.client.verify(self.id, &self.name).await
     }
 
-    /// Splits the group. The new group `name` begins with a copy of the state, and has the same kind and policy. Then this group applies the
-    /// command `own`, and the new one applies `new`. Usually, each of them drops the part that the other one keeps.
+    /// Splits the group. The new group `name` begins with a copy of the state, and has the same
+    /// kind and policy. Then this group applies the command `own`, and the new one applies `new`.
+    /// Usually, each of them drops the part that the other one keeps.
     ///
-    /// Either both commands are applied or none, and both see the same state. Their results are dropped. Writes wait while each host copies
-    /// its replica, or [links its files](crate::DiskStateMachine::local_snapshot). A write that comes later reaches this group, so the state
-    /// machine should refuse keys that it has given away. Reads wait too, while a group applies its command. The call can return before the
-    /// new group has applied `new`, and [`ready`](Self::ready) waits for that.
+    /// Either both commands are applied or none, and both see the same state. Their results are
+    /// dropped. Writes wait while each host copies its replica, or [links its
+    /// files](crate::DiskStateMachine::local_snapshot). A write that comes later reaches this
+    /// group, so the state machine should refuse keys that it has given away. Reads wait too, while
+    /// a group applies its command. The call can return before the new group has applied `new`, and
+    /// [`ready`](Self::ready) waits for that.
     ///
     /// If two callers can split the same group, use [`split_fenced`](Self::split_fenced).
     ///
-    /// The call waits for a current move. Once it has begun, the split continues even if you drop the future or if hosts stop.
+    /// The call waits for a current move. Once it has begun, the split continues even if you drop
+    /// the future or if hosts stop.
     ///
     /// # Errors
     ///
-    /// If the name cannot be used, a command has more than 256 KiB, the group is deleted, or the split is
-    /// [given up](PlacementError::SplitAborted). After
+    /// If the name cannot be used, a command has more than 256 KiB, the group is deleted, or the
+    /// split is [given up](PlacementError::SplitAborted). After
     /// [`Superseded`](PlacementError::Superseded), the commands may have been applied.
     pub async fn split(
         &self,
@@ -286,7 +309,8 @@ impl<M: Machine + Placeable> Placed<M> {
         self.split_bytes(name, [own.into(), new.into()]).await
     }
 
-    /// Splits off a new group with this name, and waits for it. `commands` has the command for this group, and then that for the new one.
+    /// Splits off a new group with this name, and waits for it. `commands` has the command for this
+    /// group, and then that for the new one.
     async fn split_bytes(&self, name: &str, commands: [Bytes; 2]) -> PlacementResult<Self> {
         let split = async {
             let id = self
@@ -298,7 +322,8 @@ impl<M: Machine + Placeable> Placed<M> {
         self.client.within_timeout(split).await
     }
 
-    /// Builds the request to the catalog for a split. With an `epoch`, it is valid only while the record of this group has that epoch.
+    /// Builds the request to the catalog for a split. With an `epoch`, it is valid only while the
+    /// record of this group has that epoch.
     pub(super) fn split_order(
         &self,
         name: &str,
@@ -314,38 +339,43 @@ impl<M: Machine + Placeable> Placed<M> {
         Order::Group(self.name().to_owned(), Some(self.id), order)
     }
 
-    /// Waits until the catalog shows the split as complete, and returns the handle of the new group `id`.
-    /// Fails if the split was aborted or lost, or if the new group was deleted.
+    /// Waits until the catalog shows the split as complete, and returns the handle of the new group
+    /// `id`. Fails if the split was aborted or lost, or if the new group was deleted.
     pub(super) async fn await_split(&self, id: GroupId, name: &str) -> PlacementResult<Self> {
-        // The record of the new group names its parent until the split is complete. A lost split means that the new group may have
-        // continued without its command, after a recovery.
-        let ended = self.client.wait_until(move |context| match context.view.catalog.get(id) {
-            Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
-            Some(child) => child.parent().is_none().then_some(Ok(())),
-            None if context.view.catalog.aborted.contains(&id) => {
-                Some(Err(PlacementError::SplitAborted))
-            }
-            None => Some(Err(PlacementError::Superseded)),
-        });
+        // The record of the new group names its parent until the split is complete. A lost split
+        // means that the new group may have continued without its command, after a recovery.
+        let ended = self
+            .client
+            .wait_until(move |context| match context.view.catalog.get(id) {
+                Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
+                Some(child) => child.parent().is_none().then_some(Ok(())),
+                None if context.view.catalog.aborted.contains(&id) => {
+                    Some(Err(PlacementError::SplitAborted))
+                }
+                None => Some(Err(PlacementError::Superseded)),
+            });
         ended.await?.map(|()| Self::new(&self.client, id, name))
     }
 
-    /// Writes the whole state of the group into a file on this host, while the group continues to work. The file contains all commands
-    /// whose writes had returned before this call. Blocks the thread, and begins again if the leader changes.
+    /// Writes the whole state of the group into a file on this host, while the group continues to
+    /// work. The file contains all commands whose writes had returned before this call. Blocks the
+    /// thread, and begins again if the leader changes.
     ///
-    /// [`Placement::restore`](crate::Placement::restore) creates a group from the file, in any cluster.
+    /// [`Placement::restore`](crate::Placement::restore) creates a group from the file, in any
+    /// cluster.
     ///
     /// # Errors
     ///
-    /// If the group is deleted, this host stops, the leader cannot take a snapshot, or the file cannot be written.
-    /// An existing file with this name then stays unchanged.
+    /// If the group is deleted, this host stops, the leader cannot take a snapshot, or the file
+    /// cannot be written. An existing file with this name then stays unchanged.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), PlacementError> {
         loop {
             let mut download = block_on(StateDownload::begin(self))?;
             let is_inert = download.is_inert;
             let written = with_inert_flag(&mut download, is_inert)
                 .and_then(|mut it| backup::write(&mut it, path.as_ref()));
-            // An error of the download takes precedence. False means that the leader has lost its copy, so the loop starts again.
+            // An error of the download takes precedence. False means that the leader has lost its
+            // copy, so the loop starts again.
             if download.outcome? {
                 return written.map_err(|error| {
                     PlacementError::Backup(format!("{}: {error}", path.as_ref().display()))
@@ -401,7 +431,8 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         block_on(self.call(command))
     }
 
-    /// Like [`Replicated::call_once`](crate::Replicated::call_once). After a split, both groups know the earlier keys.
+    /// Like [`Replicated::call_once`](crate::Replicated::call_once). After a split, both groups
+    /// know the earlier keys.
     ///
     /// # Errors
     ///
@@ -416,7 +447,8 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         self.call_with_key(command, key, None).await
     }
 
-    /// Like [`Replicated::call_again`](crate::Replicated::call_again). It waits while the leader runs a release without this call.
+    /// Like [`Replicated::call_again`](crate::Replicated::call_again). It waits while the leader
+    /// runs a release without this call.
     ///
     /// # Errors
     ///
@@ -428,7 +460,8 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         command: S::Command,
         first: Instant,
     ) -> Result<S::Reply, CallError> {
-        // The leader answers for how many milliseconds the group has all idempotency keys. The retry must be within half of that time.
+        // The leader answers for how many milliseconds the group has all idempotency keys. The
+        // retry must be within half of that time.
         let span = self
             .ask(ReadRequest::KeySpan(self.client.host.key_limits()))
             .await;
@@ -442,12 +475,8 @@ impl<S: Service + Placeable> Placed<Served<S>> {
             }
         })?;
         check_key_span((&span[..]).try_get_u64_le().unwrap_or(0), first.elapsed())?;
-        self.call_with_key(
-            command,
-            self.client.host.key(key.as_ref()),
-            Some(first),
-        )
-        .await
+        self.call_with_key(command, self.client.host.key(key.as_ref()), Some(first))
+            .await
     }
 
     /// Like [`Replicated::call_once_strict`](crate::Replicated::call_once_strict).
@@ -464,7 +493,8 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         self.call_with_key(command, key, None).await
     }
 
-    /// Sends a call with an idempotency key to this group. For a retry, `earlier` is the time of the first attempt.
+    /// Sends a call with an idempotency key to this group. For a retry, `earlier` is the time of
+    /// the first attempt.
     async fn call_with_key(
         &self,
         command: S::Command,
@@ -480,8 +510,9 @@ impl<S: Service + Placeable> Placed<Served<S>> {
 
     /// Like [`split`](Self::split), with typed commands.
     ///
-    /// The split is given up if the group lacks the [version](Service::needs_version) that a command needs. It is also given up during an
-    /// upgrade of its replicas, because the old program may be unable to read their copies.
+    /// The split is given up if the group lacks the [version](Service::needs_version) that a
+    /// command needs. It is also given up during an upgrade of its replicas, because the old
+    /// program may be unable to read their copies.
     ///
     /// # Errors
     ///
@@ -514,7 +545,8 @@ struct StateDownload<'a, M> {
 }
 
 impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
-    /// Prepares a download with a new number, by which the leader recognizes its copy of the state. Fetches no data yet.
+    /// Prepares a download with a new number, by which the leader recognizes its copy of the state.
+    /// Fetches no data yet.
     async fn begin(group: &'a Placed<M>) -> PlacementResult<Self> {
         let id = group.id;
         let is_inert = group.client.inspect(move |context| {
@@ -533,11 +565,13 @@ impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
     }
 
     /// Fetches the next chunk into `chunk`, and removes its final byte, which marks the last chunk.
-    /// Returns false for an empty answer: the leader no longer has the copy, so the download must start again.
+    /// Returns false for an empty answer: the leader no longer has the copy, so the download must
+    /// start again.
     async fn fetch_chunk(&mut self) -> PlacementResult<bool> {
         let request = ReadRequest::Chunk(self.copy, self.next);
         self.chunk = self.group.ask(request).await?;
-        // The next number can include the checksum of this chunk, so that the leader can detect a chunk of another copy.
+        // The next number can include the checksum of this chunk, so that the leader can detect a
+        // chunk of another copy.
         self.next = ReadRequest::next_chunk(self.next, &self.chunk);
         let flag = self.chunk.split_off(self.chunk.len().saturating_sub(1));
         self.is_last = *flag == [1];
@@ -546,7 +580,8 @@ impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
 }
 
 impl<M: Machine + Placeable> Read for StateDownload<'_, M> {
-    /// Blocks to fetch the next chunk when the current one is used up. After a failure, `outcome` has the real cause.
+    /// Blocks to fetch the next chunk when the current one is used up. After a failure, `outcome`
+    /// has the real cause.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.chunk.is_empty() && !self.is_last {
             self.outcome = block_on(self.fetch_chunk());

@@ -1,4 +1,5 @@
-//! The calls that create, find and manage placed groups. Each change is an order that the catalog commits, and that the hosts then carry out by themselves.
+//! The calls that create, find and manage placed groups. Each change is an order that the catalog
+//! commits, and that the hosts then carry out by themselves.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,9 +27,11 @@ use crate::status::Status;
 use crate::status::published::{GroupStatus, Published};
 use crate::tuning::RETIREMENT_TICKS;
 
-/// The handle for placed groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
+/// The handle for placed groups: groups that live on a few hosts each. The cluster opens, moves,
+/// repairs and balances them by itself.
 ///
-/// All calls work on every host. Changes wait while the catalog, which lists the groups, has no leader. Existing groups work without one.
+/// All calls work on every host. Changes wait while the catalog, which lists the groups, has no
+/// leader. Existing groups work without one.
 ///
 /// ```
 /// use almadia_host::{Context, Host, Placeable, Placed, Policy, Served, Service};
@@ -103,14 +106,16 @@ impl fmt::Debug for LocalReplica {
 }
 
 impl LocalReplica {
-    /// Returns the current status of this host and of this replica. It names each replica by the id of its host.
+    /// Returns the current status of this host and of this replica. It names each replica by the id
+    /// of its host.
     #[must_use]
     pub fn status(&self) -> Status {
         let group = self.status.lock().clone().with_host_ids();
         self.published.complete(group)
     }
 
-    /// Like [`Replicated::read_stale`]. Returns `None` if the replica has ended, or if its state machine has another type.
+    /// Like [`Replicated::read_stale`]. Returns `None` if the replica has ended, or if its state
+    /// machine has another type.
     pub fn read_stale<M: Machine, R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
         let mut read = Some(read);
         let mut result = None;
@@ -123,23 +128,31 @@ impl LocalReplica {
 }
 
 impl<M: Machine> Replicated<M> {
-    /// Returns the handle for groups that live on a few hosts each. It has the [timeout](Self::with_timeout) of this handle.
+    /// Returns the handle for groups that live on a few hosts each. It has the
+    /// [timeout](Self::with_timeout) of this handle.
     #[must_use]
     pub fn placement(&self) -> Placement {
-        Placement { client: self.client() }
+        Placement {
+            client: self.client(),
+        }
     }
 }
 
 impl Placement {
-    /// Returns a handle whose calls end with an error after this time. The handles of its groups get the same limit.
+    /// Returns a handle whose calls end with an error after this time. The handles of its groups
+    /// get the same limit.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { client: self.client.with_timeout(timeout) }
+        Self {
+            client: self.client.with_timeout(timeout),
+        }
     }
 
-    /// Enables placement for the whole cluster. Returns at once if it is enabled already, so each host can call this at its start.
+    /// Enables placement for the whole cluster. Returns at once if it is enabled already, so each
+    /// host can call this at its start.
     ///
-    /// Groups on all hosts continue as before. Afterwards, no host can be downgraded to a release without placement.
+    /// Groups on all hosts continue as before. Afterwards, no host can be downgraded to a release
+    /// without placement.
     ///
     /// # Errors
     ///
@@ -148,7 +161,8 @@ impl Placement {
         self.client.within_timeout(self.client.enable()).await
     }
 
-    /// Builds the catalog's description of a new group. Fails unless `kind` is registered with the state machine `M`.
+    /// Builds the catalog's description of a new group. Fails unless `kind` is registered with the
+    /// state machine `M`.
     fn describe<M: Machine>(
         &self,
         kind: &str,
@@ -164,20 +178,24 @@ impl Placement {
         })
     }
 
-    /// Creates a group of a [kind](crate::HostBuilder::kind), on the hosts with the fewest replicas. The name has 1 to 255 bytes.
+    /// Creates a group of a [kind](crate::HostBuilder::kind), on the hosts with the fewest
+    /// replicas. The name has 1 to 255 bytes.
     ///
-    /// If too few hosts run, a minority of the replicas goes to members that are down. The group lacks them until these return.
+    /// If too few hosts run, a minority of the replicas goes to members that are down. The group
+    /// lacks them until these return.
     ///
     /// # Errors
     ///
-    /// If the name exists, if this host has no such kind with the type `M`, or if the cluster cannot meet the policy.
+    /// If the name exists, if this host has no such kind with the type `M`, or if the cluster
+    /// cannot meet the policy.
     pub async fn create<M: Machine + Placeable>(
         &self,
         kind: &str,
         name: &str,
         policy: Policy,
     ) -> Result<Placed<M>, PlacementError> {
-        // A program can create very many groups at once, so a call needs little memory until its turn.
+        // A program can create very many groups at once, so a call needs little memory until its
+        // turn.
         let create = pin!(async move {
             let _permit = self.client.host.creations.acquire().await;
             let order = self
@@ -189,7 +207,8 @@ impl Placement {
         Ok(Placed::new(&self.client, id, name))
     }
 
-    /// Returns the handle of a group. This asks the leader of the catalog if there is one, so keep the handle for further calls.
+    /// Returns the handle of a group. This asks the leader of the catalog if there is one, so keep
+    /// the handle for further calls.
     ///
     /// # Errors
     ///
@@ -204,7 +223,8 @@ impl Placement {
         Ok(Placed::new(&self.client, id, name))
     }
 
-    /// Like [`group`](Self::group), but finds only a group of this kind. Use it if the name comes from a client.
+    /// Like [`group`](Self::group), but finds only a group of this kind. Use it if the name comes
+    /// from a client.
     ///
     /// # Errors
     ///
@@ -220,11 +240,13 @@ impl Placement {
         group.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))
     }
 
-    /// Returns the range that has a key, if the name of each range is `prefix` and then its first key. So this is the last group with this prefix
-    /// whose name is not after `prefix` and `key`, in the order of bytes. The names of other groups must not begin with the prefix.
+    /// Returns the range that has a key, if the name of each range is `prefix` and then its first
+    /// key. So this is the last group with this prefix whose name is not after `prefix` and `key`,
+    /// in the order of bytes. The names of other groups must not begin with the prefix.
     ///
-    /// The lookup takes logarithmic time, and sends no message if it finds a group. It uses this host's copy of the catalog, which can be
-    /// stale. So let each range refuse the keys outside of its bounds. After such a refusal, call [`refresh`](Self::refresh) and retry.
+    /// The lookup takes logarithmic time, and sends no message if it finds a group. It uses this
+    /// host's copy of the catalog, which can be stale. So let each range refuse the keys outside of
+    /// its bounds. After such a refusal, call [`refresh`](Self::refresh) and retry.
     ///
     /// # Errors
     ///
@@ -243,11 +265,15 @@ impl Placement {
             self.find_range(prefix, key).await
         };
         let (id, record) = Box::pin(self.client.within_timeout(find)).await?;
-        self.client.host.kinds.check::<M>(&record.description.kind)?;
+        self.client
+            .host
+            .kinds
+            .check::<M>(&record.description.kind)?;
         Ok(Placed::new(&self.client, id, &record.description.name))
     }
 
-    /// Finds the range that contains `key` in the local copy of the catalog: the group with the greatest name up to `prefix` plus `key`.
+    /// Finds the range that contains `key` in the local copy of the catalog: the group with the
+    /// greatest name up to `prefix` plus `key`.
     async fn find_range(&self, prefix: &str, key: &str) -> PlacementResult<(GroupId, Arc<Record>)> {
         let key = [prefix, key].concat();
         let prefix_bytes = prefix.len();
@@ -255,25 +281,29 @@ impl Placement {
             // The first range has the prefix as its name. An error must not show the key.
             let prefix = &key[..prefix_bytes];
             let name = context.view.name_up_to(prefix, &key).unwrap_or(prefix);
-            
-                context.view
-                    .find_serving(name)
-                    .map(|(id, _)| (id, Arc::clone(&context.view.catalog.records[&id])))
+
+            context
+                .view
+                .find_serving(name)
+                .map(|(id, _)| (id, Arc::clone(&context.view.catalog.records[&id])))
         });
         found.await?
     }
 
-    /// Waits until this host's copy of the catalog has each change that had returned on any host before this call, such as a split.
+    /// Waits until this host's copy of the catalog has each change that had returned on any host
+    /// before this call, such as a split.
     ///
     /// # Errors
     ///
-    /// If placement is not enabled, or this host stops. The call waits while the catalog has no leader.
+    /// If placement is not enabled, or this host stops. The call waits while the catalog has no
+    /// leader.
     pub async fn refresh(&self) -> Result<(), PlacementError> {
         self.client.within_timeout(self.client.sync_catalog()).await
     }
 
-    /// Returns the id and the kind of a group. If the catalog does not answer soon, uses the local copy, unless that lacks the group.
-    /// Callers box this future, because it would make each of their tasks larger.
+    /// Returns the id and the kind of a group. If the catalog does not answer soon, uses the local
+    /// copy, unless that lacks the group. Callers box this future, because it would make each of
+    /// their tasks larger.
     async fn look_up(&self, name: &str) -> PlacementResult<(GroupId, String)> {
         let find = async {
             if !self.client.try_sync_catalog().await? && self.find(name).await.is_err() {
@@ -284,15 +314,18 @@ impl Placement {
         self.client.within_timeout(find).await
     }
 
-    /// Waits while the group with this name is deleted, but may still serve calls. Until then, no call may say that it is gone.
+    /// Waits while the group with this name is deleted, but may still serve calls. Until then, no
+    /// call may say that it is gone.
     async fn await_deletion(&self, name: &str) -> PlacementResult<()> {
         let name = name.to_owned();
-        let is_over =
-            move |context: &WatchContext<'_>| (!context.view.catalog.is_stopping(&name)).then_some(());
+        let is_over = move |context: &WatchContext<'_>| {
+            (!context.view.catalog.is_stopping(&name)).then_some(())
+        };
         self.client.wait_until(is_over).await
     }
 
-    /// Returns the id and the kind of a group from the local copy of the catalog, which can be stale. Waits for a deletion to end.
+    /// Returns the id and the kind of a group from the local copy of the catalog, which can be
+    /// stale. Waits for a deletion to end.
     async fn find(&self, name: &str) -> PlacementResult<(GroupId, String)> {
         let name = name.to_owned();
         let found = self.client.wait_until(move |context| {
@@ -305,8 +338,9 @@ impl Placement {
         found.await?
     }
 
-    /// Returns the names of all placed groups in alphabetical order, including those that are being restored.
-    /// While the catalog has no leader, the list can lack recent changes. A host that is joining waits instead.
+    /// Returns the names of all placed groups in alphabetical order, including those that are being
+    /// restored. While the catalog has no leader, the list can lack recent changes. A host that is
+    /// joining waits instead.
     ///
     /// # Errors
     ///
@@ -315,7 +349,8 @@ impl Placement {
         let me = self.client.host.published.hosts.lock().replica;
         let read = async {
             // Until its catalog lists a new host, that copy can lack groups of any age.
-            let has_joined = self.client
+            let has_joined = self
+                .client
                 .inspect(move |context| context.view.catalog.members().contains_key(&me));
             if !self.client.try_sync_catalog().await? && !has_joined.await? {
                 self.client.sync_catalog().await?;
@@ -335,21 +370,26 @@ impl Placement {
 
     /// Submits a change to the catalog, within the timeout of this handle.
     async fn submit(&self, order: Order) -> PlacementResult<()> {
-        self.client.within_timeout(self.client.submit(order)).await.map(drop)
+        self.client
+            .within_timeout(self.client.submit(order))
+            .await
+            .map(drop)
     }
 
     /// Submits a change of the group that has this name when the change is applied.
     async fn change(&self, name: &str, order: GroupOrder) -> PlacementResult<()> {
-        self.submit(Order::Group(name.to_owned(), None, order)).await
+        self.submit(Order::Group(name.to_owned(), None, order))
+            .await
     }
 
     /// Deletes a group. Each host ends the calls and removes the data as soon as it learns of this.
     ///
-    /// The call waits for up to two election timeouts, until the hosts of the group no longer serve it. The name stays taken until then, even if
-    /// this call times out: on all hosts, the calls wait that create or delete a group with this name, and so does [`group`](Self::group).
+    /// The call waits for up to two election timeouts, until the hosts of the group no longer serve
+    /// it. The name stays taken until then, even if this call times out: on all hosts, the calls
+    /// wait that create or delete a group with this name, and so does [`group`](Self::group).
     ///
-    /// **Hosts that are cut off or far behind can still acknowledge calls to the old group**, if they have a majority of its replicas. Stop them
-    /// before you use the name again.
+    /// **Hosts that are cut off or far behind can still acknowledge calls to the old group**, if
+    /// they have a majority of its replicas. Stop them before you use the name again.
     ///
     /// # Errors
     ///
@@ -357,7 +397,11 @@ impl Placement {
     pub async fn delete(&self, name: &str) -> Result<(), PlacementError> {
         let delete = async {
             match self.delete_in_catalog(name).await {
-                Ok(deleted) => self.client.wait_until_unserved(deleted.id, deleted.hosts).await,
+                Ok(deleted) => {
+                    self.client
+                        .wait_until_unserved(deleted.id, deleted.hosts)
+                        .await
+                }
                 // An earlier attempt or another caller has deleted it.
                 Err(error @ PlacementError::NoSuchGroup(_)) => {
                     self.await_deletion(name).await?;
@@ -379,7 +423,9 @@ impl Placement {
             let found = self.client.inspect(move |context| {
                 let catalog = &context.view.catalog;
                 // For an unknown name, `find` supplies the error.
-                let found = catalog.named(&own).map_or_else(|| context.view.find(&own), Ok);
+                let found = catalog
+                    .named(&own)
+                    .map_or_else(|| context.view.find(&own), Ok);
                 found.map(|(id, record)| (id, record.epoch, catalog.hosts_to_retire(record)))
             });
             let (id, epoch, hosts) = found.await??;
@@ -387,7 +433,9 @@ impl Placement {
             let chosen = *chosen.get_or_insert(id);
             // The epoch ties the order to this version of the record, from which `hosts` was read.
             let order = Order::Group(name.to_owned(), Some(chosen), GroupOrder::Delete(epoch));
-            let attempt = self.client.try_submit(|caller| PlacementRequest::Order(order, caller));
+            let attempt = self
+                .client
+                .try_submit(|caller| PlacementRequest::Order(order, caller));
             if attempt.await?.is_some() {
                 return Ok(DeletedGroup { id, hosts });
             }
@@ -403,12 +451,13 @@ impl Placement {
         self.change(name, GroupOrder::Policy(policy)).await
     }
 
-    /// Moves the replica of a group from one member to another one, and returns when the move is complete. The planner may move it again,
-    /// unless [balancing](Self::set_balancing) is off.
+    /// Moves the replica of a group from one member to another one, and returns when the move is
+    /// complete. The planner may move it again, unless [balancing](Self::set_balancing) is off.
     ///
     /// # Errors
     ///
-    /// If `from` has no replica, if `to` cannot take one, or if the move is [superseded](PlacementError::Superseded).
+    /// If `from` has no replica, if `to` cannot take one, or if the move is
+    /// [superseded](PlacementError::Superseded).
     pub async fn move_replica(
         &self,
         name: &str,
@@ -426,7 +475,8 @@ impl Placement {
                     |replica: ReplicaId, name: &String| context.view.name(replica.host()) == *name;
                 let has = |replicas: &[ReplicaId], name| replicas.iter().any(|&it| is_on(it, name));
                 let is_moved = |replicas: &[ReplicaId]| !has(replicas, &from) && has(replicas, &to);
-                // The call waits while the running move leads to the wanted hosts. Otherwise, the current voters decide the result.
+                // The call waits while the running move leads to the wanted hosts. Otherwise, the
+                // current voters decide the result.
                 match context.view.catalog.get(id) {
                     Some(record) if record.moving.is_some() && is_moved(record.target()) => None,
                     record => Some(record.is_some_and(|it| is_moved(&it.voters))),
@@ -441,18 +491,21 @@ impl Placement {
         Ok(())
     }
 
-    /// Asks the replica on the member `to` to lead its group. Returns when the catalog has this request, so the transfer follows later.
-    /// The planner may choose another leader again, unless [balancing](Self::set_balancing) is off. The call waits for a current move or split.
+    /// Asks the replica on the member `to` to lead its group. Returns when the catalog has this
+    /// request, so the transfer follows later. The planner may choose another leader again, unless
+    /// [balancing](Self::set_balancing) is off. The call waits for a current move or split.
     ///
     /// # Errors
     ///
-    /// If there is no such group, or if `to` has no working replica of it. The catalog learns of a failed one only after `repair_after`.
+    /// If there is no such group, or if `to` has no working replica of it. The catalog learns of a
+    /// failed one only after `repair_after`.
     pub async fn request_leader(&self, name: &str, to: &str) -> Result<(), PlacementError> {
         self.change(name, GroupOrder::Lead(to.to_owned())).await
     }
 
-    /// Pauses the planner of the cluster, for example during maintenance. Current moves end, even if one of their hosts fails. But nothing is
-    /// repaired, drained or balanced until [`resume`](Self::resume). The pause outlasts restarts.
+    /// Pauses the planner of the cluster, for example during maintenance. Current moves end, even
+    /// if one of their hosts fails. But nothing is repaired, drained or balanced until
+    /// [`resume`](Self::resume). The pause outlasts restarts.
     ///
     /// # Errors
     ///
@@ -470,26 +523,32 @@ impl Placement {
         self.submit(Order::Pause(false)).await
     }
 
-    /// Turns the balancing of replicas and leaders on or off for the whole cluster. It is on at first, and the choice outlasts restarts.
+    /// Turns the balancing of replicas and leaders on or off for the whole cluster. It is on at
+    /// first, and the choice outlasts restarts.
     ///
-    /// Turn it off to place groups by your own rules. Unlike a [paused](Self::pause) planner, this one still repairs and drains, follows
-    /// policies and zones, and relieves nearly full hosts. Current moves end.
+    /// Turn it off to place groups by your own rules. Unlike a [paused](Self::pause) planner, this
+    /// one still repairs and drains, follows policies and zones, and relieves nearly full hosts.
+    /// Current moves end.
     ///
     /// # Errors
     ///
-    /// If placement is not enabled, if a member runs a release without this call, or if this host stops.
+    /// If placement is not enabled, if a member runs a release without this call, or if this host
+    /// stops.
     pub async fn set_balancing(&self, is_on: bool) -> Result<(), PlacementError> {
         self.submit(Order::Balance(is_on)).await
     }
 
-    /// Creates a group from a backup of a [placed](Placed::backup) or [another](Replicated::backup) group. This host gets the first replica.
-    /// The call needs a majority of the hosts for its replicas, and returns when those have the data. Until then,
-    /// other callers get [`PlacementError::Restoring`], and the group runs no timers and no effects. The copy of an inert group is inert.
+    /// Creates a group from a backup of a [placed](Placed::backup) or [another](Replicated::backup)
+    /// group. This host gets the first replica. The call needs a majority of the hosts for its
+    /// replicas, and returns when those have the data. Until then, other callers get
+    /// [`PlacementError::Restoring`], and the group runs no timers and no effects. The copy of an
+    /// inert group is inert.
     ///
     /// # Errors
     ///
-    /// The same errors as [`create`](Self::create). Also if this host cannot take a replica, or the backup cannot be read. During
-    /// the upgrade of a service, a host with the new program refuses the call until the version has risen.
+    /// The same errors as [`create`](Self::create). Also if this host cannot take a replica, or the
+    /// backup cannot be read. During the upgrade of a service, a host with the new program refuses
+    /// the call until the version has risen.
     pub async fn restore<M: Machine + Placeable>(
         &self,
         kind: &str,
@@ -523,12 +582,14 @@ impl Placement {
         let mut description = self.describe::<M>(kind, name, policy)?;
         let restore = async {
             let content = backup();
-            if self.client
+            if self
+                .client
                 .ask(|caller| PlacementRequest::IsInert(content, caller))
                 .await?
             {
-                // The copy of an inert group must run no timers and no effects either. Only releases that know reservations of names
-                // can record this, so all members need one.
+                // The copy of an inert group must run no timers and no effects either. Only
+                // releases that know reservations of names can record this, so all members need
+                // one.
                 if !self.client.ask(PlacementRequest::CanReserve).await? {
                     return Err(PlacementError::NeedsUpgrade);
                 }
@@ -541,15 +602,19 @@ impl Placement {
         Ok(Placed::new(&self.client, id, name))
     }
 
-    /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the same data.
+    /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the
+    /// same data.
     ///
-    /// Each host closes the group, and opens it again through `kind`. So a kind on a disk must find the existing data under this id. The old
-    /// handles end with an error, and [`group`](Replicated::group) refuses the id on each host that has learned of this. The call waits
-    /// for a leader of the group, so it must be open on a majority. It returns when the group has only the replicas of its policy.
+    /// Each host closes the group, and opens it again through `kind`. So a kind on a disk must find
+    /// the existing data under this id. The old handles end with an error, and
+    /// [`group`](Replicated::group) refuses the id on each host that has learned of this. The call
+    /// waits for a leader of the group, so it must be open on a majority. It returns when the group
+    /// has only the replicas of its policy.
     ///
     /// # Errors
     ///
-    /// The same errors as [`create`](Self::create). Also for the first group, for a closed one, and if a voter lacks the kind.
+    /// The same errors as [`create`](Self::create). Also for the first group, for a closed one, and
+    /// if a voter lacks the kind.
     pub async fn adopt<M: Machine + Placeable>(
         &self,
         kind: &str,
@@ -571,30 +636,45 @@ impl Placement {
                 let needs_majority = true;
                 let confirmed = group.await_read_index(needs_majority).await;
                 confirmed.map_err(|_| error("is closed, or is placed already"))?;
-                let request = |caller| PlacementRequest::Adopt(description.clone(), key.group, caller);
+                let request =
+                    |caller| PlacementRequest::Adopt(description.clone(), key.group, caller);
                 if let Some(id) = self.client.try_submit(request).await? {
-                    return if self.client.wait_for_record(GroupId(id), |it| !it.is_adopting).await? { Ok(Placed::new(&self.client, GroupId(id), name)) } else { Err(PlacementError::NoSuchGroup(name.to_owned())) };
+                    return if self
+                        .client
+                        .wait_for_record(GroupId(id), |it| !it.is_adopting)
+                        .await?
+                    {
+                        Ok(Placed::new(&self.client, GroupId(id), name))
+                    } else {
+                        Err(PlacementError::NoSuchGroup(name.to_owned()))
+                    };
                 }
             }
         };
         self.client.within_timeout(adopt).await
     }
 
-    /// Lets one group continue that has lost the majority of its replicas. `lost` names the members whose replicas are gone. Their hosts
-    /// stay members. The catalog must work. For many groups, or without the catalog, use [`Replicated::plan_recovery`].
+    /// Lets one group continue that has lost the majority of its replicas. `lost` names the members
+    /// whose replicas are gone. Their hosts stay members. The catalog must work. For many groups,
+    /// or without the catalog, use [`Replicated::plan_recovery`].
     ///
-    /// The group continues with the latest log that a remaining replica has, even if that replica is closed or has failed. The planner
-    /// then adds new replicas. **Writes that only the lost hosts have stored are missing.** The handles stay valid. The call can be repeated.
-    /// Until the group is complete again, a host that comes back keeps its old replica for a further recovery, unless it gets a new one.
+    /// The group continues with the latest log that a remaining replica has, even if that replica
+    /// is closed or has failed. The planner then adds new replicas. **Writes that only the lost
+    /// hosts have stored are missing.** The handles stay valid. The call can be repeated. Until the
+    /// group is complete again, a host that comes back keeps its old replica for a further
+    /// recovery, unless it gets a new one.
     ///
-    /// **Lost hosts that reach each other can acknowledge writes until they learn of the recovery.** The group lacks these writes too.
-    /// Each host [sets such a replica aside](crate::Notice::WritesSetAside). The group serves calls, and this call returns, only when the running
-    /// members have confirmed the recovery, or after about two election timeouts. A member that lags can still forward calls to the lost hosts.
+    /// **Lost hosts that reach each other can acknowledge writes until they learn of the
+    /// recovery.** The group lacks these writes too. Each host [sets such a replica
+    /// aside](crate::Notice::WritesSetAside). The group serves calls, and this call returns, only
+    /// when the running members have confirmed the recovery, or after about two election timeouts.
+    /// A member that lags can still forward calls to the lost hosts.
     ///
     /// # Errors
     ///
-    /// If the group can continue without a recovery, if no replica is left, or if one of its hosts neither answers nor is in `lost`.
-    /// After [`Stopped`](PlacementError::Stopped) or [`TimedOut`](PlacementError::TimedOut), the recovery can be complete. Repeat the call.
+    /// If the group can continue without a recovery, if no replica is left, or if one of its hosts
+    /// neither answers nor is in `lost`. After [`Stopped`](PlacementError::Stopped) or
+    /// [`TimedOut`](PlacementError::TimedOut), the recovery can be complete. Repeat the call.
     #[doc(alias = "unsafe_recovery")]
     pub async fn recover(
         &self,
@@ -607,19 +687,21 @@ impl Placement {
             let has_retirement = self.client.records_retirements().await?;
             self.client.sync_catalog().await?;
             let own = name.to_owned();
-            // The recovery gets a copy of the catalog with only this group. For an unknown name, `find` supplies the error.
+            // The recovery gets a copy of the catalog with only this group. For an unknown name,
+            // `find` supplies the error.
             let found = self.client.inspect(move |context| {
-                
-                    context.view
-                        .catalog
-                        .named(&own)
-                        .map_or_else(|| context.view.find(&own), Ok)
-                        .map(|(id, _)| (id, context.view.catalog.with_only(id)))
+                context
+                    .view
+                    .catalog
+                    .named(&own)
+                    .map_or_else(|| context.view.find(&own), Ok)
+                    .map(|(id, _)| (id, context.view.catalog.with_only(id)))
             });
             let (id, catalog) = found.await??;
             recover_group(&mut self.client.clone(), catalog, &lost).await?;
             planted!(RecoveryUnawaited => return Ok(()));
-            // Without a retirement in the catalog, each retry would begin the wait again, and a short timeout could never succeed.
+            // Without a retirement in the catalog, each retry would begin the wait again, and a
+            // short timeout could never succeed.
             ignores_timeout = !has_retirement;
             // A rival can have done the recovery, which this copy of the catalog may still lack.
             self.client.try_sync_catalog().await?;
@@ -634,7 +716,8 @@ impl Placement {
         }
     }
 
-    /// Waits until the catalog has ended the retirement of a recovered group. Returns false if that takes too long, as without a leader.
+    /// Waits until the catalog has ended the retirement of a recovered group. Returns false if that
+    /// takes too long, as without a leader.
     async fn await_retirement(&self, name: &str) -> PlacementResult<bool> {
         let name = name.to_owned();
         let has_ended = self.client.wait_until(move |context| {
@@ -646,15 +729,18 @@ impl Placement {
 
     /// Waits until no running member uses the dropped replicas of a group.
     async fn retire_on_all_members(&self, id: GroupId) -> PlacementResult<()> {
-        let members = self.client
+        let members = self
+            .client
             .inspect(|context| context.view.catalog.members().keys().copied().collect());
         let members = members.await?;
         self.client.wait_until_unserved(id, members).await
     }
 
-    /// Returns where each group lives, which groups lack replicas, and each move with its reason and its progress.
+    /// Returns where each group lives, which groups lack replicas, and each move with its reason
+    /// and its progress.
     ///
-    /// The call asks all hosts, but wakes no group. It waits for at most three election timeouts for those that do not answer.
+    /// The call asks all hosts, but wakes no group. It waits for at most three election timeouts
+    /// for those that do not answer.
     ///
     /// # Errors
     ///
@@ -662,9 +748,11 @@ impl Placement {
     pub async fn report(&self) -> Result<PlacementReport, PlacementError> {
         let report = async {
             let is_current = self.client.try_sync_catalog().await?;
-            // The id of the catalog selects all groups. The reserved names are those of the groups that are being restored.
+            // The id of the catalog selects all groups. The reserved names are those of the groups
+            // that are being restored.
             let report = self.client.report(CATALOG, is_current).await?;
-            let restoring = self.client
+            let restoring = self
+                .client
                 .inspect(|context| Vec::from_iter(context.view.catalog.reserved.keys().cloned()))
                 .await?;
             Ok(PlacementReport {
@@ -675,9 +763,11 @@ impl Placement {
         self.client.within_timeout(report).await
     }
 
-    /// Returns the replicas that run on this host. Use them for work that needs no other host, such as finding large groups to split.
+    /// Returns the replicas that run on this host. Use them for work that needs no other host, such
+    /// as finding large groups to split.
     ///
-    /// The list also has those that have stopped or cannot be opened. Their [status](LocalReplica::status) shows the reason.
+    /// The list also has those that have stopped or cannot be opened. Their
+    /// [status](LocalReplica::status) shows the reason.
     pub async fn local_replicas(&self) -> Vec<LocalReplica> {
         let all = self.client.ask(PlacementRequest::Locals).await;
         all.unwrap_or_default()

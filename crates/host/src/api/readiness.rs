@@ -1,6 +1,8 @@
 //! The probe for load balancers. `health/serving.rs` has its rules.
 //!
-//! In each step, the engine checks this host, and starts test reads on some groups. It remembers the group that has answered, and the next probe tries that one first. A host also needs a current copy of the catalog to route calls.
+//! In each step, the engine checks this host, and starts test reads on some groups. It remembers
+//! the group that has answered, and the next probe tries that one first. A host also needs a
+//! current copy of the catalog to route calls.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -25,12 +27,13 @@ struct ProbeCalls {
 }
 
 impl ProbeCalls {
-    /// Polls the running probe calls, and records a success of the catalog, or the first other group that has answered (`responder`).
-    /// Is ready whenever a call has ended.
+    /// Polls the running probe calls, and records a success of the catalog, or the first other
+    /// group that has answered (`responder`). Is ready whenever a call has ended.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let count = self.running.len();
         self.running.retain_mut(|(id, call)| {
-            // `Passed` stands for a recent write. For a routed read, even an error from the leader counts as an answer.
+            // `Passed` stands for a recent write. For a routed read, even an error from the leader
+            // counts as an answer.
             let is_answered = match call {
                 ProbeCall::Passed => Poll::Ready(true),
                 ProbeCall::Local(it) => {
@@ -47,12 +50,17 @@ impl ProbeCalls {
             }
             is_answered.is_pending()
         });
-        if self.running.len() < count { Poll::Ready(()) } else { Poll::Pending }
+        if self.running.len() < count {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     }
 }
 
-/// Checks that this host can serve: it reports no obstacle, some group answers a call through it, and its catalog is current.
-/// Tries further groups every `SAMPLE_TICKS`, and returns the last obstacle after `SERVING_TICKS`.
+/// Checks that this host can serve: it reports no obstacle, some group answers a call through it,
+/// and its catalog is current. Tries further groups every `SAMPLE_TICKS`, and returns the last
+/// obstacle after `SERVING_TICKS`.
 async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
     let mut calls = ProbeCalls::default();
     let mut sample = ProbedGroups::LastResponder;
@@ -97,8 +105,9 @@ async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
 impl Admin {
     /// Checks that calls through this host succeed. Use it for the probe of a load balancer.
     ///
-    /// The call returns within two election timeouts. On a working host, it reads one group. Single failed groups do not count, and
-    /// neither does a lost majority of the first group or of the catalog. [`ready_all`](Self::ready_all) is the stricter check for restarts.
+    /// The call returns within two election timeouts. On a working host, it reads one group. Single
+    /// failed groups do not count, and neither does a lost majority of the first group or of the
+    /// catalog. [`ready_all`](Self::ready_all) is the stricter check for restarts.
     ///
     /// # Errors
     ///
@@ -106,10 +115,12 @@ impl Admin {
     ///
     /// * This host has not joined its cluster yet, or stops.
     /// * Its cluster is new, and its [restore](Self::restore) is unfinished.
-    /// * It is cut off: it hears no majority of the members, and the majorities of fewer than half of the placed groups.
+    /// * It is cut off: it hears no majority of the members, and the majorities of fewer than half
+    ///   of the placed groups.
     /// * It cannot follow the catalog that another host has.
     /// * It has placed replicas, and none of them is open.
-    /// * It reaches no group. The first group counts only beside at most one other. Groups on all hosts need the disk of this host.
+    /// * It reaches no group. The first group counts only beside at most one other. Groups on all
+    ///   hosts need the disk of this host.
     #[doc(alias = "readiness")]
     pub async fn can_serve(&self) -> Result<(), NotReady> {
         let late = unready(FIRST_GROUP, "the time limit has passed");

@@ -22,14 +22,14 @@ use crate::recovery::{self, AddressedRequest, Failure, HostClient, Outcome, Reco
 use crate::tuning::ELECTION_TICKS;
 
 impl HostBuilder {
-    /// Starts a new cluster that has only this host and the data of a [backup](Replicated::backup). The directory must be new.
-    /// Add other hosts with [`Replicated::add_member`]. Call this only once, and only on one host. At later starts, call
-    /// [`open`](Self::open).
+    /// Starts a new cluster that has only this host and the data of a [backup](Replicated::backup).
+    /// The directory must be new. Add other hosts with [`Replicated::add_member`]. Call this only
+    /// once, and only on one host. At later starts, call [`open`](Self::open).
     ///
     /// # Errors
     ///
-    /// If the directory is not empty, if a host in the [list](Self::cluster) already belongs to a cluster, or if the backup cannot be
-    /// read.
+    /// If the directory is not empty, if a host in the [list](Self::cluster) already belongs to a
+    /// cluster, or if the backup cannot be read.
     pub fn restore<M: Machine>(
         self,
         backup: impl AsRef<Path>,
@@ -41,18 +41,20 @@ impl HostBuilder {
         })
     }
 
-    /// Recovers the cluster on this stopped host, after the loss of at least half of the voters. `lost` contains the names of all hosts
-    /// that are off and will stay off. If a remaining host runs, prefer [`Replicated::plan_recovery`]: it shows its effect first, and
-    /// needs no restart.
+    /// Recovers the cluster on this stopped host, after the loss of at least half of the voters.
+    /// `lost` contains the names of all hosts that are off and will stay off. If a remaining host
+    /// runs, prefer [`Replicated::plan_recovery`]: it shows its effect first, and needs no restart.
     ///
-    /// Let the other remaining hosts run until this function returns. It copies the best copy of every group to this host, and then
-    /// excludes all other hosts. Afterwards, [`open`](Self::open) this host. Then start the others with new directories, so that they join
-    /// it. Writes that only the lost hosts have stored are missing.
+    /// Let the other remaining hosts run until this function returns. It copies the best copy of
+    /// every group to this host, and then excludes all other hosts. Afterwards,
+    /// [`open`](Self::open) this host. Then start the others with new directories, so that they
+    /// join it. Writes that only the lost hosts have stored are missing.
     ///
     /// # Errors
     ///
-    /// If the cluster can continue without a recovery, if a host neither answers nor is in `lost`, or if another host has data
-    /// that this host cannot take over or has no space for. Nothing has changed then. After any other error, call this again.
+    /// If the cluster can continue without a recovery, if a host neither answers nor is in `lost`,
+    /// or if another host has data that this host cannot take over or has no space for. Nothing has
+    /// changed then. After any other error, call this again.
     #[doc(alias = "unsafe_recovery", alias = "force_new_cluster")]
     pub fn recover<M: Machine>(
         self,
@@ -66,9 +68,11 @@ impl HostBuilder {
 }
 
 impl Admin {
-    /// Returns what a recovery would do with each group, if the hosts with the names in `lost` are gone forever. This changes nothing.
+    /// Returns what a recovery would do with each group, if the hosts with the names in `lost` are
+    /// gone forever. This changes nothing.
     ///
-    /// The call works on any running host, also on a learner, and needs no leader. It asks all other hosts what they have stored.
+    /// The call works on any running host, also on a learner, and needs no leader. It asks all
+    /// other hosts what they have stored.
     ///
     /// ```no_run
     /// # async fn recover(admin: almadia_host::Admin) -> Result<(), almadia_host::RecoveryError> {
@@ -81,7 +85,8 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// If a name is unknown, if a listed host answers, or if another member does not answer or runs an older release.
+    /// If a name is unknown, if a listed host answers, or if another member does not answer or runs
+    /// an older release.
     #[doc(alias = "unsafe_recovery", alias = "quorum_loss")]
     pub async fn plan_recovery(
         &self,
@@ -97,17 +102,20 @@ impl Admin {
         .await
     }
 
-    /// Carries out a [plan](Self::plan_recovery), and returns what it has done. No host restarts, and all handles stay valid.
+    /// Carries out a [plan](Self::plan_recovery), and returns what it has done. No host restarts,
+    /// and all handles stay valid.
     ///
-    /// Each affected group continues with its best copy. **Writes that only the lost hosts have stored are missing.** The lost hosts
-    /// stop when they reach a remaining one. They stay members until you replace or remove them.
+    /// Each affected group continues with its best copy. **Writes that only the lost hosts have
+    /// stored are missing.** The lost hosts stop when they reach a remaining one. They stay members
+    /// until you replace or remove them.
     ///
-    /// Any remaining host can repeat the call, also after an error or a crash. If no group needs a recovery, it changes nothing.
+    /// Any remaining host can repeat the call, also after an error or a crash. If no group needs a
+    /// recovery, it changes nothing.
     ///
     /// # Errors
     ///
-    /// The errors of [`plan_recovery`](Self::plan_recovery). Also if the members have changed, if a group would lose more than the plan
-    /// says, or if another recovery runs.
+    /// The errors of [`plan_recovery`](Self::plan_recovery). Also if the members have changed, if a
+    /// group would lose more than the plan says, or if another recovery runs.
     pub async fn apply_recovery(&self, plan: RecoveryPlan) -> Result<RecoveryPlan, RecoveryError> {
         let mut client = self.client.clone();
         within(
@@ -118,11 +126,13 @@ impl Admin {
         .await
     }
 
-    /// Like [`Placement::recover`](crate::Placement::recover), but does not wait for a cluster that has lost its own majority.
+    /// Like [`Placement::recover`](crate::Placement::recover), but does not wait for a cluster that
+    /// has lost its own majority.
     ///
     /// # Errors
     ///
-    /// The errors of that call. [`PlacementError::NoMajority`] if the first group does not answer within three election timeouts.
+    /// The errors of that call. [`PlacementError::NoMajority`] if the first group does not answer
+    /// within three election timeouts.
     pub async fn recover_group(
         &self,
         name: &str,
@@ -138,16 +148,20 @@ impl Admin {
 }
 
 impl Client {
-    /// Waits until the host of the chosen replica knows the retirement of a recovered group, if it has one. That replica will lead, and
-    /// would otherwise serve calls too early.
+    /// Waits until the host of the chosen replica knows the retirement of a recovered group, if it
+    /// has one. That replica will lead, and would otherwise serve calls too early.
     async fn inform_survivor(&self, group: &Continuation) -> Result<(), PlacementError> {
         let (Some(survivor), Some(_)) = (group.target.first(), group.kept) else {
             return Ok(());
         };
-        if !self.inspect(|context| context.view.records_retirements).await? {
+        if !self
+            .inspect(|context| context.view.records_retirements)
+            .await?
+        {
             return Ok(());
         }
-        self.wait_until_unserved(group.id, vec![survivor.host()]).await
+        self.wait_until_unserved(group.id, vec![survivor.host()])
+            .await
     }
 }
 
@@ -156,8 +170,8 @@ impl HostClient for Client {
         self.host.published.hosts.lock().replica
     }
 
-    /// Sends the requests of a recovery or a backup through the engine, and returns their outcomes in the same order.
-    /// If this host stops, all receivers count as silent.
+    /// Sends the requests of a recovery or a backup through the engine, and returns their outcomes
+    /// in the same order. If this host stops, all receivers count as silent.
     async fn ask(&mut self, requests: Vec<AddressedRequest>) -> Vec<Outcome> {
         let silence = (0..requests.len()).map(|_| Err(Failure::Silence));
         let request =
@@ -166,7 +180,8 @@ impl HostClient for Client {
         outcomes.unwrap_or_else(|_| silence.collect())
     }
 
-    /// Sleeps for this number of ticks of the engine, or until the host stops. It pauses only the caller.
+    /// Sleeps for this number of ticks of the engine, or until the host stops. It pauses only the
+    /// caller.
     async fn pause(&mut self, ticks: u64) {
         drop(
             self.host
@@ -192,13 +207,14 @@ impl HostClient for Client {
             let informed = self.inform_survivor(group).await;
             informed.map_err(|_| RecoveryError::Stopped)?;
         }
-        // Each record must have the term and the voter that this recovery has chosen. A deleted group does not count.
+        // Each record must have the term and the voter that this recovery has chosen. A deleted
+        // group does not count.
         let has_won = self.inspect(move |context| {
             let catalog = &context.view.catalog;
-            
-                groups
-                    .iter()
-                    .all(|own| catalog.get(own.id).is_none_or(|it| it.follows(own)))
+
+            groups
+                .iter()
+                .all(|own| catalog.get(own.id).is_none_or(|it| it.follows(own)))
         });
         let has_won = has_won.await.map_err(|_| RecoveryError::Stopped)?;
         planted!(RivalsSucceed => let has_won = true);

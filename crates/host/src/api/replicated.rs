@@ -30,10 +30,11 @@ use crate::membership::CallTarget;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::{block_on, with_large_stack};
 
-/// A handle of a replicated state machine. All clones of the handle use the same state machine. The host stops when its last
-/// handle is dropped, or at [`Admin::shutdown`](crate::Admin::shutdown).
+/// A handle of a replicated state machine. All clones of the handle use the same state machine. The
+/// host stops when its last handle is dropped, or at [`Admin::shutdown`](crate::Admin::shutdown).
 ///
-/// Begin with [`call`](Self::call) or [`write`](Self::write), and [`read`](Self::read). [`admin`](Self::admin) has the calls of an operator.
+/// Begin with [`call`](Self::call) or [`write`](Self::write), and [`read`](Self::read).
+/// [`admin`](Self::admin) has the calls of an operator.
 pub struct Replicated<M> {
     pub(super) host: Arc<Host>,
     pub(super) target: CallTarget,
@@ -65,8 +66,9 @@ impl<M> fmt::Debug for Replicated<M> {
 }
 
 impl<M: Machine> Replicated<M> {
-    /// Creates the handle of a group that has a replica on this host. `target` identifies the current run of the group, and is `None`
-    /// for the first group. `room` limits the memory of unfinished writes, in bytes.
+    /// Creates the handle of a group that has a replica on this host. `target` identifies the
+    /// current run of the group, and is `None` for the first group. `room` limits the memory of
+    /// unfinished writes, in bytes.
     pub(super) fn new(
         host: Arc<Host>,
         target: CallTarget,
@@ -90,7 +92,8 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    /// Creates the handle of the first group of an engine. Its calls arrive in the mailbox. This is not part of the API.
+    /// Creates the handle of the first group of an engine. Its calls arrive in the mailbox. This is
+    /// not part of the API.
     #[doc(hidden)]
     #[must_use]
     pub fn of_engine((engine, replica): Started<M>) -> (Self, Engine, Mailbox) {
@@ -107,18 +110,19 @@ impl<M: Machine> Replicated<M> {
 
     /// Applies a command to the state machine on all hosts. Returns the result of the command.
     ///
-    /// You can call this on every host, not only on the leader. The call waits while the cluster has no leader, while its log is
-    /// full, or while too many other writes are unfinished.
+    /// You can call this on every host, not only on the leader. The call waits while the cluster
+    /// has no leader, while its log is full, or while too many other writes are unfinished.
     ///
-    /// The command is applied only once, even if a host or a connection fails meanwhile. If you drop
-    /// the future, the command may still be applied.
+    /// The command is applied only once, even if a host or a connection fails meanwhile. If you
+    /// drop the future, the command may still be applied.
     ///
-    /// Polling the future can wake the tasks of other writes. As with a channel, do not hold a lock meanwhile that their wakers need.
+    /// Polling the future can wake the tasks of other writes. As with a channel, do not hold a lock
+    /// meanwhile that their wakers need.
     ///
     /// # Errors
     ///
-    /// If the command is too large, the disk of this host is full, the result is lost, or this host stops.
-    /// [`WriteError::may_be_applied`] returns whether the command may have had an effect.
+    /// If the command is too large, the disk of this host is full, the result is lost, or this host
+    /// stops. [`WriteError::may_be_applied`] returns whether the command may have had an effect.
     #[doc(alias = "propose")]
     pub async fn write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
@@ -132,12 +136,14 @@ impl<M: Machine> Replicated<M> {
         on_overload: OnOverload,
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
         let write = GuardedCommand::plain(command);
-        self.writes.write(&self.host, self.timeout, write, on_overload, |_| ())
+        self.writes
+            .write(&self.host, self.timeout, write, on_overload, |_| ())
     }
 
-    /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if the group is overloaded: other writes have waited for most of an
-    /// election timeout, they fill the memory for writes, or this one would miss its timeout. Otherwise, the call
-    /// waits for a leader and for the result, as `write` does.
+    /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if the group is overloaded:
+    /// other writes have waited for most of an election timeout, they fill the memory for writes,
+    /// or this one would miss its timeout. Otherwise, the call waits for a leader and for the
+    /// result, as `write` does.
     ///
     /// # Errors
     ///
@@ -147,8 +153,8 @@ impl<M: Machine> Replicated<M> {
         self.write_bytes(command.into(), OnOverload::Reject).await
     }
 
-    /// Like [`write`](Self::write), but blocks the thread until the result is there. So the thread stays blocked while the
-    /// cluster has no leader. Use this in programs without `async`.
+    /// Like [`write`](Self::write), but blocks the thread until the result is there. So the thread
+    /// stays blocked while the cluster has no leader. Use this in programs without `async`.
     ///
     /// # Errors
     ///
@@ -157,15 +163,18 @@ impl<M: Machine> Replicated<M> {
         block_on(self.write(command))
     }
 
-    /// Calls `read` with the state machine, and returns the result. The state contains every command whose write had returned on
-    /// any host before this call.
+    /// Calls `read` with the state machine, and returns the result. The state contains every
+    /// command whose write had returned on any host before this call.
     ///
-    /// You can call this on every host, not only on the leader. The call waits while the cluster has no leader.
+    /// You can call this on every host, not only on the leader. The call waits while the cluster
+    /// has no leader.
     ///
-    /// The closure runs on the caller's thread. It should be short, because no command can be applied while it runs. It must not
-    /// wait for any group of this host. Groups share threads, so the closure could wait for its own end.
+    /// The closure runs on the caller's thread. It should be short, because no command can be
+    /// applied while it runs. It must not wait for any group of this host. Groups share threads, so
+    /// the closure could wait for its own end.
     ///
-    /// Polling the future can wake the tasks of other reads. As with a channel, do not hold a lock meanwhile that their wakers need.
+    /// Polling the future can wake the tasks of other reads. As with a channel, do not hold a lock
+    /// meanwhile that their wakers need.
     ///
     /// # Errors
     ///
@@ -177,7 +186,8 @@ impl<M: Machine> Replicated<M> {
     }
 
     /// Like [`read`](Self::read), but a majority of the hosts confirms each read, even if
-    /// [`lease_reads`](crate::HostBuilder::lease_reads) is enabled. So the result does not depend on the clocks of the hosts.
+    /// [`lease_reads`](crate::HostBuilder::lease_reads) is enabled. So the result does not depend
+    /// on the clocks of the hosts.
     ///
     /// # Errors
     ///
@@ -195,8 +205,8 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    /// Waits until the local state contains all acknowledged writes, as a linearizable read requires.
-    /// With `needs_majority`, a lease of the leader is not enough.
+    /// Waits until the local state contains all acknowledged writes, as a linearizable read
+    /// requires. With `needs_majority`, a lease of the leader is not enough.
     pub(super) async fn await_read_index(&self, needs_majority: bool) -> Result<(), ReadError> {
         let read = |reader| CallerRequest::Read(self.target, needs_majority, reader);
         let answer = self.host.ask(read).await.unwrap_or(Err(ReadError::STOPPED));
@@ -206,14 +216,19 @@ impl<M: Machine> Replicated<M> {
 
     /// Returns the error for a state that cannot be read.
     pub(super) fn unreadable(&self) -> ReadError {
-        if self.status_is(|it| matches!(it.state, State::Paused(_))) { ReadError::PAUSED } else { ReadError::STOPPED }
+        if self.status_is(|it| matches!(it.state, State::Paused(_))) {
+            ReadError::PAUSED
+        } else {
+            ReadError::STOPPED
+        }
     }
 
     pub(super) fn status_is(&self, condition: impl FnOnce(&GroupStatus) -> bool) -> bool {
         condition(&self.status.lock())
     }
 
-    /// Runs a linearizable read within the timeout of this handle. With `needs_majority`, it does not rely on a lease.
+    /// Runs a linearizable read within the timeout of this handle. With `needs_majority`, it does
+    /// not rely on a lease.
     async fn read_when_ready<R>(
         &self,
         needs_majority: bool,
@@ -227,8 +242,8 @@ impl<M: Machine> Replicated<M> {
         measure_read(self.within_timeout(pin!(read), ReadError::TIMED_OUT)).await
     }
 
-    /// Like [`read`](Self::read), but blocks the thread until the result is there. So the thread stays blocked while the cluster
-    /// has no leader. Use this in programs without `async`.
+    /// Like [`read`](Self::read), but blocks the thread until the result is there. So the thread
+    /// stays blocked while the cluster has no leader. Use this in programs without `async`.
     ///
     /// # Errors
     ///
@@ -237,23 +252,27 @@ impl<M: Machine> Replicated<M> {
         block_on(self.read(read))
     }
 
-    /// Calls `read` with the current state on this host, without asking other hosts. This state may lack commands that other hosts
-    /// have already applied. Blocks the thread while the state machine applies commands. The closure must not use this handle.
+    /// Calls `read` with the current state on this host, without asking other hosts. This state may
+    /// lack commands that other hosts have already applied. Blocks the thread while the state
+    /// machine applies commands. The closure must not use this handle.
     ///
     /// # Errors
     ///
-    /// If the state machine has panicked, has diverged or could not be restored, or if the group was closed.
+    /// If the state machine has panicked, has diverged or could not be restored, or if the group
+    /// was closed.
     pub fn read_stale<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
         self.replica.read(read).ok_or_else(|| self.unreadable())
     }
 
-    /// Writes the whole state of the group into a file, while the cluster continues to work. The file contains all commands whose
-    /// writes had returned before this call. Blocks the thread. [`HostBuilder::restore`](crate::HostBuilder::restore) starts a
-    /// new cluster with the file. If `path` is a symbolic link, its target gets the backup.
+    /// Writes the whole state of the group into a file, while the cluster continues to work. The
+    /// file contains all commands whose writes had returned before this call. Blocks the thread.
+    /// [`HostBuilder::restore`](crate::HostBuilder::restore) starts a new cluster with the file. If
+    /// `path` is a symbolic link, its target gets the backup.
     ///
     /// # Errors
     ///
-    /// If this host stops, if the file cannot be written, or if it is a device or a pipe. In all cases, an existing file with this name stays unchanged.
+    /// If this host stops, if the file cannot be written, or if it is a device or a pipe. In all
+    /// cases, an existing file with this name stays unchanged.
     pub fn backup(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         with_large_stack(|| backup::write(&mut block_on(self.backup_content())?, path))
@@ -273,26 +292,30 @@ impl<M: Machine> Replicated<M> {
 
     /// Compares the whole states of all replicas at one index, while the group continues to work.
     ///
-    /// The hosts compare the results of commands all the time. This call also finds differences that no result has shown yet. A replica
-    /// that differs from a majority then acts as [`on_divergence`](crate::HostBuilder::on_divergence) says.
+    /// The hosts compare the results of commands all the time. This call also finds differences
+    /// that no result has shown yet. A replica that differs from a majority then acts as
+    /// [`on_divergence`](crate::HostBuilder::on_divergence) says.
     ///
-    /// Each host takes a snapshot. A [`Service`](crate::Service) keeps it in memory, and fetches those with other bytes to compare the
-    /// decoded states. For other state machines, the bytes of the snapshots must be equal, or those of the
-    /// [data to verify](crate::DiskStateMachine::data_to_verify).
+    /// Each host takes a snapshot. A [`Service`](crate::Service) keeps it in memory, and fetches
+    /// those with other bytes to compare the decoded states. For other state machines, the bytes of
+    /// the snapshots must be equal, or those of the [data to
+    /// verify](crate::DiskStateMachine::data_to_verify).
     ///
     /// # Errors
     ///
-    /// If this host does not compare replicas, is paused or stops, or if a member runs a release without this call.
+    /// If this host does not compare replicas, is paused or stops, or if a member runs a release
+    /// without this call.
     #[doc(alias = "consistency_check")]
     pub async fn verify(&self) -> Result<Verification, WriteError> {
         let verified = self
             .host
             .request(|caller| CallerRequest::Verify(self.target, caller));
-        self.within_timeout(pin!(verified), WriteError::TimedOut).await
+        self.within_timeout(pin!(verified), WriteError::TimedOut)
+            .await
     }
 
-    /// Transfers leadership of the group to the member with this name. Returns when that member is the leader. If you drop the
-    /// future, the host stops trying.
+    /// Transfers leadership of the group to the member with this name. Returns when that member is
+    /// the leader. If you drop the future, the host stops trying.
     ///
     /// # Errors
     ///
@@ -308,8 +331,8 @@ impl<M: Machine> Replicated<M> {
         self.status_is(|it| it.is_leader)
     }
 
-    /// Returns whether this host currently knows the leader of the group. While it knows none, reads and writes wait. This call
-    /// is faster than [`status`](Self::status).
+    /// Returns whether this host currently knows the leader of the group. While it knows none,
+    /// reads and writes wait. This call is faster than [`status`](Self::status).
     #[must_use]
     pub fn has_leader(&self) -> bool {
         self.status_is(|it| matches!(it.leader, Leader::Known(_)))

@@ -1,8 +1,8 @@
 //! The procedure that restores placed groups from the backup of a cluster.
 //!
-//! It first reserves all names in the catalog, and then creates the groups. `placement/restoring.rs` chooses each step. The call keeps
-//! no state of its own, so a retry on any host continues it.
-
+//! It first reserves all names in the catalog, and then creates the groups.
+//! `placement/restoring.rs` chooses each step. The call keeps no state of its own, so a retry on
+//! any host continues it.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -69,7 +69,8 @@ pub struct Restored {
     pub restored: Vec<String>,
     /// The groups that existed, and were [left alone](Restore::skip_existing).
     pub skipped: Vec<String>,
-    /// What a [partial](crate::BackupSummary::missing) backup lacks. Empty for the restore of one group.
+    /// What a [partial](crate::BackupSummary::missing) backup lacks. Empty for the restore of one
+    /// group.
     pub missing: Vec<String>,
 }
 
@@ -97,12 +98,15 @@ impl fmt::Debug for Restore<'_> {
 }
 
 impl Admin {
-    /// Prepares the restore of the placed groups of a [backup](Self::backup) into this cluster. For the groups on all hosts too, see
+    /// Prepares the restore of the placed groups of a [backup](Self::backup) into this cluster. For
+    /// the groups on all hosts too, see
     /// [`HostBuilder::cluster_restore`](crate::HostBuilder::cluster_restore).
     ///
-    /// Until a group is complete, its name is reserved, and its callers get [`PlacementError::Restoring`]. All hosts report
-    /// [`Problem::RestoreUnfinished`](crate::Problem::RestoreUnfinished), and refuse a complete backup. After an interruption, repeat the
-    /// call on any host, or call [`abandon_restore`](Self::abandon_restore).
+    /// Until a group is complete, its name is reserved, and its callers get
+    /// [`PlacementError::Restoring`]. All hosts report
+    /// [`Problem::RestoreUnfinished`](crate::Problem::RestoreUnfinished), and refuse a complete
+    /// backup. After an interruption, repeat the call on any host, or call
+    /// [`abandon_restore`](Self::abandon_restore).
     ///
     /// ```no_run
     /// # async fn restore(admin: almadia_host::Admin) -> Result<(), almadia_host::BackupError> {
@@ -119,8 +123,8 @@ impl Admin {
         }
     }
 
-    /// Gives up all unfinished restores, and returns the number of the groups that they have not completed. This removes only those
-    /// groups, and frees their names.
+    /// Gives up all unfinished restores, and returns the number of the groups that they have not
+    /// completed. This removes only those groups, and frees their names.
     ///
     /// # Errors
     ///
@@ -132,7 +136,8 @@ impl Admin {
                 read => read?,
             }
             // Earlier releases do not know the command.
-            if self.client
+            if self
+                .client
                 .inspect(|context| context.view.catalog.reserved.is_empty())
                 .await?
             {
@@ -142,7 +147,10 @@ impl Admin {
                 .submit_for_result(Order::Decided(CatalogChange::Abandon))
                 .await
         };
-        self.client.within_timeout(abandon).await.map(|it| it as usize)
+        self.client
+            .within_timeout(abandon)
+            .await
+            .map(|it| it as usize)
     }
 }
 
@@ -152,35 +160,43 @@ impl<'a> Restore<'a> {
         self.group_as(name, name)
     }
 
-    /// Restores only the group with this name, under another one. The copy runs its timers and its effects, unless it is [inert](Self::inert).
+    /// Restores only the group with this name, under another one. The copy runs its timers and its
+    /// effects, unless it is [inert](Self::inert).
     pub fn group_as(mut self, name: &str, new_name: &str) -> Self {
-        self.job.only = Some(SingleGroup { saved_name: name.to_owned(), new_name: new_name.to_owned() });
+        self.job.only = Some(SingleGroup {
+            saved_name: name.to_owned(),
+            new_name: new_name.to_owned(),
+        });
         self
     }
 
-    /// Gives the groups this number of replicas, in place of the saved one. Groups that are complete keep theirs.
+    /// Gives the groups this number of replicas, in place of the saved one. Groups that are
+    /// complete keep theirs.
     pub const fn replicas(mut self, count: usize) -> Self {
         self.job.replicas = Some(count);
         self
     }
 
-    /// Leaves the groups alone that exist and are complete. Otherwise they are an error, unless this call continues their restore.
+    /// Leaves the groups alone that exist and are complete. Otherwise they are an error, unless
+    /// this call continues their restore.
     pub const fn skip_existing(mut self) -> Self {
         self.job.skips = true;
         self
     }
 
-    /// Lets the groups never run their timers and their effects. They still serve calls. Use this for a copy that you only inspect.
+    /// Lets the groups never run their timers and their effects. They still serve calls. Use this
+    /// for a copy that you only inspect.
     #[doc(alias = "disable_timers", alias = "disable_effects")]
     pub const fn inert(mut self) -> Self {
         self.job.is_inert = true;
         self
     }
 
-    /// Refuses the call, unless the cluster has an unfinished restore of this backup with the same options. The [id](crate::BackupSummary::id)
-    /// identifies the backup.
+    /// Refuses the call, unless the cluster has an unfinished restore of this backup with the same
+    /// options. The [id](crate::BackupSummary::id) identifies the backup.
     ///
-    /// Use this if your groups depend on each other, as ranges of keys do. Otherwise a wrong backup with other names would be added to them.
+    /// Use this if your groups depend on each other, as ranges of keys do. Otherwise a wrong backup
+    /// with other names would be added to them.
     pub const fn only_continue(mut self) -> Self {
         self.job.only_continues = true;
         self
@@ -192,13 +208,15 @@ impl<'a> Restore<'a> {
         self
     }
 
-    /// Enables placement, and restores the groups. Returns when each of them is durable on a majority of its replicas. The planner adds
-    /// the other replicas when their hosts work. Afterwards, no host can be downgraded to a release without this call.
+    /// Enables placement, and restores the groups. Returns when each of them is durable on a
+    /// majority of its replicas. The planner adds the other replicas when their hosts work.
+    /// Afterwards, no host can be downgraded to a release without this call.
     ///
     /// # Errors
     ///
-    /// [`BackupError::Refused`] if a name is in use, if this host lacks a kind, during an upgrade, or if there is
-    /// [nothing to continue](Self::only_continue). No group has changed then. After any other error, the restore can be unfinished.
+    /// [`BackupError::Refused`] if a name is in use, if this host lacks a kind, during an upgrade,
+    /// or if there is [nothing to continue](Self::only_continue). No group has changed then. After
+    /// any other error, the restore can be unfinished.
     pub async fn run(mut self) -> Result<Restored, BackupError> {
         let timeout = self.client.timeout.take();
         let restore = async { Ok(self.job.run(&self.client, &mut self.progress).await) };
@@ -210,13 +228,19 @@ impl<'a> Restore<'a> {
 
 /// Converts an error that occurs after a restore may have changed the cluster.
 pub(super) fn failed(error: PlacementError) -> BackupError {
-    if error == PlacementError::Stopped { BackupError::Stopped } else { BackupError::Restore(error.to_string()) }
+    if error == PlacementError::Stopped {
+        BackupError::Stopped
+    } else {
+        BackupError::Restore(error.to_string())
+    }
 }
 
-/// Waits up to one election timeout until the status of this host no longer shows an unfinished restore, because a script checks the
-/// health next.
+/// Waits up to one election timeout until the status of this host no longer shows an unfinished
+/// restore, because a script checks the health next.
 async fn wait_for_status(client: &Client) -> PlacementResult<()> {
-    let admin = Admin { client: client.clone() };
+    let admin = Admin {
+        client: client.clone(),
+    };
     for _ in 0..ELECTION_TICKS {
         if !admin
             .status()
@@ -226,24 +250,30 @@ async fn wait_for_status(client: &Client) -> PlacementResult<()> {
         {
             break;
         }
-        client.wait_until(|context| (context.waited > 0).then_some(())).await?;
+        client
+            .wait_until(|context| (context.waited > 0).then_some(()))
+            .await?;
     }
     Ok(())
 }
 
-/// Refuses to fill a new cluster before most of its members have joined. The groups would count as complete on too few hosts.
+/// Refuses to fill a new cluster before most of its members have joined. The groups would count as
+/// complete on too few hosts.
 async fn check_members(client: &Client) -> PlacementResult<()> {
     // A host that has just started can still count members that were removed.
     client.sync_first_group().await?;
     let members = client.inspect(|context| {
-        // `wanted` has the configured members that are not being removed. `joined` has those that the catalog lists.
+        // `wanted` has the configured members that are not being removed. `joined` has those that
+        // the catalog lists.
         let wanted = BTreeSet::from_iter(context.wanted.staying().cloned());
         let joined = BTreeSet::from_iter(context.view.catalog.members().values().cloned());
         (wanted, joined)
     });
     let (wanted, joined) = members.await?;
     let mut absent = &wanted - &joined;
-    if 2 * absent.len() >= wanted.len() && let Some(name) = absent.pop_first() {
+    if 2 * absent.len() >= wanted.len()
+        && let Some(name) = absent.pop_first()
+    {
         return Err(PlacementError::Member(
             name,
             "has not joined, and the restore needs a majority. Start its host, or remove it",
@@ -252,14 +282,19 @@ async fn check_members(client: &Client) -> PlacementResult<()> {
     Ok(())
 }
 
-/// Converts an error that occurs before a restore has reserved any name, so that nothing was restored.
+/// Converts an error that occurs before a restore has reserved any name, so that nothing was
+/// restored.
 fn refused(error: PlacementError) -> BackupError {
     if let PlacementError::Exists(name) = &error {
         return BackupError::Refused(format!(
             "the group {name:?} exists. Delete it, or use `skip_existing` or `group_as`"
         ));
     }
-    if error == PlacementError::Stopped { BackupError::Stopped } else { BackupError::Refused(error.to_string()) }
+    if error == PlacementError::Stopped {
+        BackupError::Stopped
+    } else {
+        BackupError::Refused(error.to_string())
+    }
 }
 
 impl<'a> RestoreJob<'a> {
@@ -310,8 +345,8 @@ impl<'a> RestoreJob<'a> {
         Arc::clone(self.groups.get_or_init(describe))
     }
 
-    /// Runs the whole restore: checks the cluster, reserves the names, creates the groups, and checks that they still have their
-    /// majorities.
+    /// Runs the whole restore: checks the cluster, reserves the names, creates the groups, and
+    /// checks that they still have their majorities.
     async fn run(
         &self,
         client: &Client,
@@ -330,10 +365,13 @@ impl<'a> RestoreJob<'a> {
         }
         if self.only_continues {
             // The next steps would enable placement.
-            client
-                .sync_catalog()
-                .await
-                .map_err(|error| if error == PlacementError::NotEnabled { BackupError::Refused(NONE_UNFINISHED.to_owned()) } else { refused(error) })?;
+            client.sync_catalog().await.map_err(|error| {
+                if error == PlacementError::NotEnabled {
+                    BackupError::Refused(NONE_UNFINISHED.to_owned())
+                } else {
+                    refused(error)
+                }
+            })?;
         }
         // All members must run a release that can reserve names in the catalog.
         if !client
@@ -356,7 +394,11 @@ impl<'a> RestoreJob<'a> {
         wait_for_status(client).await.map_err(failed)?;
         let names = groups.iter().map(|it| it.name.clone());
         let (skipped, restored) = names.partition(|it| skipped.contains(it));
-        let missing = if self.only.is_none() { self.backup.summary().missing.clone() } else { Vec::new() };
+        let missing = if self.only.is_none() {
+            self.backup.summary().missing.clone()
+        } else {
+            Vec::new()
+        };
         Ok(Restored {
             restored,
             skipped,
@@ -364,9 +406,10 @@ impl<'a> RestoreJob<'a> {
         })
     }
 
-    /// Returns the completed groups that stay without a majority for some time. Hosts can be lost during a restore.
-    /// Checks once in each election timeout, and returns as soon as all have a majority, or after `RESTORE_TIMEOUT_TICKS`.
-    /// Fails if a group is unfinished again, or if it is gone and is not in `skipped`.
+    /// Returns the completed groups that stay without a majority for some time. Hosts can be lost
+    /// during a restore. Checks once in each election timeout, and returns as soon as all have a
+    /// majority, or after `RESTORE_TIMEOUT_TICKS`. Fails if a group is unfinished again, or if it
+    /// is gone and is not in `skipped`.
     pub(super) async fn lost_groups(
         &self,
         client: &Client,
@@ -394,8 +437,9 @@ impl<'a> RestoreJob<'a> {
         }
     }
 
-    /// Enables placement, and checks that the cluster has the kinds, the versions and the hosts that the groups need.
-    /// Returns whether the restore makes a renamed copy, adds groups, or fills a new cluster.
+    /// Enables placement, and checks that the cluster has the kinds, the versions and the hosts
+    /// that the groups need. Returns whether the restore makes a renamed copy, adds groups, or
+    /// fills a new cluster.
     async fn prepare(
         &self,
         client: &Client,
@@ -404,18 +448,23 @@ impl<'a> RestoreJob<'a> {
         self.check_kinds(&client.host.kinds)?;
         client.enable().await?;
         client.sync_catalog().await?;
-        // This waits until all healthy members have reported their zones and kinds. An unused catalog has never had a group.
-        // A rebuilding one belongs to a new cluster that still lacks groups of its backup.
+        // This waits until all healthy members have reported their zones and kinds. An unused
+        // catalog has never had a group. A rebuilding one belongs to a new cluster that still lacks
+        // groups of its backup.
         let found = client.wait_until(|context| {
-            context.view
-                .has_profiles()
-                .then(|| (context.view.catalog.is_unused(), context.view.catalog.is_rebuilding()))
+            context.view.has_profiles().then(|| {
+                (
+                    context.view.catalog.is_unused(),
+                    context.view.catalog.is_rebuilding(),
+                )
+            })
         });
         let (is_unused, is_rebuilding) = found.await?;
         if is_rebuilding {
             check_members(client).await?;
         }
-        // Each kind is checked once. `members_with` counts the members that could have a replica of it, even if they are down.
+        // Each kind is checked once. `members_with` counts the members that could have a replica of
+        // it, even if they are down.
         let mut kinds = BTreeSet::new();
         for description in groups {
             if !kinds.insert(&description.kind) {
@@ -442,8 +491,9 @@ impl<'a> RestoreJob<'a> {
         })
     }
 
-    /// Reserves the free names in the catalog, in batches of at most `RESERVED_BYTES`. Returns the names of the existing groups that it
-    /// skips. After the first batch, an error no longer counts as a refusal, because the catalog has changed.
+    /// Reserves the free names in the catalog, in batches of at most `RESERVED_BYTES`. Returns the
+    /// names of the existing groups that it skips. After the first batch, an error no longer counts
+    /// as a refusal, because the catalog has changed.
     pub(super) async fn reserve(
         &self,
         client: &Client,
@@ -457,11 +507,14 @@ impl<'a> RestoreJob<'a> {
         loop {
             client.sync_catalog().await.map_err(explain)?;
             let wanted = Arc::clone(&groups);
-            // With `only_continues`, the cluster must have an unfinished restore of these groups. A name is free, belongs to this restore, or is skipped. Any other use of it is an error.
+            // With `only_continues`, the cluster must have an unfinished restore of these groups. A
+            // name is free, belongs to this restore, or is skipped. Any other use of it is an
+            // error.
             let found = client
                 .wait_until(move |context| {
                     context.view.has_profiles().then(|| {
-                        let refusal = only_continues.then(|| context.view.why_not_unfinished(&wanted));
+                        let refusal =
+                            only_continues.then(|| context.view.why_not_unfinished(&wanted));
                         (refusal.flatten(), context.view.name_uses(&wanted, skips))
                     })
                 })
@@ -472,7 +525,8 @@ impl<'a> RestoreJob<'a> {
             };
             let with = |wanted: NameUse| {
                 let uses = groups.iter().zip(&found);
-                uses.filter(move |(_, name_use)| **name_use == wanted).map(|(group, _)| group)
+                uses.filter(move |(_, name_use)| **name_use == wanted)
+                    .map(|(group, _)| group)
             };
             let reservation = |it: &Description| {
                 Some((it.name.clone(), Reservation::new(it.origin?, time, purpose)))
@@ -488,8 +542,9 @@ impl<'a> RestoreJob<'a> {
                     .take_while(fits),
             );
             let count = free.len();
-            let reserve =
-                |caller| PlacementRequest::Order(Order::Decided(CatalogChange::Reserve(free)), caller);
+            let reserve = |caller| {
+                PlacementRequest::Order(Order::Decided(CatalogChange::Reserve(free)), caller)
+            };
             if count == 0 || client.try_submit(reserve).await.map_err(failed)?.is_some() {
                 // The limit was not exceeded, so this batch had all remaining names.
                 if bytes <= RESERVED_BYTES {
@@ -501,8 +556,9 @@ impl<'a> RestoreJob<'a> {
         }
     }
 
-    /// Creates the groups whose names are reserved. The error of one group does not stop the others.
-    /// Limits the number and the size of the groups that run at once, and returns the first error.
+    /// Creates the groups whose names are reserved. The error of one group does not stop the
+    /// others. Limits the number and the size of the groups that run at once, and returns the first
+    /// error.
     pub(super) async fn fill(
         &self,
         client: &Client,
@@ -529,7 +585,8 @@ impl<'a> RestoreJob<'a> {
                 running.push(async move {
                     (
                         saved.size_bytes,
-                        self.restore_group(client, GroupId(saved.id), description).await,
+                        self.restore_group(client, GroupId(saved.id), description)
+                            .await,
                     )
                 });
             }
@@ -546,8 +603,9 @@ impl<'a> RestoreJob<'a> {
         }
     }
 
-    /// Takes the steps that the catalog demands for one group until it is complete: discards a failed attempt, or creates the group from
-    /// the backup. Fails if the previous creation has reported an error.
+    /// Takes the steps that the catalog demands for one group until it is complete: discards a
+    /// failed attempt, or creates the group from the backup. Fails if the previous creation has
+    /// reported an error.
     async fn restore_group(
         &self,
         client: &Client,
@@ -555,7 +613,8 @@ impl<'a> RestoreJob<'a> {
         description: Description,
     ) -> Result<(), BackupError> {
         let me = client.me();
-        // The engine sends the reason of a failed creation here. This first receiver is a placeholder that stays empty.
+        // The engine sends the reason of a failed creation here. This first receiver is a
+        // placeholder that stays empty.
         let (_, mut reason) = oneshot::channel();
         loop {
             let own = description.clone();
@@ -567,7 +626,9 @@ impl<'a> RestoreJob<'a> {
                 RestoreStep::Done => return Ok(()),
                 RestoreStep::Discard(change) => {
                     client
-                        .try_submit(|caller| PlacementRequest::Order(Order::Decided(change), caller))
+                        .try_submit(|caller| {
+                            PlacementRequest::Order(Order::Decided(change), caller)
+                        })
                         .await
                 }
                 RestoreStep::Create => {
@@ -580,10 +641,14 @@ impl<'a> RestoreJob<'a> {
                     let backup = self.backup.archive.backup(saved.0)?;
                     let (failure, next_reason) = oneshot::channel();
                     reason = next_reason;
-                    // The engine passes the id of this host, and the token under which it keeps the backup.
-                    let order = Box::new(|host, token| Order::RestoreSaved(description, host, token));
+                    // The engine passes the id of this host, and the token under which it keeps the
+                    // backup.
+                    let order =
+                        Box::new(|host, token| Order::RestoreSaved(description, host, token));
                     client
-                        .try_submit(|caller| PlacementRequest::Restore(order, backup, failure, caller))
+                        .try_submit(|caller| {
+                            PlacementRequest::Restore(order, backup, failure, caller)
+                        })
                         .await
                 }
             };

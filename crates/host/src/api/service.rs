@@ -11,14 +11,16 @@ use super::writing::OnOverload;
 use crate::error::{CallError, OpenError, WriteError};
 use crate::machine::Machine;
 use crate::runtime::block_on;
-use crate::settings::KeySettings;
 use crate::service::{Key, Served, Service, decode_reply, encode_call};
+use crate::settings::KeySettings;
 
-/// The handle of a [`Service`]. In addition to [`call`](Replicated::call), it has all methods of [`Replicated`], except for `write`.
+/// The handle of a [`Service`]. In addition to [`call`](Replicated::call), it has all methods of
+/// [`Replicated`], except for `write`.
 pub type ServiceHandle<S> = Replicated<Served<S>>;
 
-/// Checks that a retry is safe: `age`, the time since the first attempt, must be below half of the `milliseconds` for which the group
-/// still has all idempotency keys. The other half is a margin for the retry to reach the log.
+/// Checks that a retry is safe: `age`, the time since the first attempt, must be below half of the
+/// `milliseconds` for which the group still has all idempotency keys. The other half is a margin
+/// for the retry to reach the log.
 pub(super) fn check_key_span(milliseconds: u64, age: Duration) -> Result<(), CallError> {
     if age >= Duration::from_millis(milliseconds / 2) {
         return Err(CallError::KeyForgotten);
@@ -27,34 +29,51 @@ pub(super) fn check_key_span(milliseconds: u64, age: Duration) -> Result<(), Cal
 }
 
 impl Host {
-    /// Returns how long idempotency keys are kept, in milliseconds, and the limit of their memory in bytes.
+    /// Returns how long idempotency keys are kept, in milliseconds, and the limit of their memory
+    /// in bytes.
     pub(super) fn key_limits(&self) -> (u64, u64) {
-        let KeySettings { lifetime, max_bytes } = self.published.key_limits;
-        (lifetime.as_millis().try_into().unwrap_or(u64::MAX), max_bytes)
+        let KeySettings {
+            lifetime,
+            max_bytes,
+        } = self.published.key_limits;
+        (
+            lifetime.as_millis().try_into().unwrap_or(u64::MAX),
+            max_bytes,
+        )
     }
 
     /// Builds an idempotency key with this host's limits.
     pub(super) fn key(&self, name: &[u8]) -> Key {
         let (keep_milliseconds, max_bytes) = self.key_limits();
-        Key { name: Bytes::copy_from_slice(name), keep_milliseconds, max_bytes, is_strict: false }
+        Key {
+            name: Bytes::copy_from_slice(name),
+            keep_milliseconds,
+            max_bytes,
+            is_strict: false,
+        }
     }
 
     /// Builds an idempotency key that refuses a retry with another command.
     pub(super) fn strict_key(&self, name: &[u8]) -> Key {
-        Key { is_strict: true, ..self.key(name) }
+        Key {
+            is_strict: true,
+            ..self.key(name)
+        }
     }
 }
 
 impl HostBuilder {
-    /// Starts the host with a service. Pass the first state of the service. A new cluster stores the one of its first leader. At later
-    /// starts, the host restores the state from its directory.
+    /// Starts the host with a service. Pass the first state of the service. A new cluster stores
+    /// the one of its first leader. At later starts, the host restores the state from its
+    /// directory.
     ///
-    /// Like [`open`](Self::open), this returns without waiting for the other hosts. [`Replicated::ready`] waits for them.
+    /// Like [`open`](Self::open), this returns without waiting for the other hosts.
+    /// [`Replicated::ready`] waits for them.
     ///
     /// # Errors
     ///
-    /// The same errors as [`open`](Self::open). Also if the group has a later [version](Service::VERSION), or if this replica has
-    /// [diverged](crate::Problem::Diverged).
+    /// The same errors as [`open`](Self::open). Also if the group has a later
+    /// [version](Service::VERSION), or if this replica has [diverged](crate::Problem::Diverged).
     pub fn serve<S: Service>(self, service: S) -> Result<ServiceHandle<S>, OpenError> {
         self.open(Served::new(service))
     }
@@ -63,8 +82,9 @@ impl HostBuilder {
 impl<S: Service> ServiceHandle<S> {
     /// Applies a command on all hosts, and returns its reply.
     ///
-    /// You can call this on every host. The call waits like [`write`](Self::write). The command is applied only once, even if a host
-    /// or a connection fails meanwhile. If you drop the future, the command may still be applied.
+    /// You can call this on every host. The call waits like [`write`](Self::write). The command is
+    /// applied only once, even if a host or a connection fails meanwhile. If you drop the future,
+    /// the command may still be applied.
     ///
     /// # Errors
     ///
@@ -73,17 +93,22 @@ impl<S: Service> ServiceHandle<S> {
         decode_reply::<S>(&self.begin_call(command)?.await?)
     }
 
-    /// Like [`call`](Self::call), but applies only the first command with this key. Later calls with the key return the first reply, on
-    /// any host, even if their command differs. So a client can retry a call after any error.
+    /// Like [`call`](Self::call), but applies only the first command with this key. Later calls
+    /// with the key return the first reply, on any host, even if their command differs. So a client
+    /// can retry a call after any error.
     ///
-    /// This idempotency key is a request id of the client, with 1 to 1,024 bytes. [`keep_keys`](HostBuilder::keep_keys) sets how long it is kept.
-    /// If the call waits for about as long as the group keeps its keys, the replicas can refuse it with [`CallError::KeyForgotten`].
-    /// That includes time without a leader. This protection begins at the latest with [`has_ended_upgrade`](crate::Status::has_ended_upgrade),
-    /// which also a new cluster reaches only when all members run. With a `keep_keys` of zero, there is no such protection, and no such error.
+    /// This idempotency key is a request id of the client, with 1 to 1,024 bytes.
+    /// [`keep_keys`](HostBuilder::keep_keys) sets how long it is kept. If the call waits for about
+    /// as long as the group keeps its keys, the replicas can refuse it with
+    /// [`CallError::KeyForgotten`]. That includes time without a leader. This protection begins at
+    /// the latest with [`has_ended_upgrade`](crate::Status::has_ended_upgrade), which also a new
+    /// cluster reaches only when all members run. With a `keep_keys` of zero, there is no such
+    /// protection, and no such error.
     ///
     /// # Errors
     ///
-    /// The same errors as [`call`](Self::call). They describe only this call, and not earlier ones with the key.
+    /// The same errors as [`call`](Self::call). They describe only this call, and not earlier ones
+    /// with the key.
     #[doc(alias = "idempotent", alias = "idempotency_key")]
     pub async fn call_once(
         &self,
@@ -94,12 +119,14 @@ impl<S: Service> ServiceHandle<S> {
         self.call_with_key(command, key, None).await
     }
 
-    /// Retries a [`call_once`](Self::call_once) that was first made at the time `first`, unless the group may have forgotten its key.
+    /// Retries a [`call_once`](Self::call_once) that was first made at the time `first`, unless the
+    /// group may have forgotten its key.
     ///
-    /// Under a high load, [`max_key_bytes`](HostBuilder::max_key_bytes) ends the life of a key long before
-    /// [`keep_keys`](HostBuilder::keep_keys) does. So the call first asks for how long the group has all keys. It continues only if that is
-    /// twice the time since `first`. All hosts need the same two settings for this. The replicas check the time
-    /// `first` again when they apply the call.
+    /// Under a high load, [`max_key_bytes`](HostBuilder::max_key_bytes) ends the life of a key long
+    /// before [`keep_keys`](HostBuilder::keep_keys) does. So the call first asks for how long the
+    /// group has all keys. It continues only if that is twice the time since `first`. All hosts
+    /// need the same two settings for this. The replicas check the time `first` again when they
+    /// apply the call.
     ///
     /// # Errors
     ///
@@ -113,17 +140,24 @@ impl<S: Service> ServiceHandle<S> {
     ) -> Result<S::Reply, CallError> {
         // The span is the number of milliseconds for which the group still has all keys.
         let span = self.read(|it| it.key_span(self.host.key_limits())).await;
-        let span = span.map_err(|error| if error.is_timed_out() { WriteError::TimedOut } else { WriteError::Stopped })?;
+        let span = span.map_err(|error| {
+            if error.is_timed_out() {
+                WriteError::TimedOut
+            } else {
+                WriteError::Stopped
+            }
+        })?;
         check_key_span(span, first.elapsed())?;
         self.call_with_key(command, self.host.key(key.as_ref()), Some(first))
             .await
     }
 
-    /// Like [`call_once`](Self::call_once), but returns [`CallError::OtherCommand`] if an earlier strict call had this key and another
-    /// command.
+    /// Like [`call_once`](Self::call_once), but returns [`CallError::OtherCommand`] if an earlier
+    /// strict call had this key and another command.
     ///
-    /// The call compares the encodings, so a command must not contain a `HashSet`. It does not compare the commands of programs with
-    /// different [versions](Service::VERSION). A host with a release of this crate that lacks this call pauses at it.
+    /// The call compares the encodings, so a command must not contain a `HashSet`. It does not
+    /// compare the commands of programs with different [versions](Service::VERSION). A host with a
+    /// release of this crate that lacks this call pauses at it.
     ///
     /// # Errors
     ///
@@ -146,7 +180,8 @@ impl<S: Service> ServiceHandle<S> {
         block_on(self.call(command))
     }
 
-    /// Encodes a command and begins its write. The command is dropped here, so it needs no memory while the caller waits.
+    /// Encodes a command and begins its write. The command is dropped here, so it needs no memory
+    /// while the caller waits.
     fn begin_call(
         &self,
         command: S::Command,
@@ -154,7 +189,8 @@ impl<S: Service> ServiceHandle<S> {
         Ok(self.write_bytes(encode_call::<S>(&command, None)?, OnOverload::Wait))
     }
 
-    /// Sends a call with an idempotency key to this group. For a retry, `earlier` is the time of the first attempt.
+    /// Sends a call with an idempotency key to this group. For a retry, `earlier` is the time of
+    /// the first attempt.
     async fn call_with_key(
         &self,
         command: S::Command,

@@ -102,7 +102,8 @@ impl<M: Machine> Replicated<M> {
         self.admin().shutdown().await;
     }
 
-    /// Like [`shutdown`](Self::shutdown), but blocks the thread. Use this in programs without `async`.
+    /// Like [`shutdown`](Self::shutdown), but blocks the thread. Use this in programs without
+    /// `async`.
     pub fn shutdown_blocking(&self) {
         block_on(self.shutdown());
     }
@@ -112,7 +113,8 @@ impl<M: Machine> Replicated<M> {
         self.admin().backup()
     }
 
-    /// Connects to a new host once. [`Admin::calling`](crate::Admin::calling) repeats this during a change of the members.
+    /// Connects to a new host once. [`Admin::calling`](crate::Admin::calling) repeats this during a
+    /// change of the members.
     pub fn call_host(&self, address: impl Into<String>) {
         self.host.send(CallerRequest::CallHost(address.into()));
     }

@@ -5,7 +5,8 @@ use std::time::Instant;
 
 use metrics::{Counter, Histogram, IntoF64};
 
-/// Times one write or read. It runs only with a metrics recorder, because reading the clock twice takes 3% of the time of a small write.
+/// Times one write or read. It runs only with a metrics recorder, because reading the clock twice
+/// takes 3% of the time of a small write.
 pub(super) struct Stopwatch<const IS_WRITE: bool>(Option<(Instant, Histogram)>);
 
 /// A value that notices whether a recorder reads it.
@@ -18,17 +19,23 @@ impl IntoF64 for RecorderProbe<'_> {
     }
 }
 
-/// Records a call that was dropped before `stop`, for example by a timer of its caller. Such a write may still be applied.
+/// Records a call that was dropped before `stop`, for example by a timer of its caller. Such a
+/// write may still be applied.
 impl<const IS_WRITE: bool> Drop for Stopwatch<IS_WRITE> {
     fn drop(&mut self) {
         if self.0.is_some() {
-            self.stop(if IS_WRITE { metrics::counter!("almadia_writes", "outcome" => "unknown") } else { metrics::counter!("almadia_reads", "outcome" => "failed") });
+            self.stop(if IS_WRITE {
+                metrics::counter!("almadia_writes", "outcome" => "unknown")
+            } else {
+                metrics::counter!("almadia_reads", "outcome" => "failed")
+            });
         }
     }
 }
 
 impl<const IS_WRITE: bool> Stopwatch<IS_WRITE> {
-    /// Starts to time a call. Reads the clock only if a recorder is installed, which it detects by recording a probe value zero times.
+    /// Starts to time a call. Reads the clock only if a recorder is installed, which it detects by
+    /// recording a probe value zero times.
     pub(super) fn start(durations: Histogram) -> Self {
         let is_recorded = Cell::new(false);
         durations.record_many(RecorderProbe(&is_recorded), 0);

@@ -24,9 +24,12 @@ pub(super) fn within<T, E: Clone + Unpin, F: Future<Output = Result<T, E>> + Unp
         let Some(timer) = &mut limit else {
             return Poll::Pending;
         };
-        // The timer panics if the system has refused its thread. The call then ends at once, and the next one tries again.
+        // The timer panics if the system has refused its thread. The call then ends at once, and
+        // the next one tries again.
         let passed = catch_unwind(AssertUnwindSafe(|| Pin::new(timer).poll(context)));
-        passed.unwrap_or(Poll::Ready(())).map(|()| Err(late.clone()))
+        passed
+            .unwrap_or(Poll::Ready(()))
+            .map(|()| Err(late.clone()))
     })
 }
 

@@ -11,19 +11,23 @@ use crate::machine::{Guard, Machine};
 use crate::placement::transactional::{Transactional, decode_response, encode_request};
 
 impl<M: Machine + Transactional> Placed<M> {
-    /// Runs a transaction on the leader, and returns its response when its command is applied. This works on any host.
+    /// Runs a transaction on the leader, and returns its response when its command is applied. This
+    /// works on any host.
     ///
-    /// Transactions are linearizable. Those with different [keys](Transactional::keys) share their round trips and fsyncs.
-    /// A transaction takes effect at most once, even if hosts fail, or the group moves or splits. If you drop the future, the transaction
-    /// can still take effect, and the leader keeps its latches until then.
+    /// Transactions are linearizable. Those with different [keys](Transactional::keys) share their
+    /// round trips and fsyncs. A transaction takes effect at most once, even if hosts fail, or the
+    /// group moves or splits. If you drop the future, the transaction can still take effect, and
+    /// the leader keeps its latches until then.
     ///
-    /// Each transaction writes a log entry, even without a command. Use [`query`](Self::query) for pure reads. Under overload, only a handle
-    /// [with a timeout](Self::with_timeout) lets the host drop the requests that would end too late.
+    /// Each transaction writes a log entry, even without a command. Use [`query`](Self::query) for
+    /// pure reads. Under overload, only a handle [with a timeout](Self::with_timeout) lets the host
+    /// drop the requests that would end too late.
     ///
     /// # Errors
     ///
-    /// [`CallError::Evaluation`] if `evaluate` fails or panics, [`WriteError::NeedsUpgrade`] before the cluster has ended its upgrade, and the
-    /// errors of [`write`](Self::write). [`CallError::may_be_applied`] returns whether the transaction may have had an effect.
+    /// [`CallError::Evaluation`] if `evaluate` fails or panics, [`WriteError::NeedsUpgrade`] before
+    /// the cluster has ended its upgrade, and the errors of [`write`](Self::write).
+    /// [`CallError::may_be_applied`] returns whether the transaction may have had an effect.
     #[doc(alias = "transaction")]
     pub async fn execute(&self, request: M::Request) -> Result<M::Response, CallError> {
         let encoded = encode_request::<M>(&request).map_err(CallError::Command)?;
@@ -32,7 +36,8 @@ impl<M: Machine + Transactional> Placed<M> {
         let mut has_synced = false;
         loop {
             let timeout = limit.map(|(start, total)| total.saturating_sub(start.elapsed()));
-            // `Latches` marks the write as a transaction: the leader locks its keys, evaluates it, and fences the resulting command.
+            // `Latches` marks the write as a transaction: the leader locks its keys, evaluates it,
+            // and fences the resulting command.
             match self
                 .write_within::<Bytes>(timeout, encoded.clone(), Some(Guard::Latches))
                 .await

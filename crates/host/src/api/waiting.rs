@@ -10,10 +10,11 @@ use crate::machine::Machine;
 use crate::status::{State, Status};
 
 impl<M: Machine> Replicated<M> {
-    /// Returns a handle whose calls end with an error after this time. This needs no particular runtime.
+    /// Returns a handle whose calls end with an error after this time. This needs no particular
+    /// runtime.
     ///
-    /// The limit applies to each write, call, read, verification, check and wait, except for [`stopped`](Self::stopped). It does not apply to
-    /// changes of the members and of the groups.
+    /// The limit applies to each write, call, read, verification, check and wait, except for
+    /// [`stopped`](Self::stopped). It does not apply to changes of the members and of the groups.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         let mut handle = self.clone();
@@ -21,11 +22,14 @@ impl<M: Machine> Replicated<M> {
         handle
     }
 
-    /// Returns a handle for callers that have a timer of their own, and give up after this time. It starts no timer.
+    /// Returns a handle for callers that have a timer of their own, and give up after this time. It
+    /// starts no timer.
     ///
-    /// Under overload, the host does not send a waiting write whose result would come too late. With [`with_timeout`](Self::with_timeout),
-    /// such a write ends at its timeout. With this handle, it returns [`Busy`](crate::WriteError::Busy) earlier, so its caller learns
-    /// that it was not applied. If the group has no leader, a waiting write returns `TimedOut` after this time.
+    /// Under overload, the host does not send a waiting write whose result would come too late.
+    /// With [`with_timeout`](Self::with_timeout), such a write ends at its timeout. With this
+    /// handle, it returns [`Busy`](crate::WriteError::Busy) earlier, so its caller learns that it
+    /// was not applied. If the group has no leader, a waiting write returns `TimedOut` after this
+    /// time.
     #[must_use]
     pub fn with_load_shedding(&self, timeout: Duration) -> Self {
         let mut handle = self.clone();
@@ -35,7 +39,8 @@ impl<M: Machine> Replicated<M> {
 
     /// Runs a call within the timeout of this handle.
     ///
-    /// The call is pinned by the caller, because a future that is moved into another one takes its memory twice.
+    /// The call is pinned by the caller, because a future that is moved into another one takes its
+    /// memory twice.
     pub(super) fn within_timeout<T, E: Copy + Unpin, F: Future<Output = Result<T, E>> + Unpin>(
         &self,
         call: F,
@@ -44,10 +49,12 @@ impl<M: Machine> Replicated<M> {
         within(self.timeout, call, late)
     }
 
-    /// Waits until `condition` returns a value for the state, and returns this value. Use this for long polling.
+    /// Waits until `condition` returns a value for the state, and returns this value. Use this for
+    /// long polling.
     ///
-    /// The first state is that of a [`read`](Self::read). The call then tests the state of this host again after each batch of
-    /// commands, so it can miss a state that lasts only for a moment.
+    /// The first state is that of a [`read`](Self::read). The call then tests the state of this
+    /// host again after each batch of commands, so it can miss a state that lasts only for a
+    /// moment.
     ///
     /// # Errors
     ///
@@ -60,7 +67,8 @@ impl<M: Machine> Replicated<M> {
             let needs_majority = false;
             self.await_read_index(needs_majority).await?;
             loop {
-                // The subscription comes before the read, so that no change between the two is missed.
+                // The subscription comes before the read, so that no change between the two is
+                // missed.
                 let changed = self.replica.changed.notified();
                 let found = self.replica.read_async(&mut condition).await;
                 if let Some(found) = found.ok_or_else(|| self.unreadable())? {
@@ -76,8 +84,9 @@ impl<M: Machine> Replicated<M> {
         self.within_timeout(pin!(wait), ReadError::TIMED_OUT).await
     }
 
-    /// Waits until `condition` is true for the [status](Self::status), and returns this status. For example, wait for a change of the
-    /// leader. The call tests the status 20 times in each election timeout.
+    /// Waits until `condition` is true for the [status](Self::status), and returns this status. For
+    /// example, wait for a change of the leader. The call tests the status 20 times in each
+    /// election timeout.
     ///
     /// # Errors
     ///
@@ -90,7 +99,8 @@ impl<M: Machine> Replicated<M> {
             .await
     }
 
-    /// Checks the status at each tick, and returns the first one that meets `condition`. Fails if the group ends first.
+    /// Checks the status at each tick, and returns the first one that meets `condition`. Fails if
+    /// the group ends first.
     async fn follow_status(
         &self,
         mut condition: impl FnMut(&Status) -> bool,
@@ -108,8 +118,8 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    /// Waits until this host takes part in the group, and has applied everything that was committed before the call.
-    /// For a load balancer, use [`Admin::can_serve`](crate::Admin::can_serve).
+    /// Waits until this host takes part in the group, and has applied everything that was committed
+    /// before the call. For a load balancer, use [`Admin::can_serve`](crate::Admin::can_serve).
     ///
     /// # Errors
     ///
@@ -124,8 +134,8 @@ impl<M: Machine> Replicated<M> {
         self.within_timeout(pin!(wait), ReadError::TIMED_OUT).await
     }
 
-    /// Waits until the group has ended on this host, and returns the reason. A [paused](State::Paused) replica has not ended, because it
-    /// still votes.
+    /// Waits until the group has ended on this host, and returns the reason. A
+    /// [paused](State::Paused) replica has not ended, because it still votes.
     pub async fn stopped(&self) -> State {
         let ended = self.follow_status(|it| it.state.has_ended()).await;
         ended.map_or(State::Closed, |it| it.state)

@@ -14,11 +14,13 @@ use crate::placement::{Placeable, PlacementError, ReadRequest, decode_answer, en
 use crate::runtime::block_on;
 use crate::service::digest_of;
 
-/// Delivers the answer to a query whenever it changes. [`Placed::watch`] and [`Replicated::watch`] return it.
+/// Delivers the answer to a query whenever it changes. [`Placed::watch`] and [`Replicated::watch`]
+/// return it.
 ///
-/// A watch costs nothing while its group is idle, and keeps no answers for a slow caller: each call of [`next`](Self::next) returns the
-/// current one. So it can miss an answer that lasts only for a moment. To see every event, keep a numbered list in the state, and ask for
-/// those after the last one.
+/// A watch costs nothing while its group is idle, and keeps no answers for a slow caller: each call
+/// of [`next`](Self::next) returns the current one. So it can miss an answer that lasts only for a
+/// moment. To see every event, keep a numbered list in the state, and ask for those after the last
+/// one.
 ///
 /// ```no_run
 /// # async fn follow<M: almadia_host::Machine + almadia_host::Placeable<Question = (), Answer = i64>>(
@@ -56,7 +58,8 @@ impl<M> fmt::Debug for Watch<M> {
 }
 
 impl<M: Machine + Placeable> Watch<M> {
-    /// Encodes the query once. If it is too large or cannot be encoded, each call of `next` returns that error.
+    /// Encodes the query once. If it is too large or cannot be encoded, each call of `next` returns
+    /// that error.
     fn new(group: WatchedGroup<M>, question: &M::Question) -> Self {
         Self {
             group,
@@ -65,18 +68,21 @@ impl<M: Machine + Placeable> Watch<M> {
         }
     }
 
-    /// Returns the answer as soon as its encoding differs from that of the last one. The first call does not wait for a change. The order
-    /// of maps and of hash sets does not count.
+    /// Returns the answer as soon as its encoding differs from that of the last one. The first call
+    /// does not wait for a change. The order of maps and of hash sets does not count.
     ///
-    /// The state contains every command whose write had returned on any host before this call, and is never older than that of the last
-    /// answer. Only a recovery can take it back. The watch follows its group across moves and failovers.
+    /// The state contains every command whose write had returned on any host before this call, and
+    /// is never older than that of the last answer. Only a recovery can take it back. The watch
+    /// follows its group across moves and failovers.
     ///
-    /// You can drop the future, and can call again after an error. The timeout of the handle applies to each call.
+    /// You can drop the future, and can call again after an error. The timeout of the handle
+    /// applies to each call.
     ///
     /// # Errors
     ///
-    /// The same errors as [`Placed::query`], or [`PlacementError::Read`] for a group that is not placed.
-    /// [`PlacementError::Stopped`] also means that this host cannot find the leader, because its catalog is outdated.
+    /// The same errors as [`Placed::query`], or [`PlacementError::Read`] for a group that is not
+    /// placed. [`PlacementError::Stopped`] also means that this host cannot find the leader,
+    /// because its catalog is outdated.
     pub async fn next(&mut self) -> Result<M::Answer, PlacementError> {
         let query = self.query.clone().map_err(PlacementError::Machine)?;
         let answer = match &self.group {
@@ -104,14 +110,16 @@ impl<M: Machine + Placeable> Watch<M> {
 }
 
 impl<M: Machine + Placeable> Placed<M> {
-    /// Returns a watch for the [answer](Placeable::answer) to a query. It waits while the leader runs a release without watches.
+    /// Returns a watch for the [answer](Placeable::answer) to a query. It waits while the leader
+    /// runs a release without watches.
     pub fn watch(&self, question: M::Question) -> Watch<M> {
         Watch::new(WatchedGroup::Placed(self.clone()), &question)
     }
 }
 
 impl<M: Machine + Placeable> Replicated<M> {
-    /// Returns the [answer](Placeable::answer) of the state machine. This is a [`read`](Self::read) with a typed query.
+    /// Returns the [answer](Placeable::answer) of the state machine. This is a [`read`](Self::read)
+    /// with a typed query.
     ///
     /// # Errors
     ///
@@ -129,7 +137,8 @@ impl<M: Machine + Placeable> Replicated<M> {
         block_on(self.query(question))
     }
 
-    /// Returns a watch for the [answer](Placeable::answer) to a query. It asks the replica on this host.
+    /// Returns a watch for the [answer](Placeable::answer) to a query. It asks the replica on this
+    /// host.
     pub fn watch(&self, question: M::Question) -> Watch<M> {
         Watch::new(WatchedGroup::Local(self.clone()), &question)
     }

@@ -1,10 +1,14 @@
 //! A write waits until there is memory for it, and then for its result.
 //!
-//! Thousands of writes can be unfinished. So their future is written by hand, and is much smaller than an `async` block.
+//! Thousands of writes can be unfinished. So their future is written by hand, and is much smaller
+//! than an `async` block.
 //!
-//! Under overload, the engine sheds a write whose result would come too late: it refuses it with `Busy` before it reaches the log. The `Deadline` of the write tells it how long the caller still waits.
+//! Under overload, the engine sheds a write whose result would come too late: it refuses it with
+//! `Busy` before it reaches the log. The `Deadline` of the write tells it how long the caller still
+//! waits.
 
 use std::future::poll_fn;
+use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -20,6 +24,7 @@ use super::stopwatch::Stopwatch;
 use super::timeout::within;
 use crate::error::{MAX_WRITE_BYTES, WriteError};
 use crate::flow::Deadline;
+pub(super) use crate::flow::OnOverload;
 use crate::host_engine::event::{CallerRequest, Destination};
 use crate::log::GroupId;
 use crate::machine::{Caller, Delivery, Guard, Output, QUEUE_BYTES, WRITE_BYTES, fenced_output};
@@ -34,16 +39,11 @@ pub(super) struct GuardedCommand {
 
 impl GuardedCommand {
     pub(super) const fn plain(command: Bytes) -> Self {
-        Self { command, guard: None }
+        Self {
+            command,
+            guard: None,
+        }
     }
-}
-
-/// What a write does if its group is overloaded.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnOverload {
-    Wait,
-    /// Fail with `Busy`.
-    Reject,
 }
 
 enum WriteStage<'a> {
@@ -55,7 +55,8 @@ enum WriteStage<'a> {
 }
 
 impl WriteStage<'_> {
-    /// Hands a write to the engine. `permit` is its share of the memory limit, which the engine keeps with the write.
+    /// Hands a write to the engine. `permit` is its share of the memory limit, which the engine
+    /// keeps with the write.
     fn send(
         host: &Host,
         to: Destination,
@@ -72,8 +73,8 @@ impl WriteStage<'_> {
         Self::Sent(host.ask(|result| CallerRequest::Write(to, command, caller(result))))
     }
 
-    /// Advances the write through its stages.
-    /// Without `shows_overload`, a write that the engine has shed stays pending until its timeout, instead of failing with `Busy`.
+    /// Advances the write through its stages. Without `shows_overload`, a write that the engine has
+    /// shed stays pending until its timeout, instead of failing with `Busy`.
     fn poll(&mut self, context: &mut Context<'_>, shows_overload: bool) -> Poll<WriteOutcome> {
         loop {
             *self = match self {
@@ -102,7 +103,8 @@ pub(super) struct WritePath {
 }
 
 impl WritePath {
-    /// Returns a path to the leader of a placed group, which can be on another host. It gets a new memory limit of `QUEUE_BYTES`.
+    /// Returns a path to the leader of a placed group, which can be on another host. It gets a new
+    /// memory limit of `QUEUE_BYTES`.
     pub(super) fn placed(id: GroupId) -> Self {
         Self {
             to: Destination::Placed(id),
@@ -124,13 +126,15 @@ impl WritePath {
         if size > MAX_WRITE_BYTES {
             return WriteStage::Refused(WriteError::TooLarge(size));
         }
-        // `WRITE_BYTES` is a fixed charge for each write, so the limit also applies to empty commands.
+        // `WRITE_BYTES` is a fixed charge for each write, so the limit also applies to empty
+        // commands.
         let bytes = (WRITE_BYTES + size) as u32;
         match Arc::clone(&self.room).try_acquire_many_owned(bytes) {
             Ok(permit) => WriteStage::send(host, self.to, write, permit, deadline),
-            Err(_) if !deadline.rejects_on_overload => {
+            Err(_) if deadline.on_overload == OnOverload::Wait => {
                 WriteStage::WaitsForMemory(Box::pin(async move {
-                    // `updated` is the time of the last tick of the engine. The wait for memory counts against the timeout.
+                    // `updated` is the time of the last tick of the engine. The wait for memory
+                    // counts against the timeout.
                     let start = host.published.hosts.lock().updated;
                     let permit = Arc::clone(&self.room).acquire_many_owned(bytes).await;
                     deadline.waited_millis = millis(host.published.hosts.lock().updated - start);
@@ -154,21 +158,20 @@ impl WritePath {
         on_delivery: impl Fn(&Delivery),
     ) -> impl Future<Output = Result<O, WriteError>> {
         let is_fenced = write.guard.is_some();
-        let rejects_on_overload = on_overload == OnOverload::Reject;
-        // The engine gets the shorter of the two limits. 0 stands for none, so a real limit is at least 1 ms.
+        // The engine gets the shorter of the two limits. A limit is at least 1 ms.
         let timeout_millis = timeout
             .into_iter()
             .chain(self.shedding)
             .min()
-            .map_or(0, |it| millis(it).max(1));
-        let shows_overload = rejects_on_overload || self.shedding.is_some();
+            .and_then(|limit| NonZeroU32::new(millis(limit).max(1)));
+        let shows_overload = on_overload == OnOverload::Reject || self.shedding.is_some();
         let mut stage = self.begin(
             host,
             write,
             Deadline {
                 timeout_millis,
                 waited_millis: 0,
-                rejects_on_overload,
+                on_overload,
             },
         );
         let mut write = within(
@@ -201,11 +204,13 @@ impl WritePath {
     }
 }
 
-/// Decodes the result of an applied write. Accepting the delivery also wakes the other callers of the same batch.
+/// Decodes the result of an applied write. Accepting the delivery also wakes the other callers of
+/// the same batch.
 fn decode_output<O: Output>(delivery: Delivery, is_fenced: bool) -> Result<O, WriteError> {
     let mut bytes = delivery.accept().ok_or(WriteError::ResultLost)?;
     if is_fenced {
-        // The result of a guarded write has a prefix byte. It is empty if the replicas have refused the write.
+        // The result of a guarded write has a prefix byte. It is empty if the replicas have refused
+        // the write.
         bytes = fenced_output(bytes).ok_or(WriteError::Fenced)?;
     }
     O::from_bytes(&bytes).ok_or(WriteError::ResultLost)

@@ -1,7 +1,8 @@
 //! A backup that was checked, and from which single groups can be read in any order.
 //!
-//! The file is a sequence of frames. Each group has a `Begin` frame, the chunks of a snapshot (`State`), and then later log entries.
-//! `GroupFrames` has the offsets of these frames. The final `End` frame has the summary.
+//! The file is a sequence of frames. Each group has a `Begin` frame, the chunks of a snapshot
+//! (`State`), and then later log entries. `GroupFrames` has the offsets of these frames. The final
+//! `End` frame has the summary.
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::sync::Arc;
@@ -48,8 +49,8 @@ impl Archive {
         })
     }
 
-    /// Returns where the frames of a group are in the file.
-    /// Fails unless the final summary lists the group, because the file can also contain abandoned copies.
+    /// Returns where the frames of a group are in the file. Fails unless the final summary lists
+    /// the group, because the file can also contain abandoned copies.
     pub(super) fn frames(&self, id: GroupId) -> Result<&GroupFrames, BackupError> {
         let is_saved = self
             .summary
@@ -82,13 +83,14 @@ impl Archive {
         })
     }
 
-    /// Returns a reader of the snapshot of a group, which joins its chunks and reads them on demand.
+    /// Returns a reader of the snapshot of a group, which joins its chunks and reads them on
+    /// demand.
     pub(super) fn state(&self, frames: &GroupFrames) -> impl Read + Send + use<> {
         ChunkReader::new(self.chunks(frames.state.clone()))
     }
 
-    /// Returns the content of a backup of one group.
-    /// It has a header with the size of the snapshot, the snapshot, and then each batch of entries with its length in front.
+    /// Returns the content of a backup of one group. It has a header with the size of the snapshot,
+    /// the snapshot, and then each batch of entries with its length in front.
     pub(crate) fn content(&self, id: GroupId) -> Result<impl Read + Send + use<>, BackupError> {
         let frames = self.frames(id)?;
         let entries = self

@@ -1,9 +1,11 @@
 //! The consistent cut of a backup: the position of each group at one moment.
 //!
-//! First all hosts stop appending writes. Then each host reports its commit indexes, and continues. A write in the cut was appended before
-//! all hosts had stopped. Each write that had returned by then is committed, and so is in the cut too.
+//! First all hosts stop appending writes. Then each host reports its commit indexes, and continues.
+//! A write in the cut was appended before all hosts had stopped. Each write that had returned by
+//! then is committed, and so is in the cut too.
 //!
-//! This holds for a group if the same replica leads in both steps, and a majority of its voters knows no later term in the second one.
+//! This holds for a group if the same replica leads in both steps, and a majority of its voters
+//! knows no later term in the second one.
 
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
@@ -18,8 +20,9 @@ pub(super) struct GroupLeader {
     pub(super) commit: EntryId,
 }
 
-/// Returns the leader and the commit index of each group in which a majority of the voters reports no later term than that leader.
-/// With `needs_pause`, the leader must also have led throughout the write pause.
+/// Returns the leader and the commit index of each group in which a majority of the voters reports
+/// no later term than that leader. With `needs_pause`, the leader must also have led throughout the
+/// write pause.
 pub(super) fn confirmed_leaders(
     hosts: &SortedMap<HostId, Positions>,
     needs_pause: bool,

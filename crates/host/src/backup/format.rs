@@ -1,7 +1,8 @@
 //! The stream of a backup.
 //!
-//! It begins with [`MAGIC`]. Frames with a length and a CRC-32 follow, as on a connection. Each frame contains its number and an [`Item`], as
-//! MessagePack with the names of the fields. The last item lists the groups, so a truncated stream is never taken for a complete one.
+//! It begins with [`MAGIC`]. Frames with a length and a CRC-32 follow, as on a connection. Each
+//! frame contains its number and an [`Item`], as MessagePack with the names of the fields. The last
+//! item lists the groups, so a truncated stream is never taken for a complete one.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -56,7 +57,8 @@ pub struct BackupSummary {
     pub has_placement: bool,
     /// The saved groups, by their ids.
     pub groups: Vec<GroupBackup>,
-    /// What a partial backup lacks, as texts for people. For a single group, ask [`group`](Self::group).
+    /// What a partial backup lacks, as texts for people. For a single group, ask
+    /// [`group`](Self::group).
     pub missing: Vec<String>,
 }
 
@@ -76,7 +78,8 @@ pub struct GroupBackup {
     pub last_entry: u64,
     /// The size of the state and of the later entries, in bytes.
     pub size_bytes: u64,
-    /// Whether the group is a copy that [runs no timers and no effects](crate::Restore::inert). A restore keeps this.
+    /// Whether the group is a copy that [runs no timers and no effects](crate::Restore::inert). A
+    /// restore keeps this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_inert: bool,
 }
@@ -99,7 +102,8 @@ impl<W: Write> BackupWriter<W> {
         })
     }
 
-    /// Appends an item as the next numbered frame. `write_frame` adds the length and the checksum. The last item flushes the output.
+    /// Appends an item as the next numbered frame. `write_frame` adds the length and the checksum.
+    /// The last item flushes the output.
     pub(super) fn write(&mut self, item: &Item) -> io::Result<()> {
         let content = rmp_serde::to_vec_named(&(self.frames, item)).map_err(io::Error::other)?;
         let mut frame = BytesMut::new();
@@ -132,7 +136,8 @@ pub(super) struct BackupFrame {
     size_bytes: u64,
 }
 
-/// Reads the next frame, verifies its checksum, and decodes it. It does not seek: `offset` is the position of `from`, for error messages.
+/// Reads the next frame, verifies its checksum, and decodes it. It does not seek: `offset` is the
+/// position of `from`, for error messages.
 pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<BackupFrame, BackupError> {
     let mut frame = Vec::new();
     let mut read = |frame: &mut Vec<u8>, length: u64| {
@@ -140,7 +145,9 @@ pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<BackupFrame,
         if read_bytes as u64 == length {
             return Ok(());
         }
-        Err(BackupError::Damaged(format!("it is incomplete after byte {offset}")))
+        Err(BackupError::Damaged(format!(
+            "it is incomplete after byte {offset}"
+        )))
     };
     // The header has the length and the CRC-32, in 4 bytes each.
     read(&mut frame, 8)?;
@@ -173,8 +180,8 @@ pub(super) struct GroupFrames {
     size_bytes: u64,
 }
 
-/// Reads and checks a whole backup: checksums, frame numbers, gaps between entries, and the final summary.
-/// Returns this summary, and the offsets of the frames of each group.
+/// Reads and checks a whole backup: checksums, frame numbers, gaps between entries, and the final
+/// summary. Returns this summary, and the offsets of the frames of each group.
 pub(super) fn scan(
     from: &mut dyn Read,
 ) -> Result<(BackupSummary, SortedMap<GroupId, GroupFrames>), BackupError> {
@@ -248,7 +255,8 @@ impl BackupSummary {
         scan(&mut io::BufReader::new(backup)).map(|(summary, _)| summary)
     }
 
-    /// Describes the content `old` if this backup [may not replace](Self::may_replace) it. This is not part of the API.
+    /// Describes the content `old` if this backup [may not replace](Self::may_replace) it. This is
+    /// not part of the API.
     ///
     /// # Errors
     ///
@@ -286,9 +294,10 @@ impl BackupSummary {
 impl fmt::Display for BackupSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let groups = self.groups.len();
-        let bytes = self.groups
-                .iter()
-                .fold(0u64, |sum, it| sum.saturating_add(it.size_bytes));
+        let bytes = self
+            .groups
+            .iter()
+            .fold(0u64, |sum, it| sum.saturating_add(it.size_bytes));
         write!(
             f,
             "{groups} groups with {bytes} bytes, at {}",

@@ -1,7 +1,8 @@
-//! Prepares the directory of the first host of a new cluster, with the groups on all hosts from a backup.
+//! Prepares the directory of the first host of a new cluster, with the groups on all hosts from a
+//! backup.
 //!
-//! Only the first group needs its state machine now. Each other one gets a snapshot and a log, as if this host had always been its only
-//! member. The user opens it as usual.
+//! Only the first group needs its state machine now. Each other one gets a snapshot and a log, as
+//! if this host had always been its only member. The user opens it as usual.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use crate::settings::Settings;
 use crate::storage::group::write;
 use crate::storage::{HostDirectory, write_first_voters};
 
-/// Begins a new cluster with a backup. Opens the directory if an earlier call with this backup has not restored the placed groups yet.
+/// Begins a new cluster with a backup. Opens the directory if an earlier call with this backup has
+/// not restored the placed groups yet.
 pub(crate) fn prepare<M: Machine>(
     settings: &Settings,
     files: AnyFiles,
@@ -37,14 +39,16 @@ pub(crate) fn prepare<M: Machine>(
         let reason = "this directory has begun its cluster with another backup. Use that one, or give all hosts new directories";
         return Err(BackupError::Refused(reason.to_owned()));
     }
-    // The plan has a new cluster id, and only this host. It fails if this host or a listed one already belongs to a cluster.
+    // The plan has a new cluster id, and only this host. It fails if this host or a listed one
+    // already belongs to a cluster.
     let plan = start::plan_new_cluster(settings, &mut directory, network)?;
     let mut replica = start::first_replica(machine, plan.cluster, &[]);
     // A partial backup can lack the first group.
     if let Ok(content) = archive.content(FIRST_GROUP) {
         while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
     }
-    // `roles` records the stored formats that the old cluster has begun. The setting `compatible_with` can forbid them here.
+    // `roles` records the stored formats that the old cluster has begun. The setting
+    // `compatible_with` can forbid them here.
     if replica
         .roles()
         .is_some_and(|it| !settings.allowed_formats().has(it.formats))
@@ -52,7 +56,8 @@ pub(crate) fn prepare<M: Machine>(
         let reason = "the backup is from after the end of an upgrade. Remove `compatible_with`, or use an earlier backup";
         return Err(BackupError::Refused(reason.to_owned()));
     }
-    // The old members and the old list of groups must go. Only the groups on all hosts, which have no names, are listed again.
+    // The old members and the old list of groups must go. Only the groups on all hosts, which have
+    // no names, are listed again.
     replica.forget_cluster();
     for group in archive
         .summary
@@ -63,14 +68,15 @@ pub(crate) fn prepare<M: Machine>(
         write_group(archive, GroupId(group.id), &plan, &mut directory)?;
         replica.list_group(GroupId(group.id));
     }
-    // `begin_cluster` persists this note together with the first group. It stays until the placed groups are restored too.
+    // `begin_cluster` persists this note together with the first group. It stays until the placed
+    // groups are restored too.
     directory.metadata.restoring = Some(archive.summary.id);
     start::begin_cluster(&mut directory, &mut replica, plan)?;
     Ok((directory, replica.into_machine()))
 }
 
-/// Returns an entry without the members of the old cluster.
-/// A membership change becomes an empty entry, and the reset entry of a recovery names `me` as the only voter.
+/// Returns an entry without the members of the old cluster. A membership change becomes an empty
+/// entry, and the reset entry of a recovery names `me` as the only voter.
 fn without_members(entry: &Entry, me: HostId) -> Entry {
     let data = match &entry.payload {
         Payload::Change(_) => Bytes::new(),
@@ -87,7 +93,8 @@ fn without_members(entry: &Entry, me: HostId) -> Entry {
     }
 }
 
-/// Writes one group from the backup into the directory, as a snapshot and committed entries, with this host as its only voter.
+/// Writes one group from the backup into the directory, as a snapshot and committed entries, with
+/// this host as its only voter.
 fn write_group(
     archive: &Archive,
     id: GroupId,
@@ -106,14 +113,15 @@ fn write_group(
     // An interrupted attempt may have left data.
     batch.remove(id);
     write_first_voters(&mut batch, id, &me.0.to_le_bytes());
-    // A snapshot begins with the metadata of the host, which `state` reads. The data of the state machine stays in `content`.
+    // A snapshot begins with the metadata of the host, which `state` reads. The data of the state
+    // machine stays in `content`.
     let mut content = archive.state(frames);
     let mut state = ReplicatedState::default();
     if frames.state_bytes > 0 {
         state.read(&mut content).map_err(OpenError::State)?;
     }
-    // A group without an applied entry needs no snapshot. Otherwise, the metadata gets the new cluster and its only member, and loses
-    // the moves and splits of the old cluster (`directed`).
+    // A group without an applied entry needs no snapshot. Otherwise, the metadata gets the new
+    // cluster and its only member, and loses the moves and splits of the old cluster (`directed`).
     if state.last_applied != LogId::ZERO {
         state.owner = Some(Owner {
             cluster: plan.cluster.0,

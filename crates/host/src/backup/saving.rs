@@ -1,8 +1,11 @@
 //! The procedure that writes the backup of a cluster.
 //!
-//! The backup copies a snapshot of each group, and keeps adding later log entries. It ends with a consistent cut: all hosts briefly pause their writes, and report their commit indexes, up to which the entries are saved.
+//! The backup copies a snapshot of each group, and keeps adding later log entries. It ends with a
+//! consistent cut: all hosts briefly pause their writes, and report their commit indexes, up to
+//! which the entries are saved.
 //!
-//! A cut needs a moment without splits. If a split is in the way, the backup lets new ones wait, and waits for the running ones.
+//! A cut needs a moment without splits. If a split is in the way, the backup lets new ones wait,
+//! and waits for the running ones.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::Write;
@@ -118,20 +121,22 @@ pub(crate) async fn save(
 }
 
 impl Listing {
-    /// Returns whether a group takes part in a split that will end by itself, because the group that drives the split has a leader.
+    /// Returns whether a group takes part in a split that will end by itself, because the group
+    /// that drives the split has a leader.
     fn is_splitting(&self, id: GroupId, leaders: &LeadersByGroup) -> bool {
         let leading = self.splitting.get(&id);
         self.is_current && leading.is_some_and(|it| leaders.contains_key(it))
     }
 
-    /// Returns whether the list is current and each group has a leader, so that all can be saved once the running splits have ended.
+    /// Returns whether the list is current and each group has a leader, so that all can be saved
+    /// once the running splits have ended.
     fn is_available(&self, leaders: &LeadersByGroup) -> bool {
         let has_leader = |id| leaders.contains_key(self.splitting.get(id).unwrap_or(id));
         self.is_current && self.groups.keys().all(has_leader)
     }
 
-    /// Names the groups that cannot be saved now, because they are being restored, are splitting, or have no leader in `leaders`.
-    /// Also names the list itself if it may be incomplete.
+    /// Names the groups that cannot be saved now, because they are being restored, are splitting,
+    /// or have no leader in `leaders`. Also names the list itself if it may be incomplete.
     fn lacking(&self, leaders: &LeadersByGroup) -> Vec<String> {
         let lacking = self
             .groups
@@ -150,8 +155,9 @@ impl Listing {
 }
 
 impl<H: Lister, W: Write> BackupRun<'_, H, W> {
-    /// Copies the states, and then tries to bring all groups to one point in time. Retries while groups are unavailable or splitting.
-    /// After a timeout, leaves such groups out if `is_partial`, and fails otherwise.
+    /// Copies the states, and then tries to bring all groups to one point in time. Retries while
+    /// groups are unavailable or splitting. After a timeout, leaves such groups out if
+    /// `is_partial`, and fails otherwise.
     async fn run(&mut self, is_partial: bool) -> BackupResult<BackupSummary> {
         // Ticks in which only a split is in the way do not count as `waited`.
         let mut waited = 0;
@@ -169,7 +175,10 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
                 self.catch_up(&leaders).await?;
                 self.copy(&listing, &leaders).await?;
             }
-            let unreadable = listing.groups.iter().filter(|&(&id, _)| self.is_unreadable(id));
+            let unreadable = listing
+                .groups
+                .iter()
+                .filter(|&(&id, _)| self.is_unreadable(id));
             let unreadable = Vec::from_iter(unreadable.map(|(&id, it)| title(id, it.as_ref())));
             if !unreadable.is_empty() && !is_partial {
                 return Err(BackupError::Unavailable(unreadable));
@@ -180,9 +189,11 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
                     .keys()
                     .any(|&it| listing.is_splitting(it, &leaders));
             let skips = is_partial && waited >= BACKUP_START_TIMEOUT_TICKS && !awaits_split;
-            // A short split can have spoiled the last cut. A partial backup would leave its groups out.
+            // A short split can have spoiled the last cut. A partial backup would leave its groups
+            // out.
             if !self.delays_splits
-                && (awaits_split || listing.has_placement && (failed_cuts > 0 || is_partial && waited > 0))
+                && (awaits_split
+                    || listing.has_placement && (failed_cuts > 0 || is_partial && waited > 0))
             {
                 self.delay_splits(true).await;
             }
@@ -213,7 +224,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         }
     }
 
-    /// Asks the hosts to let new splits wait, or to continue with them. The cut notices a split of a host that does not follow.
+    /// Asks the hosts to let new splits wait, or to continue with them. The cut notices a split of
+    /// a host that does not follow.
     async fn delay_splits(&mut self, waits: bool) {
         self.delays_splits = waits;
         let addressed = |&to: &HostId| AddressedRequest {
@@ -245,8 +257,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             .ok()
     }
 
-    /// Asks `hosts` for their log positions, and replaces `positions` with the answers.
-    /// Ignores other hosts that fail, unless one runs an old release. Fails if this host does not answer.
+    /// Asks `hosts` for their log positions, and replaces `positions` with the answers. Ignores
+    /// other hosts that fail, unless one runs an old release. Fails if this host does not answer.
     async fn collect(&mut self, hosts: Vec<HostId>, pausing: PauseRequest) -> BackupResult<()> {
         let addressed = |&to: &HostId| AddressedRequest {
             to,
@@ -278,18 +290,20 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         Ok(())
     }
 
-    /// Asks all running members for their log positions, and returns the leader of each group.
-    /// Also renews the delay of splits, which would expire. The first call chooses the id of the backup.
+    /// Asks all running members for their log positions, and returns the leader of each group. Also
+    /// renews the delay of splits, which would expire. The first call chooses the id of the backup.
     async fn find_leaders(&mut self) -> BackupResult<LeadersByGroup> {
         let me = self.hosts.me();
-        // This host first supplies the other running members and a random number. Neither request pauses any writes.
+        // This host first supplies the other running members and a random number. Neither request
+        // pauses any writes.
         self.collect(vec![me], PauseRequest::OnlyMembers).await?;
         let own = &self.positions[&me];
         if self.id == 0 {
             self.id = own.nonce;
         }
         let running: BTreeSet<HostId> = own.members.keys().copied().chain([me]).collect();
-        self.collect(running.into_iter().collect(), PauseRequest::No).await?;
+        self.collect(running.into_iter().collect(), PauseRequest::No)
+            .await?;
         if self.delays_splits {
             self.delay_splits(true).await;
         }
@@ -320,8 +334,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         Ok(())
     }
 
-    /// Asks a host for the first items in `queue`, removes those that it answers, and returns them with their answers.
-    /// After a failure, empties the queue; a later attempt asks again.
+    /// Asks a host for the first items in `queue`, removes those that it answers, and returns them
+    /// with their answers. After a failure, empties the queue; a later attempt asks again.
     async fn request(
         &mut self,
         host: HostId,
@@ -343,7 +357,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         }
     }
 
-    /// Returns whether the backup gives up on a group, because `MAX_COPIES` attempts in a row have brought no state.
+    /// Returns whether the backup gives up on a group, because `MAX_COPIES` attempts in a row have
+    /// brought no state.
     fn is_unreadable(&self, group: GroupId) -> bool {
         self.failures.get(&group) >= Some(&MAX_COPIES) && !self.saved.contains_key(&group)
     }
@@ -360,7 +375,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         holders
     }
 
-    /// Copies the state of each group that has none in the stream. It comes from the leader. After a failure, the replicas take turns.
+    /// Copies the state of each group that has none in the stream. It comes from the leader. After
+    /// a failure, the replicas take turns.
     async fn copy(&mut self, listing: &Listing, leaders: &LeadersByGroup) -> BackupResult<()> {
         let holders = self.holders();
         let mut queues = SortedMap::<HostId, VecDeque<CopyRequest>>::new();
@@ -370,7 +386,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             // A split is about to drop a part of the state.
             .filter(|(id, _)| !listing.splitting.contains_key(id))
         {
-            // The attempt counts as a failure in advance. `copy_chunks` clears the count when the state is complete.
+            // The attempt counts as a failure in advance. `copy_chunks` clears the count when the
+            // state is complete.
             let failures = self.failures.entry(group).or_default();
             let host = holders
                 .get(&group)
@@ -425,7 +442,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         Ok(())
     }
 
-    /// Reports the progress. From time to time, fetches the new entries of the saved groups, before their hosts remove them.
+    /// Reports the progress. From time to time, fetches the new entries of the saved groups, before
+    /// their hosts remove them.
     async fn keep_up(&mut self) -> BackupResult<()> {
         let groups_done = self.saved.len().min(self.groups);
         let groups = self.groups;
@@ -441,7 +459,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         Ok(())
     }
 
-    /// Adds entries to the saved groups, up to the positions in `leaders`. Forgets a group whose entries no longer exist.
+    /// Adds entries to the saved groups, up to the positions in `leaders`. Forgets a group whose
+    /// entries no longer exist.
     async fn catch_up(&mut self, leaders: &LeadersByGroup) -> BackupResult<()> {
         let mut queues: SortedMap<HostId, VecDeque<CopyRequest>> = SortedMap::new();
         for (&group, leader) in leaders {
@@ -480,15 +499,16 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         Ok(())
     }
 
-    /// Tries to bring all groups to one point in time: pauses the writes, reads the commit indexes, and saves the entries up to them.
-    /// Returns the summary, or `None` if the caller must retry.
+    /// Tries to bring all groups to one point in time: pauses the writes, reads the commit indexes,
+    /// and saves the entries up to them. Returns the summary, or `None` if the caller must retry.
     /// With `skips`, leaves out groups that are leaderless, splitting or unreadable.
     async fn try_consistent_cut(&mut self, skips: bool) -> BackupResult<Option<BackupSummary>> {
         let leaders = self.find_leaders().await?;
         self.catch_up(&leaders).await?;
         let before = self.list().await?;
-        // A silent host would use up the time for which writes may wait.
-        // Each cut pauses under a new random session. `Begin` pauses the writes, and `End` reports the positions and resumes them.
+        // A silent host would use up the time for which writes may wait. Each cut pauses under a
+        // new random session. `Begin` pauses the writes, and `End` reports the positions and
+        // resumes them.
         let hosts = Vec::from_iter(self.positions.keys().copied());
         let session = SessionId(self.positions[&self.hosts.me()].nonce);
         self.collect(hosts, PauseRequest::Begin(session)).await?;
@@ -497,7 +517,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             PauseRequest::End(session),
         )
         .await?;
-        // `cut` has the groups whose leader has led throughout the pause. `leaders` also has those whose leader has not.
+        // `cut` has the groups whose leader has led throughout the pause. `leaders` also has those
+        // whose leader has not.
         let mut cut = confirmed_leaders(&self.positions, true);
         let leaders = confirmed_leaders(&self.positions, false);
         let running: BTreeSet<GroupId> = self
@@ -508,7 +529,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             .collect();
         let mut after = self.list().await?;
 
-        // A group that was created meanwhile has all its data in its log, unless it comes from a split.
+        // A group that was created meanwhile has all its data in its log, unless it comes from a
+        // split.
         after
             .groups
             .retain(|id, _| running.contains(id) || before.groups.contains_key(id));
@@ -519,10 +541,12 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         after.restoring.sort();
         after.restoring.dedup();
         after.is_current &= before.is_current;
-        let is_excluded = |id: &GroupId| after.splitting.contains_key(id) || self.is_unreadable(*id);
+        let is_excluded =
+            |id: &GroupId| after.splitting.contains_key(id) || self.is_unreadable(*id);
         cut.retain(|id, _| after.groups.contains_key(id) && !is_excluded(id));
         let missing = after.lacking(&cut);
-        // A group that is outside the cut, but has a leader and is not excluded, needs a retry. Even a partial backup does not skip it.
+        // A group that is outside the cut, but has a leader and is not excluded, needs a retry.
+        // Even a partial backup does not skip it.
         let needs_no_retry =
             |id: &GroupId| cut.contains_key(id) || !leaders.contains_key(id) || is_excluded(id);
         let is_enough = missing.is_empty() || skips && after.groups.keys().all(needs_no_retry);
@@ -545,7 +569,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             }
             self.hosts.pause(1).await;
         }
-        // The next attempt copies a group again if it has no data, or if its saved entries go beyond the cut.
+        // The next attempt copies a group again if it has no data, or if its saved entries go
+        // beyond the cut.
         self.saved.retain(|id, it| {
             it.size_bytes > 0 && cut.get(id).is_none_or(|cut| it.last <= cut.commit)
         });

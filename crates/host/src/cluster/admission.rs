@@ -1,4 +1,5 @@
-//! The requests of replicas to become members. Only the leader of each group on all hosts can decide them.
+//! The requests of replicas to become members. Only the leader of each group on all hosts can
+//! decide them.
 
 use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::log::GroupId;
@@ -7,8 +8,8 @@ use crate::small::SortedMap;
 use crate::storage::{Storage, read_first_voters};
 use crate::transport::{Frame, Transport};
 
-/// Handles the request of a host to join: passes it to the leader of each group on all hosts that may lack its replica. Does not admit a
-/// host whose release lacks a feature that the cluster uses.
+/// Handles the request of a host to join: passes it to the leader of each group on all hosts that
+/// may lack its replica. Does not admit a host whose release lacks a feature that the cluster uses.
 pub(crate) fn asked(
     host: HostId,
     member: &Member,
@@ -19,20 +20,22 @@ pub(crate) fn asked(
     let Some(node) = host.member_node() else {
         return;
     };
-    // This comes first, because the news of its removal ends the attempts of the replica to open groups.
+    // This comes first, because the news of its removal ends the attempts of the replica to open
+    // groups.
     if groups.wanted().members.known.contains_key(&host) && !groups.member_ids().contains(&host) {
         report_needed(host, groups, storage, transport);
     }
     let on_all_hosts = || groups.all().filter(|it| !it.is_placed());
     let wanted = groups.wanted();
     let lacks = |feature| !transport.all_have(&[host], feature);
-    // `roles` exists once the cluster has used learners or placement, and its `voters` after `keep_voters`.
+    // `roles` exists once the cluster has used learners or placement, and its `voters` after
+    // `keep_voters`.
     if wanted.roles.is_some() && lacks(Features::PLACEMENT)
         || wanted.roles().voters.is_some() && lacks(Features::HEALTH_CHECK)
         || !storage.metadata.formats.is_empty() && lacks(storage.metadata.formats)
     {
-        // An older release would ignore the learners and the placed groups, or could not follow the later entries. So it is
-        // not admitted, but it can have missed its removal.
+        // An older release would ignore the learners and the placed groups, or could not follow the
+        // later entries. So it is not admitted, but it can have missed its removal.
         for group in on_all_hosts().filter(|it| it.has_removed(host, &member.name)) {
             transport.send(host, Frame::Removed(group.id()));
         }
@@ -41,7 +44,8 @@ pub(crate) fn asked(
     // A voter only lacks a heartbeat. It asks for one in the group itself.
     let leader_of = |it: &RunningGroup| (it.id(), it.other_leader());
     let first = groups.get(FIRST_GROUP);
-    // Once the host takes part in the first group, only the groups with unsettled members can lack it. `None` is this host, or no leader.
+    // Once the host takes part in the first group, only the groups with unsettled members can lack
+    // it. `None` is this host, or no leader.
     let leaders: SortedMap<_, _> = match first.filter(|it| it.takes_part(node)) {
         Some(first) => groups
             .with_unsettled_members()
@@ -68,7 +72,8 @@ pub(crate) fn candidate(
     groups: &mut Groups,
     transport: &mut Transport,
 ) {
-    // Only the first group records names. Another group could never remove a replica whose name stays unknown.
+    // Only the first group records names. Another group could never remove a replica whose name
+    // stays unknown.
     let known = groups.wanted().members.known.get(&host).cloned();
     let member = known.or((id == FIRST_GROUP).then_some(member));
     let group = groups.touch(id).filter(|it| !it.is_placed());
@@ -80,8 +85,8 @@ pub(crate) fn candidate(
     }
 }
 
-/// Names the groups that have no leader and still contain a removed replica. That replica no longer receives the log of the first
-/// group, so it may not know that they exist.
+/// Names the groups that have no leader and still contain a removed replica. That replica no longer
+/// receives the log of the first group, so it may not know that they exist.
 fn report_needed(to: HostId, groups: &GroupsView, storage: &Storage, transport: &mut Transport) {
     for group in groups.all().filter(|it| !it.is_placed()) {
         if group.leader().is_none()

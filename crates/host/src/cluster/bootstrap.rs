@@ -1,6 +1,7 @@
 //! The time in which this host belongs to no cluster yet.
 //!
-//! `agreement` decides with the greetings of the other hosts. This module makes each decision durable before other hosts learn of it.
+//! `agreement` decides with the greetings of the other hosts. This module makes each decision
+//! durable before other hosts learn of it.
 
 pub(crate) mod agreement;
 
@@ -16,8 +17,8 @@ pub(crate) struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Begins the bootstrap, and greets the listed addresses. `cluster` becomes the id of a cluster that this host plans. With
-    /// `only_joins`, the host never forms one.
+    /// Begins the bootstrap, and greets the listed addresses. `cluster` becomes the id of a cluster
+    /// that this host plans. With `only_joins`, the host never forms one.
     pub(crate) fn new(cluster: ClusterId, only_joins: bool, transport: &mut Transport) -> Self {
         let mut agreement = Formation::new(transport.greeting.clone(), cluster);
         if only_joins {
@@ -30,7 +31,8 @@ impl Bootstrap {
         }
     }
 
-    /// Records the greeting from an address. If one host now appears at several addresses, these are resolved and asked again.
+    /// Records the greeting from an address. If one host now appears at several addresses, these
+    /// are resolved and asked again.
     pub(crate) fn greeted(&mut self, address: &str, greeting: Greeting, transport: &mut Transport) {
         let earlier = self.agreement.ambiguous().clone();
         self.agreement.greeted(address, greeting);
@@ -43,8 +45,8 @@ impl Bootstrap {
         self.agreement.tick();
     }
 
-    /// Announces the new identity in the greeting of this host. Called when it is durable, because other hosts must not learn of it
-    /// earlier.
+    /// Announces the new identity in the greeting of this host. Called when it is durable, because
+    /// other hosts must not learn of it earlier.
     pub(crate) fn stored(&mut self, storage: &Storage, transport: &mut Transport) {
         transport.greeting.identity = storage.metadata.identity.clone();
         self.is_storing = false;
@@ -56,7 +58,11 @@ impl Bootstrap {
         storage: &mut Storage,
         transport: &Transport,
     ) -> Result<bool, String> {
-        let callers = Vec::from_iter(transport.foreign_hosts().map(|(address, _)| address.as_str()));
+        let callers = Vec::from_iter(
+            transport
+                .foreign_hosts()
+                .map(|(address, _)| address.as_str()),
+        );
         self.agreement.is_expected = !callers.is_empty();
         if self.is_storing {
             return Ok(false);
@@ -77,7 +83,8 @@ impl Bootstrap {
             }
             Next::Store => {
                 storage.metadata.identity = self.agreement.identity().clone();
-                // When this write is durable, the engine calls `stored`. No decision is made until then.
+                // When this write is durable, the engine calls `stored`. No decision is made until
+                // then.
                 storage.store_metadata(Written::Identity);
                 self.is_storing = true;
             }
@@ -86,7 +93,8 @@ impl Bootstrap {
     }
 }
 
-/// Describes why the cluster does not form. Does not advise to start a host if the connection to it is the problem.
+/// Describes why the cluster does not form. Does not advise to start a host if the connection to it
+/// is the problem.
 fn explain(waiting: &Waiting, problem: Option<Problem>) -> String {
     match (waiting, problem) {
         (Waiting::Unreachable(addresses), Some(problem)) => {

@@ -64,7 +64,8 @@ impl Conversation for TimedDiscovery {
     }
 }
 
-/// Asks each address for its greeting at least once, and repeats this for `duration`. Returns the last answers.
+/// Asks each address for its greeting at least once, and repeats this for `duration`. Returns the
+/// last answers.
 pub(crate) fn discover(
     network: &mut dyn Network,
     addresses: impl Iterator<Item = String>,

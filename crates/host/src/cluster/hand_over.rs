@@ -16,7 +16,8 @@ pub(crate) struct HandOver {
 }
 
 impl HandOver {
-    /// Starts to transfer the leadership of all groups to other hosts. Without a caller, the host stops afterwards.
+    /// Starts to transfer the leadership of all groups to other hosts. Without a caller, the host
+    /// stops afterwards.
     pub(crate) fn begin(&mut self, caller: Option<Sender<()>>, groups: &mut Groups) {
         groups.leave();
         self.callers.push((caller, groups.now()));
@@ -24,7 +25,8 @@ impl HandOver {
 
     /// Answers the callers that need not wait any longer. Returns whether the host has to stop now.
     pub(crate) fn tick(&mut self, groups: &GroupsView) -> bool {
-        // A group has handed over when this host can stop without an election. A caller waits for that at most `HAND_OVER_TICKS`.
+        // A group has handed over when this host can stop without an election. A caller waits for
+        // that at most `HAND_OVER_TICKS`.
         let is_done = self.callers.is_empty() || groups.all().all(RunningGroup::has_handed_over);
         let mut stops = false;
         for (caller, since) in mem::take(&mut self.callers) {

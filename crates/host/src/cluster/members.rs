@@ -1,8 +1,10 @@
-//! The calls that change the members, and the other commands that the engine itself sends to the first group.
+//! The calls that change the members, and the other commands that the engine itself sends to the
+//! first group.
 //!
-//! A call first changes the list of wanted members. The leaders of all groups then follow this list on their own. The call ends
-//! when its own change is visible in every group, or when a later call has reversed it: see `completion`. Until then, `pending` says
-//! what it waits for. `naming` checks the name of this host.
+//! A call first changes the list of wanted members. The leaders of all groups then follow this list
+//! on their own. The call ends when its own change is visible in every group, or when a later call
+//! has reversed it: see `completion`. Until then, `pending` says what it waits for. `naming` checks
+//! the name of this host.
 
 mod completion;
 mod naming;
@@ -32,11 +34,13 @@ pub(crate) trait PlacedGroups {
     /// Returns whether a group on the member `name` would lack hosts among the `remaining` members.
     fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool;
 
-    /// Returns the number of groups that may need the member with this name, in any of its directories.
+    /// Returns the number of groups that may need the member with this name, in any of its
+    /// directories.
     fn replicas_of(&self, name: &str, members: &Members) -> usize;
 
-    /// Returns whether placed groups no longer delay a membership change: the catalog knows the added host, and the removed one has no
-    /// replicas. Also true without a usable catalog. Called after the groups on all hosts have completed the change.
+    /// Returns whether placed groups no longer delay a membership change: the catalog knows the
+    /// added host, and the removed one has no replicas. Also true without a usable catalog. Called
+    /// after the groups on all hosts have completed the change.
     fn is_ready_for(&self, change: &NamesChange, members: &Members) -> bool;
 }
 
@@ -60,7 +64,8 @@ pub(crate) enum OwnRequest {
 }
 
 impl OwnRequest {
-    /// Proposes this request as a command of the first group. Returns the number of the write, by which its result is recognized.
+    /// Proposes this request as a command of the first group. Returns the number of the write, by
+    /// which its result is recognized.
     fn send_to(&self, first: &mut RunningGroup) -> Option<WriteNumber> {
         match self {
             Self::Change(change, _) => first.propose(OwnCommand::Names(change)),
@@ -98,22 +103,30 @@ fn refusal(change: &NamesChange, wanted: &Wanted, placed: &dyn PlacedGroups) -> 
         Some(new) => (new != old && wanted.stays(new)).then_some(WriteError::AlreadyMember),
         None => {
             let remaining = wanted.staying().filter(|it| *it != old).collect();
-            placed.needs(old, &remaining).then_some(WriteError::TooFewHosts)
+            placed
+                .needs(old, &remaining)
+                .then_some(WriteError::TooFewHosts)
         }
     }
 }
 
 /// Returns the error for a change that the first group has refused.
 fn error_of_refused(change: NamesChange, wanted: &Wanted) -> WriteError {
-    // If the change succeeds on copies of the current lists, a later entry has brought the member back.
+    // If the change succeeds on copies of the current lists, a later entry has brought the member
+    // back.
     let mut roles = wanted.roles().clone();
     let mut members = roles.remaining(&wanted.members);
     let is_possible = roles.change_names(&mut members, change, 0);
     situation("a refused change has become possible", is_possible);
-    if is_possible { WriteError::Cancelled } else { WriteError::NoSuchMember }
+    if is_possible {
+        WriteError::Cancelled
+    } else {
+        WriteError::NoSuchMember
+    }
 }
 
-/// Returns the change that takes back a removal, if the earlier ones leave too few hosts. Calls at the same time all pass [`refusal`].
+/// Returns the change that takes back a removal, if the earlier ones leave too few hosts. Calls at
+/// the same time all pass [`refusal`].
 fn withdrawal(
     change: &NamesChange,
     wanted: &Wanted,
@@ -123,7 +136,8 @@ fn withdrawal(
         return None;
     };
     let roles = wanted.roles();
-    // `draining` has the log index of each removal that still waits for placed replicas to move. Later removals do not count here.
+    // `draining` has the log index of each removal that still waits for placed replicas to move.
+    // Later removals do not count here.
     let own = roles.draining.get(name)?;
     let remains = |it: &&String| roles.draining.get(*it).is_none_or(|it| it > own);
     let remaining = wanted.members.wanted.iter().filter(remains).collect();
@@ -143,8 +157,8 @@ impl MemberChanges {
         }
     }
 
-    /// Queues a command for the first group. Remembers a creation among many requests, so that `send` later makes the replicas drop their
-    /// results.
+    /// Queues a command for the first group. Remembers a creation among many requests, so that
+    /// `send` later makes the replicas drop their results.
     pub(crate) fn request(&mut self, request: OwnRequest) {
         if let (OwnRequest::Create(group), FEW_RESULTS..) = (&request, self.requests.len()) {
             self.one_of_many = Some(*group);
@@ -175,8 +189,8 @@ impl MemberChanges {
         are_known
     }
 
-    /// Begins a call that adds, removes or replaces a member. A change that seems impossible is checked again with a current list before
-    /// it is refused.
+    /// Begins a call that adds, removes or replaces a member. A change that seems impossible is
+    /// checked again with a current list before it is refused.
     pub(crate) fn change_names(
         &mut self,
         change: NamesChange,
@@ -187,14 +201,16 @@ impl MemberChanges {
         if change.add.as_ref().is_some_and(String::is_empty) {
             return reply(caller, Err(WriteError::NoSuchMember));
         }
-        // The list of this host can be outdated, for example while it applies its log after a start.
+        // The list of this host can be outdated, for example while it applies its log after a
+        // start.
         self.request(match refusal(&change, wanted, placed) {
             Some(_) => OwnRequest::Recheck(change, caller),
             None => OwnRequest::Change(change, Some(caller)),
         });
     }
 
-    /// Begins a call that makes a member a voter or a learner. Refuses it while some member may not know learners.
+    /// Begins a call that makes a member a voter or a learner. Refuses it while some member may not
+    /// know learners.
     pub(crate) fn change_role(
         &mut self,
         change: RoleChange,
@@ -213,7 +229,8 @@ impl MemberChanges {
         }
     }
 
-    /// Begins a call that sets the number of voters that the cluster maintains automatically. `None` turns this off.
+    /// Begins a call that sets the number of voters that the cluster maintains automatically.
+    /// `None` turns this off.
     pub(crate) fn keep_voters(
         &mut self,
         count: Option<usize>,
@@ -230,7 +247,8 @@ impl MemberChanges {
         }
     }
 
-    /// Begins a call that deletes a group on all hosts. Refuses it while some member may not know this command.
+    /// Begins a call that deletes a group on all hosts. Refuses it while some member may not know
+    /// this command.
     pub(crate) fn delete_group(
         &mut self,
         id: GroupId,
@@ -245,7 +263,8 @@ impl MemberChanges {
         }
     }
 
-    /// Passes the waiting requests to the first group. Ends them if this host no longer takes part in it.
+    /// Passes the waiting requests to the first group. Ends them if this host no longer takes part
+    /// in it.
     pub(crate) fn send(&mut self, groups: &mut Groups, life_cycle: &mut LifeCycle) {
         if self.requests.len() == 0 {
             match self.one_of_many.take() {
@@ -258,7 +277,8 @@ impl MemberChanges {
             let send = |it: &OwnRequest| it.send_to(groups.touch(FIRST_GROUP)?);
             return self.requests.send(MAX_OWN_REQUESTS, send);
         }
-        // Only a first group that has applied all it has knows that this host has not destroyed its replica of a group.
+        // Only a first group that has applied all it has knows that this host has not destroyed its
+        // replica of a group.
         let removed = first.filter(|it| !it.is_paused());
         if removed.is_some_and(|it| it.applied < it.committed() && !it.is_machine_stuck()) {
             return;
@@ -269,8 +289,13 @@ impl MemberChanges {
         self.one_of_many = None;
         for request in self.requests.give_up() {
             if let OwnRequest::Create(id) = request {
-                // A group may still need a removed host, to remove it too. Without its initial voters, its opening fails with `Stopped`.
-                let voters = if is_current { life_cycle.known_first_voters(id) } else { None };
+                // A group may still need a removed host, to remove it too. Without its initial
+                // voters, its opening fails with `Stopped`.
+                let voters = if is_current {
+                    life_cycle.known_first_voters(id)
+                } else {
+                    None
+                };
                 life_cycle.created(id, voters, groups);
             }
         }
@@ -290,10 +315,12 @@ impl MemberChanges {
             let Some(request) = self.requests.finish(number) else {
                 continue;
             };
-            // The first group answers `false` to a command that it has applied without effect, because the change was impossible.
+            // The first group answers `false` to a command that it has applied without effect,
+            // because the change was impossible.
             let is_refused = result.as_ref().and_then(bool::from_bytes) == Some(false);
             match request {
-                // An earlier call may have requested the same change, which is possibly still in progress.
+                // An earlier call may have requested the same change, which is possibly still in
+                // progress.
                 OwnRequest::Change(change, Some(caller))
                     if is_refused && !roles.remaining(&wanted.members).includes(&change) =>
                 {
@@ -305,7 +332,8 @@ impl MemberChanges {
                         self.request(OwnRequest::Withdraw(back, caller));
                         continue;
                     }
-                    // A member that replaces itself never leaves, so the call must not wait for that.
+                    // A member that replaces itself never leaves, so the call must not wait for
+                    // that.
                     if change.remove == change.add {
                         change.remove = None;
                     }
@@ -364,7 +392,8 @@ impl MemberChanges {
         results
     }
 
-    /// Asserts that no request is taken for unfinished after its end, and that the wanted members include a voter.
+    /// Asserts that no request is taken for unfinished after its end, and that the wanted members
+    /// include a voter.
     pub(crate) fn check_invariants(&self, wanted: &Wanted) {
         let are_sent = self.unfinished.len() <= self.requests.len();
         assert!(are_sent, "a request is never repeated");

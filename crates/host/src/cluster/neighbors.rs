@@ -1,4 +1,5 @@
-//! What this host knows about the other hosts, and what it sends them regularly: keepalives and greetings.
+//! What this host knows about the other hosts, and what it sends them regularly: keepalives and
+//! greetings.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -30,7 +31,8 @@ pub(crate) struct Neighbors {
     without_keepalive: SortedMap<HostId, Tick>,
     /// The other members that were lost at the last tick.
     lost: BTreeSet<HostId>,
-    /// The listed addresses at which a host of another cluster has answered, with that cluster and the tick.
+    /// The listed addresses at which a host of another cluster has answered, with that cluster and
+    /// the tick.
     foreign_hosts: SortedMap<String, (u64, Tick)>,
 }
 
@@ -64,8 +66,8 @@ impl Neighbors {
         (was_unable || has_caught_up) && !keepalive.is_disk_full && !keepalive.is_ineligible
     }
 
-    /// Records the epoch of a peer, a number that changes when it restarts or loses frames for this host. Returns whether the epoch is
-    /// new.
+    /// Records the epoch of a peer, a number that changes when it restarts or loses frames for this
+    /// host. Returns whether the epoch is new.
     pub(crate) fn note_epoch(&mut self, host: HostId, epoch: u64) -> bool {
         self.epochs.insert(host, epoch) != Some(epoch)
     }
@@ -78,7 +80,8 @@ impl Neighbors {
         self.lost.symmetric_difference(&earlier).copied().collect()
     }
 
-    /// Notices a host of another cluster at a listed address, for example after a backup was restored on several hosts.
+    /// Notices a host of another cluster at a listed address, for example after a backup was
+    /// restored on several hosts.
     pub(crate) fn greeted(
         &mut self,
         address: String,
@@ -89,15 +92,17 @@ impl Neighbors {
         let cluster = identity.plan.map(|plan| plan.cluster);
         let other = cluster.filter(|&cluster| transport.cluster.is_some_and(|own| own != cluster));
         match other {
-            Some(cluster) if identity.has_started && transport.greeting.listed.contains(&address) => {
+            Some(cluster)
+                if identity.has_started && transport.greeting.listed.contains(&address) =>
+            {
                 self.foreign_hosts.insert(address, (cluster.0, now))
             }
             Some(_) | None => self.foreign_hosts.remove(&address),
         };
     }
 
-    /// Sends the greetings and the keepalives that are due, and persists what this host knows about the starts of its peers. `is_new`
-    /// means that this host belongs to no cluster yet.
+    /// Sends the greetings and the keepalives that are due, and persists what this host knows about
+    /// the starts of its peers. `is_new` means that this host belongs to no cluster yet.
     pub(crate) fn tick(
         &mut self,
         (is_new, has_placement): (bool, bool),
@@ -128,7 +133,9 @@ impl Neighbors {
                 self.greet_unknown_addresses(groups, transport);
             }
         }
-        // The number of a peer's last log write later reveals if it runs with an old copy of its directory. Storing that number is a write too. So it takes a difference of two, or the hosts would never stop storing the numbers of each other.
+        // The number of a peer's last log write later reveals if it runs with an old copy of its
+        // directory. Storing that number is a write too. So it takes a difference of two, or the
+        // hosts would never stop storing the numbers of each other.
         let starts = &mut transport.starts;
         let mut is_due =
             || starts.is_to_store() || now % STARTS_TICKS == 0 && starts.is_behind_by(2);
@@ -138,7 +145,8 @@ impl Neighbors {
         }
     }
 
-    /// Sends each other member the health of this host, its epoch and its clock, and the speed of its disk if that is to be announced.
+    /// Sends each other member the health of this host, its epoch and its clock, and the speed of
+    /// its disk if that is to be announced.
     pub(crate) fn send_keepalives(
         &self,
         groups: &Groups,
@@ -162,8 +170,9 @@ impl Neighbors {
         }
     }
 
-    /// Marks a member as ineligible to lead if its frames arrive for a long time without a keepalive. A host that has made no progress
-    /// since this one has joined behaves so: it answers its groups, but reports nothing about its own health.
+    /// Marks a member as ineligible to lead if its frames arrive for a long time without a
+    /// keepalive. A host that has made no progress since this one has joined behaves so: it answers
+    /// its groups, but reports nothing about its own health.
     fn expect_keepalives(&mut self, groups: &GroupsView) {
         let earlier = mem::take(&mut self.without_keepalive);
         let now = groups.now();
@@ -178,7 +187,8 @@ impl Neighbors {
         }
     }
 
-    /// Greets the configured addresses that belong to no member, to find out whether a host of another cluster runs there.
+    /// Greets the configured addresses that belong to no member, to find out whether a host of
+    /// another cluster runs there.
     fn greet_unknown_addresses(&mut self, groups: &GroupsView, transport: &mut Transport) {
         self.foreign_hosts
             .retain(|_, (_, since)| groups.now() - *since <= UNKNOWN_ADDRESS_TICKS);
@@ -210,15 +220,19 @@ impl Neighbors {
         }
     }
 
-    /// Returns the problems with other hosts: hosts of another cluster, the isolation of this host from a quorum, and unreachable
-    /// members.
+    /// Returns the problems with other hosts: hosts of another cluster, the isolation of this host
+    /// from a quorum, and unreachable members.
     pub(crate) fn problems(
         &self,
         groups: &GroupsView,
         transport: &Transport,
     ) -> impl Iterator<Item = Problem> {
-        // A host of another cluster has either answered at a listed address, or has called this host.
-        let listed = self.foreign_hosts.iter().map(|(address, &(cluster, _))| (address.clone(), cluster));
+        // A host of another cluster has either answered at a listed address, or has called this
+        // host.
+        let listed = self
+            .foreign_hosts
+            .iter()
+            .map(|(address, &(cluster, _))| (address.clone(), cluster));
         let mut foreign_hosts = SortedMap::from_iter(listed);
         if transport.cluster.is_some() {
             for (address, cluster) in transport.foreign_hosts() {
@@ -235,7 +249,11 @@ impl Neighbors {
         let silent = members.filter(|&id| !self.is_reachable(id));
         // A host is also alive if it is heard only through another one.
         let is_heard = |id| self.is_reachable(id) || self.hosts.is_alive(id);
-        let lacks_quorum = first.is_some_and(|first| !first.members().has_quorum(|id| is_heard(HostId::of_member(id))));
+        let lacks_quorum = first.is_some_and(|first| {
+            !first
+                .members()
+                .has_quorum(|id| is_heard(HostId::of_member(id)))
+        });
         let is_isolated = lacks_quorum && groups.wanted().roles().has_placement;
         let others = foreign_hosts.chain(is_isolated.then_some(Problem::Isolated));
         others.chain(silent.filter_map(move |id| {

@@ -26,7 +26,8 @@ pub(crate) struct Reporter {
     peers: Vec<Label>,
 }
 
-/// Formats a problem for the log. Replaces control characters, so that a name cannot begin a new line or control a terminal.
+/// Formats a problem for the log. Replaces control characters, so that a name cannot begin a new
+/// line or control a terminal.
 fn one_line(problem: &Problem) -> String {
     let mut problem = problem.clone();
     if let Problem::NeedsUpgrade { reason, .. } = &mut problem {
@@ -36,7 +37,8 @@ fn one_line(problem: &Problem) -> String {
     problem.to_string().replace(char::is_control, " ")
 }
 
-/// Returns whether two problems have the same cause. Their texts can differ, for example because they contain the time.
+/// Returns whether two problems have the same cause. Their texts can differ, for example because
+/// they contain the time.
 fn is_same(first: &Problem, second: &Problem) -> bool {
     let place = |problem: &Problem| problem.to_string().split(": ").next().map(str::to_owned);
     let is_log_full = matches!(first, Problem::LogFull { .. });
@@ -92,7 +94,8 @@ impl Reporter {
         Some(Problem::NotJoined { reason })
     }
 
-    /// Updates the shared part of all statuses: the members, the contact with each host, and whether the own disk hangs.
+    /// Updates the shared part of all statuses: the members, the contact with each host, and
+    /// whether the own disk hangs.
     pub(crate) fn publish_hosts(
         &self,
         neighbors: &Neighbors,
@@ -116,8 +119,13 @@ impl Reporter {
                 problem,
                 Problem::DiskFull | Problem::NeedsUpgrade { .. } | Problem::Diverged { .. }
             );
-            // The event log limits the rate of lines with the same remedy, and counts the excess for this summary line.
-            let level = if is_severe { LogLine::error } else { LogLine::warn };
+            // The event log limits the rate of lines with the same remedy, and counts the excess
+            // for this summary line.
+            let level = if is_severe {
+                LogLine::error
+            } else {
+                LogLine::warn
+            };
             let summary = level("further problems have the same remedy");
             if !event_log.admits(summary.because(problem.remedy())) {
                 tracing::debug!("{}", one_line(problem));
@@ -126,7 +134,7 @@ impl Reporter {
             } else {
                 tracing::warn!("{}. {}", one_line(problem), problem.remedy());
             }
-            }
+        }
         for problem in old.iter().filter(|it| lacks(new, it)) {
             let summary = LogLine::info("further problems with this remedy have ended");
             if event_log.admits(summary.because(problem.remedy())) {
@@ -148,7 +156,8 @@ impl Reporter {
         }
     }
 
-    /// Remembers the labels of the current peers. Sets the gauges of former members to NaN, because a gauge cannot be removed.
+    /// Remembers the labels of the current peers. Sets the gauges of former members to NaN, because
+    /// a gauge cannot be removed.
     pub(crate) fn keep_peers(&mut self, peers: Vec<Label>) {
         let old = mem::replace(&mut self.peers, peers);
         for peer in old.into_iter().filter(|it| !self.peers.contains(it)) {

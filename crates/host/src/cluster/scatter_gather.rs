@@ -1,6 +1,9 @@
-//! How a host asks several hosts at once: for a check, for a report, for a recovery or for a backup.
+//! How a host asks several hosts at once: for a check, for a report, for a recovery or for a
+//! backup.
 //!
-//! A scatter-gather gives each request an id, retries it, collects the parts of the responses, and ends at a timeout. It knows no format. Its owner sends each request in a frame or on a link, and passes the responses in.
+//! A scatter-gather gives each request an id, retries it, collects the parts of the responses, and
+//! ends at a timeout. It knows no format. Its owner sends each request in a frame or on a link, and
+//! passes the responses in.
 
 use std::collections::VecDeque;
 
@@ -121,7 +124,8 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
         }
     }
 
-    /// Keeps a scatter-gather running, unless all responses are complete or it has timed out. An ended one also returns its partial responses.
+    /// Keeps a scatter-gather running, unless all responses are complete or it has timed out. An
+    /// ended one also returns its partial responses.
     fn keep_or_end(&mut self, number: CallNumber, mut call: Gathering<Q, P, C>) {
         if call.ticks <= SCATTER_GATHER_TICKS && call.responses.iter().any(|it| !it.is_complete) {
             self.running.insert(number, call);
@@ -140,7 +144,8 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
         self.ended.push_back((call.caller, call.responses));
     }
 
-    /// Adds a part of an answer. `is_all` returns whether this number of parts completes the answer.
+    /// Adds a part of an answer. `is_all` returns whether this number of parts completes the
+    /// answer.
     pub(crate) fn receive(&mut self, rpc_id: RpcId, part: P, is_all: impl FnOnce(usize) -> bool) {
         let Some(mut attempt) = self.attempts.remove(&rpc_id) else {
             return;
@@ -156,8 +161,9 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
         }
     }
 
-    /// Retries the open requests, and ends the scatter-gathers that have waited too long. Only requests in frames need this. A link reports
-    /// its own failure, and stays open while the other host works.
+    /// Retries the open requests, and ends the scatter-gathers that have waited too long. Only
+    /// requests in frames need this. A link reports its own failure, and stays open while the other
+    /// host works.
     pub(crate) fn tick(&mut self) {
         for (number, mut call) in std::mem::take(&mut self.running) {
             call.ticks += 1;
@@ -169,8 +175,9 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
         }
     }
 
-    /// Shortens the timeout of the scatter-gather of `rpc_id` to at most half an election timeout from now, because its other answers matter
-    /// less. Returns `None` and does nothing if the request is no longer open, or if `applies` rejects it.
+    /// Shortens the timeout of the scatter-gather of `rpc_id` to at most half an election timeout
+    /// from now, because its other answers matter less. Returns `None` and does nothing if the
+    /// request is no longer open, or if `applies` rejects it.
     pub(crate) fn shorten_timeout(
         &mut self,
         rpc_id: RpcId,
@@ -190,7 +197,8 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
         self.unsent.pop_front()
     }
 
-    /// Returns the caller of a scatter-gather that has ended, and the responses in the order of its requests.
+    /// Returns the caller of a scatter-gather that has ended, and the responses in the order of its
+    /// requests.
     pub(crate) fn next_result(&mut self) -> Option<(C, Vec<Response<P>>)> {
         self.ended.pop_front()
     }

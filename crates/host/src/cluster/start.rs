@@ -1,4 +1,5 @@
-//! The ways in which a host begins: with its directory, with a backup, or with a state that another program has replicated.
+//! The ways in which a host begins: with its directory, with a backup, or with a state that another
+//! program has replicated.
 //!
 //! Each of them prepares the directory, before the engine runs.
 
@@ -19,7 +20,8 @@ use crate::storage::{HostDirectory, RestoreStage, entries_from};
 /// Opens the directory. A host without a list of other hosts forms a cluster with only itself.
 pub(crate) fn open(settings: &Settings, files: AnyFiles) -> Result<HostDirectory, OpenError> {
     let mut directory = HostDirectory::open(files, settings)?;
-    // An unfinished restore must be repeated, unless it is `Shared`: further hosts or groups exist then, and can need this host.
+    // An unfinished restore must be repeated, unless it is `Shared`: further hosts or groups exist
+    // then, and can need this host.
     if directory.metadata.restoring.is_some()
         && directory.metadata.restore_stage < RestoreStage::Shared
     {
@@ -63,7 +65,9 @@ pub(crate) fn plan_new_cluster(
         return Err(OpenError::NotEmpty(settings.directory.clone()));
     }
     let greetings = discover(network, settings.others().cloned(), Duration::ZERO)?;
-    let started = greetings.into_iter().find(|(_, greeting)| greeting.identity.has_started);
+    let started = greetings
+        .into_iter()
+        .find(|(_, greeting)| greeting.identity.has_started);
     planted!(SecondCluster => let started = None);
     if let Some((address, _)) = started {
         return Err(OpenError::OtherCluster(address));
@@ -78,7 +82,8 @@ pub(crate) fn begin_cluster<M: Machine>(
     plan: Plan,
 ) -> Result<(), OpenError> {
     replica.continue_in(&plan);
-    // The log begins with the new snapshot only when `join` stores this batch, together with the identity.
+    // The log begins with the new snapshot only when `join` stores this batch, together with the
+    // identity.
     let batch = replace_log(
         replica,
         &directory.log.group(FIRST_GROUP),
@@ -103,7 +108,8 @@ pub(crate) fn found<M: Machine>(
     let mut replica = first_replica(machine, plan.cluster, &[]);
     replica.continue_in(&plan);
     let log = directory.log.group(FIRST_GROUP);
-    // The batch makes the empty log begin directly after the state that the machine already contains.
+    // The batch makes the empty log begin directly after the state that the machine already
+    // contains.
     let batch = begin_with_state(&mut replica, &log, &directory.snapshots);
     directory.metadata.identity.replica = me;
     join(&mut directory, plan, batch.map_err(OpenError::State)?)?;
@@ -133,7 +139,8 @@ pub fn find_cluster(
     Ok(plans.find(is_known).map(|plan| plan.cluster.0))
 }
 
-/// Wraps a state machine as the replica of the first group of `cluster`. It also accepts the data of the `former_clusters`.
+/// Wraps a state machine as the replica of the first group of `cluster`. It also accepts the data
+/// of the `former_clusters`.
 pub(crate) fn first_replica<M: Machine>(
     machine: M,
     cluster: ClusterId,

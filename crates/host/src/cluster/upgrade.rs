@@ -1,7 +1,8 @@
 //! The end of an upgrade.
 //!
-//! Invariant: no host stores one of the [new formats](Features::FORMATS) before the first group has committed their record. Its leader
-//! proposes the record only while each member runs, and has allowed them in its `Hello`.
+//! Invariant: no host stores one of the [new formats](Features::FORMATS) before the first group has
+//! committed their record. Its leader proposes the record only while each member runs, and has
+//! allowed them in its `Hello`.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,7 +16,8 @@ use crate::status::published::Published;
 use crate::storage::{Storage, Written};
 use crate::transport::Transport;
 
-/// Returns the formats that a member allows now. A silent member may be in a downgrade, so it allows none.
+/// Returns the formats that a member allows now. A silent member may be in a downgrade, so it
+/// allows none.
 fn allowed_by(
     host: HostId,
     hosts: &Liveness,
@@ -29,8 +31,8 @@ fn allowed_by(
     }
 }
 
-/// Returns the members that delay the end of the upgrade, because they are silent or do not allow the new formats. Empty after the
-/// upgrade.
+/// Returns the members that delay the end of the upgrade, because they are silent or do not allow
+/// the new formats. Empty after the upgrade.
 pub(crate) fn awaited(
     groups: &GroupsView,
     hosts: &Liveness,
@@ -52,8 +54,9 @@ pub(crate) struct UpgradeRecord {
 }
 
 impl UpgradeRecord {
-    /// Appends the entry that enables the formats which all members allow, if this host leads the first group. These can be the formats
-    /// of an earlier release. It appends the same entry once in a term, and again if an unsafe recovery has lost it.
+    /// Appends the entry that enables the formats which all members allow, if this host leads the
+    /// first group. These can be the formats of an earlier release. It appends the same entry once
+    /// in a term, and again if an unsafe recovery has lost it.
     pub(crate) fn propose(
         &mut self,
         groups: &mut Groups,
@@ -110,7 +113,8 @@ pub(crate) fn follow(
         .store(formats.has(Features::BOUNDS), Relaxed);
 }
 
-/// Returns a problem if `compatible_with` names a release to which this host can no longer roll back, because newer formats are in use.
+/// Returns a problem if `compatible_with` names a release to which this host can no longer roll
+/// back, because newer formats are in use.
 pub(crate) fn problem(settings: &Settings, storage: &Storage) -> Option<Problem> {
     let release = settings.compatible_with.clone()?;
     (!settings.allowed_formats().has(storage.metadata.formats))

@@ -6,14 +6,17 @@ use thiserror::Error;
 
 use super::OpenError;
 
-/// Why the [backup of a cluster](crate::Replicated::cluster_backup) cannot be written, checked or restored.
+/// Why the [backup of a cluster](crate::Replicated::cluster_backup) cannot be written, checked or
+/// restored.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// These groups have no leader with a majority, are closed, or do not finish a split. Or none of their replicas can copy its state.
+    /// These groups have no leader with a majority, are closed, or do not finish a split. Or none
+    /// of their replicas can copy its state.
     #[error("these groups are unavailable: {}. Check their status, or allow a partial backup", first_few(.0))]
     Unavailable(Vec<String>),
-    /// The hosts have not answered within the time for which writes may wait, or have compacted their logs too fast.
+    /// The hosts have not answered within the time for which writes may wait, or have compacted
+    /// their logs too fast.
     #[error(
         "the backup has found no common moment of all groups. Try again with less load, or raise `max_log_bytes`"
     )]
@@ -42,10 +45,12 @@ pub enum BackupError {
     /// The [timeout](crate::Replicated::with_timeout) of the handle has passed.
     #[error("the time limit has passed. Try again with a longer one")]
     TimedOut,
-    /// A [restore](crate::Admin::restore) has not completed the groups with these names, so a backup would lack them.
+    /// A [restore](crate::Admin::restore) has not completed the groups with these names, so a
+    /// backup would lack them.
     #[error("a restore is unfinished, so the backup would lack these groups: {}. Complete the restore, or give it up", first_few(.0))]
     Restoring(Vec<String>),
-    /// The file has a backup that the new one must not replace without [confirmation](crate::ClusterBackup::overwrite), for this reason.
+    /// The file has a backup that the new one must not replace without
+    /// [confirmation](crate::ClusterBackup::overwrite), for this reason.
     #[error("{0}. Name another file, or confirm that it is overwritten")]
     Protected(String),
     /// A [restore](crate::Admin::restore) has not begun, for this reason.

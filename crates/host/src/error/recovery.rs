@@ -4,7 +4,8 @@ use thiserror::Error;
 
 /// Why a [recovery](crate::Replicated::plan_recovery) has failed.
 ///
-/// Planning never changes anything. A failure while a plan is applied destroys no data, and any remaining host can repeat the recovery.
+/// Planning never changes anything. A failure while a plan is applied destroys no data, and any
+/// remaining host can repeat the recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RecoveryError {

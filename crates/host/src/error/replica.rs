@@ -9,7 +9,8 @@ use thiserror::Error;
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ReplicaError {
-    /// The log contains a command that this release does not know, because a later release has written it.
+    /// The log contains a command that this release does not know, because a later release has
+    /// written it.
     #[error("entry {0:?} requires a later release. Install the release that the other hosts use")]
     UnknownCommand(LogId),
     /// Entries are missing between these two entries.
@@ -28,20 +29,23 @@ pub enum ReplicaError {
     /// The log cannot be read.
     #[error(transparent)]
     Log(#[from] StorageError),
-    /// The disk fails or is full, so the state machine cannot apply commands or restore a snapshot now.
+    /// The disk fails or is full, so the state machine cannot apply commands or restore a snapshot
+    /// now.
     #[error("the state machine cannot store its state: {0}")]
     Disk(#[source] io::Error),
-    /// The data of the state machine does not match the log. It belongs to another host directory, or the state machine has lost
-    /// data.
+    /// The data of the state machine does not match the log. It belongs to another host directory,
+    /// or the state machine has lost data.
     #[error(
         "the state machine ends with entry {0:?}, which does not match the log. Start with an empty directory and an empty \
          state machine, and keep the old ones"
     )]
     OtherDirectory(LogId),
-    /// The state machine has returned a wrong number of results. The values are the number of commands and the number of results.
+    /// The state machine has returned a wrong number of results. The values are the number of
+    /// commands and the number of results.
     #[error("the state machine has returned {1} results for {0} commands. Correct its `apply`")]
     Results(usize, usize),
-    /// The data of the state machine, or a snapshot, belongs to another cluster or to another group.
+    /// The data of the state machine, or a snapshot, belongs to another cluster or to another
+    /// group.
     #[error(
         "the data belongs to group {group} of cluster {cluster}. Use the data of this host, or start with an empty directory and \
          an empty state machine, and keep the old ones"
@@ -86,7 +90,8 @@ pub enum ReplicaError {
 struct LostState(io::Error);
 
 impl ReplicaError {
-    /// Wraps an I/O error with a marker that `is_lost_state` recognizes. Its kind and its text stay the same.
+    /// Wraps an I/O error with a marker that `is_lost_state` recognizes. Its kind and its text stay
+    /// the same.
     pub(crate) fn of_lost_state(error: io::Error) -> Self {
         Self::Io(io::Error::new(error.kind(), LostState(error)))
     }

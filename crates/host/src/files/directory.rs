@@ -1,7 +1,7 @@
 //! A real directory in the file system.
 //!
-//! The directory is accessed through its descriptor. So it stays the same if the process changes its working directory, or if the
-//! directory is renamed.
+//! The directory is accessed through its descriptor. So it stays the same if the process changes
+//! its working directory, or if the directory is renamed.
 
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::Path;
@@ -13,18 +13,21 @@ use rustix::io::Errno;
 
 use crate::files::{File, Files};
 
-/// Linux can cache a large write in pages of the same size. Each later small write into such a page, and its fsync, then takes time for
-/// the whole page. So no write has more than this number of bytes.
+/// Linux can cache a large write in pages of the same size. Each later small write into such a
+/// page, and its fsync, then takes time for the whole page. So no write has more than this number
+/// of bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 const PAGE_BYTES: usize = 4096;
 
-/// Returns whether this error means that the file system does not have the operation. POSIX specifies `EINVAL` for this.
+/// Returns whether this error means that the file system does not have the operation. POSIX
+/// specifies `EINVAL` for this.
 fn is_unsupported(error: &io::Error) -> bool {
     let unsupported = [Errno::INVAL, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS];
     Errno::from_io_error(error).is_some_and(|error| unsupported.contains(&error))
 }
 
-/// Makes the names in a directory durable. Succeeds without effect on a file system that cannot sync directories.
+/// Makes the names in a directory durable. Succeeds without effect on a file system that cannot
+/// sync directories.
 fn sync_directory(directory: &fs::File) -> io::Result<()> {
     match directory.sync_all() {
         Err(error) if is_unsupported(&error) => Ok(()),
@@ -36,8 +39,8 @@ fn sync_directory(directory: &fs::File) -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// If the disk fails. Does nothing and returns no error if this process may not read the parent directory, or if its file
-/// system cannot sync directories.
+/// If the disk fails. Does nothing and returns no error if this process may not read the parent
+/// directory, or if its file system cannot sync directories.
 pub fn sync_name(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
     match fs::File::open(parent.unwrap_or(Path::new("."))).and_then(|it| sync_directory(&it)) {
@@ -50,12 +53,13 @@ pub fn sync_name(path: &Path) -> io::Result<()> {
 #[derive(Clone, Debug)]
 pub struct Directory(Arc<fs::File>);
 
-/// Keeps other hosts out of a directory until it is dropped, or until the process ends for any reason.
+/// Keeps other hosts out of a directory until it is dropped, or until the process ends for any
+/// reason.
 pub(crate) struct Lock([fs::File; 2]);
 
 impl Directory {
-    /// Opens the directory at `path`. Creates the directory and its parents if they do not exist. They are durable when this
-    /// function returns.
+    /// Opens the directory at `path`. Creates the directory and its parents if they do not exist.
+    /// They are durable when this function returns.
     ///
     /// # Errors
     ///
@@ -80,8 +84,9 @@ impl Directory {
 
     /// Locks the directory. Returns `None` if another host has locked it.
     ///
-    /// Locks the directory itself, because a file can be deleted. Also locks the file `lock`, because older releases look only
-    /// there, and some network file systems cannot lock directories.
+    /// Locks the directory itself, because a file can be deleted. Also locks the file `lock`,
+    /// because older releases look only there, and some network file systems cannot lock
+    /// directories.
     pub(crate) fn lock(&self) -> io::Result<Option<Lock>> {
         let directory = self.open_with(".", OFlags::RDONLY)?;
         let file = self.open_with("lock", OFlags::WRONLY | OFlags::CREATE)?;
@@ -174,8 +179,8 @@ impl File for fs::File {
         self.read_exact_at(buffer, offset)
     }
 
-    /// Writes in chunks of at most `CHUNK_BYTES`. A small frame with zero padding is written page by page, so that the system caches
-    /// the padding in small pages.
+    /// Writes in chunks of at most `CHUNK_BYTES`. A small frame with zero padding is written page
+    /// by page, so that the system caches the padding in small pages.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         // Zeros after a small frame are the space for further small ones.
         let is_zero = |bytes: &[u8]| bytes.iter().all(|&it| it == 0);

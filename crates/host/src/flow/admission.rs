@@ -1,11 +1,15 @@
 //! When the writes of the callers on this host are sent.
 //!
-//! Two windows limit the writes without a result. That of a flow is for one group, whose state machine can be slow. That of a pool is for all groups with the same leading host, which share its links, its disk and its threads. The pool has a higher target, so it
-//! only closes if many flows are already at their minimum. Its flows then take turns.
+//! Two windows limit the writes without a result. That of a flow is for one group, whose state
+//! machine can be slow. That of a pool is for all groups with the same leading host, which share
+//! its links, its disk and its threads. The pool has a higher target, so it only closes if many
+//! flows are already at their minimum. Its flows then take turns.
 //!
-//! **Invariant:** the writes of a group are sent in the order of their arrival. A write that is shed was never sent.
+//! **Invariant:** the writes of a group are sent in the order of their arrival. A write that is
+//! shed was never sent.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use super::window::{LatencySample, Window};
@@ -13,25 +17,35 @@ use crate::error::WriteError;
 use crate::membership::HostId;
 use crate::small::grow_queue;
 
-/// While a pool has fewer flows with writes in flight, each further flow can send a write. Writes can be larger than the window.
+/// While a pool has fewer flows with writes in flight, each further flow can send a write. Writes
+/// can be larger than the window.
 const FEW_FLOWS: usize = 4;
 /// An idle flow or pool keeps its window for this number of election timeouts.
 const IDLE_TIMEOUTS: u32 = 10;
 
+/// What a write does if its group is overloaded.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum OnOverload {
+    #[default]
+    Wait,
+    /// Fail with `Busy`.
+    Reject,
+}
+
 /// How long the caller of a write waits for its result.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Deadline {
-    /// The timeout in milliseconds, or 0 if the host knows none.
-    pub(crate) timeout_millis: u32,
+    /// `None` if the host knows no timeout.
+    pub(crate) timeout_millis: Option<NonZeroU32>,
     /// The part of it that has passed before the engine got the write.
     pub(crate) waited_millis: u32,
-    /// Whether the caller prefers an error to a long queue.
-    pub(crate) rejects_on_overload: bool,
+    pub(crate) on_overload: OnOverload,
 }
 
 impl Deadline {
     fn timeout(self) -> Option<Duration> {
-        (self.timeout_millis > 0).then(|| Duration::from_millis(self.timeout_millis.into()))
+        self.timeout_millis
+            .map(|millis| Duration::from_millis(millis.get().into()))
     }
 }
 
@@ -86,14 +100,16 @@ impl InFlightLimit {
         self.in_flight < self.window.bytes
     }
 
-    /// Adapts the window to the latency of a finished batch. The latency estimate rises at once, but falls only slowly.
+    /// Adapts the window to the latency of a finished batch. The latency estimate rises at once,
+    /// but falls only slowly.
     fn observe(&mut self, sample: LatencySample, target: Duration, now: Instant) {
         self.window.adjust(sample, target);
         self.latency = sample.took.max(self.latency - self.latency / 16);
         self.progressed = now;
     }
 
-    /// Returns the time that a further write needs, with a margin. Old measurements must not shed all writes.
+    /// Returns the time that a further write needs, with a margin. Old measurements must not shed
+    /// all writes.
     fn needed_time(&self) -> Duration {
         if self.in_flight > 0 {
             self.latency * 3 / 2
@@ -126,8 +142,9 @@ struct Flow<W> {
     pooled: u64,
     /// The bytes of the oldest batches, which have stopped to count there because they are late.
     overdue: u64,
-    /// Whether the pool has progress, but this flow has none. It then leaves the pool, so that it cannot stop other groups.
-    /// If all flows could do so after an outage, nothing would limit their sum.
+    /// Whether the pool has progress, but this flow has none. It then leaves the pool, so that it
+    /// cannot stop other groups. If all flows could do so after an outage, nothing would limit
+    /// their sum.
     is_stalled: bool,
     goes_first: bool,
     /// Whether a waiting write can be due before the one in front of it.
@@ -152,13 +169,14 @@ struct LeaderPool<K> {
 }
 
 impl<K> LeaderPool<K> {
-    /// Returns whether a write that was sent more than `target` after `batch` has its result. The pool then works, and only that flow is
-    /// stuck.
+    /// Returns whether a write that was sent more than `target` after `batch` has its result. The
+    /// pool then works, and only that flow is stuck.
     fn has_overtaken(&self, batch: &SentBatch, target: Duration) -> bool {
         self.answered > Some(batch.sent + target)
     }
 
-    /// Records a batch that has its results. If no queue can have delayed the batch, its latency replaces `fastest` even if it is higher.
+    /// Records a batch that has its results. If no queue can have delayed the batch, its latency
+    /// replaces `fastest` even if it is higher.
     fn observe(&mut self, batch: &SentBatch, target: Duration, now: Instant) {
         let bytes = batch.bytes;
         let took = now.saturating_duration_since(batch.sent);
@@ -180,25 +198,30 @@ impl<K> LeaderPool<K> {
 
 #[derive(Clone, Copy)]
 struct AdmissionRules {
-    /// The size from which the initial and the smallest windows are derived. It is the smallest window of a link.
+    /// The size from which the initial and the smallest windows are derived. It is the smallest
+    /// window of a link.
     unit_bytes: u64,
     election_timeout: Duration,
-    /// The latency of a write that waits in no queue, but needs the most distant host and the slowest disk.
+    /// The latency of a write that waits in no queue, but needs the most distant host and the
+    /// slowest disk.
     base_latency: Duration,
 }
 
 impl AdmissionRules {
-    /// Returns the target latency without a timeout. Reads wait for the same queues, so it is short.
+    /// Returns the target latency without a timeout. Reads wait for the same queues, so it is
+    /// short.
     fn longest_target(&self) -> Duration {
         self.usual_target().max(self.base_latency * 3 / 2)
     }
 
-    /// Returns the target latency if no distant host or slow disk raises it: three quarters of the election timeout, but at least 750 ms.
+    /// Returns the target latency if no distant host or slow disk raises it: three quarters of the
+    /// election timeout, but at least 750 ms.
     fn usual_target(&self) -> Duration {
         self.election_timeout.max(Duration::from_secs(1)) * 3 / 4
     }
 
-    /// Returns the target latency of a flow. A slow host that the quorum does not need must not raise it to the timeout.
+    /// Returns the target latency of a flow. A slow host that the quorum does not need must not
+    /// raise it to the timeout.
     fn target<K>(&self, timeout: Option<Duration>, pool: &LeaderPool<K>) -> Duration {
         timeout.map_or(self.longest_target(), |it| {
             let base = self.base_latency.min(pool.fastest.max(it / 4));
@@ -206,7 +229,8 @@ impl AdmissionRules {
         })
     }
 
-    /// Returns the pool of a leading host, and creates it if necessary. The groups without a known leader share the pool of `None`.
+    /// Returns the pool of a leading host, and creates it if necessary. The groups without a known
+    /// leader share the pool of `None`.
     fn pool<'a, K>(
         &self,
         pools: &'a mut Pools<K>,
@@ -244,16 +268,22 @@ impl AdmissionRules {
 type Pools<K> = BTreeMap<Option<HostId>, LeaderPool<K>>;
 
 impl<W: QueuedWrite> Flow<W> {
-    /// Replaces the share of this flow in the bytes in flight of the pool, and updates the number of flows that have a share.
+    /// Replaces the share of this flow in the bytes in flight of the pool, and updates the number
+    /// of flows that have a share.
     fn set_pooled<K>(&mut self, bytes: u64, pool: &mut LeaderPool<K>) {
         pool.limit.in_flight = pool.limit.in_flight + bytes - self.pooled;
         pool.flows = pool.flows + usize::from(bytes > 0) - usize::from(self.pooled > 0);
         self.pooled = bytes;
     }
 
-    /// Updates the bytes of this flow that count against the window of its pool. Overdue bytes and stalled flows do not count.
+    /// Updates the bytes of this flow that count against the window of its pool. Overdue bytes and
+    /// stalled flows do not count.
     fn update<K>(&mut self, pool: &mut LeaderPool<K>) {
-        let bytes = if self.is_stalled { 0 } else { self.limit.in_flight - self.overdue };
+        let bytes = if self.is_stalled {
+            0
+        } else {
+            self.limit.in_flight - self.overdue
+        };
         self.set_pooled(bytes, pool);
     }
 
@@ -268,8 +298,9 @@ impl<W: QueuedWrite> Flow<W> {
         }
     }
 
-    /// Returns whether the next write can be sent without queueing for the pool. The window of the flow must be open. A stalled flow
-    /// ignores the pool, and so does the first write of a flow that has priority or few competitors.
+    /// Returns whether the next write can be sent without queueing for the pool. The window of the
+    /// flow must be open. A stalled flow ignores the pool, and so does the first write of a flow
+    /// that has priority or few competitors.
     fn may_send<K>(&self, pool: &LeaderPool<K>) -> bool {
         let is_exempt = self.is_stalled
             || self.batches.is_empty()
@@ -277,7 +308,8 @@ impl<W: QueuedWrite> Flow<W> {
         self.limit.is_open() && (is_exempt || pool.limit.is_open() && pool.queue.is_empty())
     }
 
-    /// Sends a write, and counts it in both windows. Small writes of the same instant share one batch, and so one latency sample.
+    /// Sends a write, and counts it in both windows. Small writes of the same instant share one
+    /// batch, and so one latency sample.
     fn send<K>(
         &mut self,
         (key, write): (K, W),
@@ -310,7 +342,8 @@ impl<W: QueuedWrite> Flow<W> {
         });
     }
 
-    /// Removes the batches before the number `oldest`. Without results, they have failed or their callers have given up.
+    /// Removes the batches before the number `oldest`. Without results, they have failed or their
+    /// callers have given up.
     fn finish<K>(
         &mut self,
         (oldest, has_results): (u64, bool),
@@ -324,7 +357,8 @@ impl<W: QueuedWrite> Flow<W> {
             let target = rules.target(batch.timeout, pool);
             self.limit.in_flight -= bytes;
             self.overdue = self.overdue.saturating_sub(bytes);
-            // A batch without results is a sample only if it was late. It says nothing about the pool.
+            // A batch without results is a sample only if it was late. It says nothing about the
+            // pool.
             if has_results || took > target {
                 self.limit.observe(
                     LatencySample {
@@ -376,7 +410,8 @@ impl<W: QueuedWrite> Flow<W> {
         let waited = now.saturating_duration_since(arrival)
             + Duration::from_millis(write.deadline().waited_millis.into());
         match write.deadline().timeout() {
-            // The rest of the timeout is shorter than the expected latency, which counts as at most three quarters of the timeout.
+            // The rest of the timeout is shorter than the expected latency, which counts as at most
+            // three quarters of the timeout.
             Some(timeout)
                 if self.leader.is_some()
                     && waited + shared.max(self.limit.needed_time()).min(timeout * 3 / 4)
@@ -423,7 +458,8 @@ impl<W: QueuedWrite> Flow<W> {
         write.refuse(error);
     }
 
-    /// Adds a write to the queue. If it can time out before its predecessor, `shed_all` later checks the whole queue.
+    /// Adds a write to the queue. If it can time out before its predecessor, `shed_all` later
+    /// checks the whole queue.
     fn enqueue(&mut self, arrival: Instant, write: W) {
         let new = write.deadline();
         self.is_unordered |= new.timeout().is_some()
@@ -434,7 +470,8 @@ impl<W: QueuedWrite> Flow<W> {
         grow_queue(&mut self.waiting).push_back((arrival, write));
     }
 
-    /// Sends the waiting writes that need no turn, and waits for a turn if only the pool is in the way.
+    /// Sends the waiting writes that need no turn, and waits for a turn if only the pool is in the
+    /// way.
     fn drain<K: Copy>(
         &mut self,
         key: K,
@@ -486,8 +523,9 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         }
     }
 
-    /// Sends a new write if the windows have room, and otherwise queues it. If its caller prefers an error to waiting, and the queue is
-    /// older than the target latency, the write fails with `Busy`.
+    /// Sends a new write if the windows have room, and otherwise queues it. If its caller prefers
+    /// an error to waiting, and the queue is older than the target latency, the write fails with
+    /// `Busy`.
     pub(crate) fn add(&mut self, key: K, write: W, sink: &mut impl WriteSink<K, W>, now: Instant) {
         let rules = &self.rules;
         let deadline = write.deadline();
@@ -509,7 +547,7 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
                 flow.send((key, write), pool, sink, now)
             }
             Some(&(first, _))
-                if deadline.rejects_on_overload
+                if deadline.on_overload == OnOverload::Reject
                     && flow.leader.is_some()
                     && now > first + rules.target(deadline.timeout(), pool) =>
             {
@@ -522,8 +560,8 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         }
     }
 
-    /// Call this when writes of a group have got their results.
-    /// Frees their bytes and adapts the windows. Then sends the waiting writes of this group, and of the others in its pool.
+    /// Call this when writes of a group have got their results. Frees their bytes and adapts the
+    /// windows. Then sends the waiting writes of this group, and of the others in its pool.
     pub(crate) fn finished(&mut self, key: K, sink: &mut impl WriteSink<K, W>, now: Instant) {
         if let Some((flow, state)) = self.flows.get_mut(&key).zip(sink.state(key)) {
             let leader = flow.leader;
@@ -559,7 +597,8 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         }
     }
 
-    /// Follows the leaders and the failures of the groups. Returns the hosts of the working leaders for which writes wait.
+    /// Follows the leaders and the failures of the groups. Returns the hosts of the working leaders
+    /// for which writes wait.
     pub(crate) fn tick(
         &mut self,
         base_latency: Duration,
@@ -611,7 +650,8 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         busy
     }
 
-    /// Returns the groups whose oldest queued write is late, or that have shed writes since the last call.
+    /// Returns the groups whose oldest queued write is late, or that have shed writes since the
+    /// last call.
     pub(crate) fn take_delays(&mut self, now: Instant) -> impl Iterator<Item = Delay<K>> {
         let target = self.rules.longest_target();
         self.flows.iter_mut().filter_map(move |(&key, flow)| {
@@ -632,7 +672,8 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         self.flows.values().map(|it| it.waiting.len()).sum()
     }
 
-    /// Asserts that each pool counts exactly the bytes of its flows, and that a result or a turn will follow for each waiting write.
+    /// Asserts that each pool counts exactly the bytes of its flows, and that a result or a turn
+    /// will follow for each waiting write.
     pub(crate) fn check_invariants(&self) {
         for (leader, pool) in &self.pools {
             let pooled = self

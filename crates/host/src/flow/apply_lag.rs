@@ -1,4 +1,5 @@
-//! The apply lag: the committed entries that a state machine has yet to apply. The callers of a new leader would wait for all of them.
+//! The apply lag: the committed entries that a state machine has yet to apply. The callers of a new
+//! leader would wait for all of them.
 
 use almadia::LogIndex;
 
@@ -10,7 +11,8 @@ const USUAL_ENTRIES: u64 = 32;
 const LATE_TICKS: u8 = 5;
 
 pub(crate) struct ApplyLag {
-    /// The last applied entry at the beginning of this period, and the number of entries in the previous one.
+    /// The last applied entry at the beginning of this period, and the number of entries in the
+    /// previous one.
     period_start: LogIndex,
     last_count: u32,
     period_ticks: u8,
@@ -33,12 +35,14 @@ impl ApplyLag {
         }
     }
 
-    /// Returns the number of entries that were applied in the current period, which lasts one election timeout.
+    /// Returns the number of entries that were applied in the current period, which lasts one
+    /// election timeout.
     const fn count(&self, applied: LogIndex) -> u64 {
         applied.0.saturating_sub(self.period_start.0)
     }
 
-    /// Measures the rate and the delay of the state machine. `handed` is the last entry that it has received.
+    /// Measures the rate and the delay of the state machine. `handed` is the last entry that it has
+    /// received.
     pub(crate) fn tick(&mut self, applied: LogIndex, handed: LogIndex) {
         self.period_ticks += 1;
         if u64::from(self.period_ticks) == ELECTION_TICKS {
@@ -54,7 +58,8 @@ impl ApplyLag {
         }
     }
 
-    /// Returns whether more entries wait than the state machine has applied in the last election timeout.
+    /// Returns whether more entries wait than the state machine has applied in the last election
+    /// timeout.
     pub(crate) fn is_long(&self, applied: LogIndex, committed: LogIndex) -> bool {
         committed.0 > applied.0 + USUAL_ENTRIES + self.count(applied).max(self.last_count.into())
     }
@@ -64,12 +69,14 @@ impl ApplyLag {
         u64::from(self.period_ticks) % DECLINE_TICKS == 0
     }
 
-    /// Returns true only in the tick in which the watched entry becomes late, so that the delay is logged once.
+    /// Returns true only in the tick in which the watched entry becomes late, so that the delay is
+    /// logged once.
     pub(crate) const fn has_become_late(&self) -> bool {
         self.awaited_ticks == LATE_TICKS
     }
 
-    /// Returns whether the watched entry has waited for `LATE_TICKS`, or the previous one has and further entries were waiting behind it.
+    /// Returns whether the watched entry has waited for `LATE_TICKS`, or the previous one has and
+    /// further entries were waiting behind it.
     pub(crate) const fn is_late(&self) -> bool {
         self.awaited_ticks >= LATE_TICKS || self.was_late
     }

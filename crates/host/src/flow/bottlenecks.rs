@@ -1,4 +1,5 @@
-//! The resources for which work has waited in most of the recent ticks. Short bursts are not reported.
+//! The resources for which work has waited in most of the recent ticks. Short bursts are not
+//! reported.
 
 use metrics::gauge;
 
@@ -7,7 +8,8 @@ use crate::small::SortedMap;
 use crate::status::problem::{Bottleneck, Problem};
 use crate::tuning::ELECTION_TICKS;
 
-/// Each tick with waiting work raises a score, and each other one lowers it. A report lasts from this score until it is 0.
+/// Each tick with waiting work raises a score, and each other one lowers it. A report lasts from
+/// this score until it is 0.
 const FULL_SCORE: u64 = 2 * ELECTION_TICKS;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,8 +42,8 @@ impl Bottlenecks {
         });
     }
 
-    /// Returns the lasting bottlenecks. A slow leader is only a symptom, so it is omitted if a link, a disk or a state machine is
-    /// overloaded.
+    /// Returns the lasting bottlenecks. A slow leader is only a symptom, so it is omitted if a
+    /// link, a disk or a state machine is overloaded.
     fn reported(&self) -> impl Iterator<Item = Resource> {
         let all = self
             .0

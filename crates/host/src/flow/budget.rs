@@ -1,10 +1,12 @@
 //! The budget for the entries and the commands that all groups send to one peer.
 //!
-//! The sender puts ack requests between its frames, and the peer answers each one with a receipt. The window limits the bytes without a
-//! receipt, wherever they wait. Receipts come from the connection and not from Raft. So a rejection, a lost leadership or a stalled
-//! replica holds no budget.
+//! The sender puts ack requests between its frames, and the peer answers each one with a receipt.
+//! The window limits the bytes without a receipt, wherever they wait. Receipts come from the
+//! connection and not from Raft. So a rejection, a lost leadership or a stalled replica holds no
+//! budget.
 //!
-//! **Invariant:** a sender that has used up its allowance waits for a turn, and each waiting sender gets one while receipts arrive.
+//! **Invariant:** a sender that has used up its allowance waits for a turn, and each waiting sender
+//! gets one while receipts arrive.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -19,7 +21,8 @@ const PROBE_TIME: Duration = Duration::from_secs(1);
 const PROBE_ROUND_TRIPS: u32 = 8;
 /// Reads from the disk keep their part of the budget for this number of ticks. Later ones may hang.
 const RESERVATION_TICKS: u32 = 10;
-/// A link counts as contended for this number of ticks after a quorum has waited, and as working for that one after a receipt.
+/// A link counts as contended for this number of ticks after a quorum has waited, and as working
+/// for that one after a receipt.
 const CONTENTION_TICKS: u32 = 5;
 const WORKING_TICKS: u32 = 20;
 
@@ -63,7 +66,8 @@ struct SenderQueue {
 
 struct SentAckRequest {
     sent: Instant,
-    /// The bytes since the previous ack request. A probe has none, and measures the round trip of an empty link.
+    /// The bytes since the previous ack request. A probe has none, and measures the round trip of
+    /// an empty link.
     bytes: u64,
     in_flight: u64,
 }
@@ -82,16 +86,18 @@ pub(crate) struct Budget {
     reserved: u64,
     round_trip: Option<Duration>,
     next_probe: Option<Instant>,
-    /// Whether the link has to become empty for a probe, because even the smallest window misses its target.
+    /// Whether the link has to become empty for a probe, because even the smallest window misses
+    /// its target.
     is_draining: bool,
     queues: [SenderQueue; 3],
     waiting: BTreeSet<(Priority, Sender)>,
-    /// The sender between `begin_turn` and `end_turn`. It may send although others wait, and its bytes are charged to its priority.
+    /// The sender between `begin_turn` and `end_turn`. It may send although others wait, and its
+    /// bytes are charged to its priority.
     turn: Option<(Priority, Sender)>,
     /// The bytes since the last tick.
     spent: u64,
-    /// The ticks for which these still hold: `reserved` counts, a quorum waits, receipts arrive, the disk of the peer delays them, and
-    /// the link has a queue.
+    /// The ticks for which these still hold: `reserved` counts, a quorum waits, receipts arrive,
+    /// the disk of the peer delays them, and the link has a queue.
     reservation_ticks: u32,
     contention_ticks: u32,
     working_ticks: u32,
@@ -165,7 +171,8 @@ impl Budget {
         }
     }
 
-    /// Charges bytes to the priority of the sender whose turn it is. This delays the next turn of that priority.
+    /// Charges bytes to the priority of the sender whose turn it is. This delays the next turn of
+    /// that priority.
     fn charge_turn(&mut self, bytes: u64) {
         if let Some((priority, _)) = self.turn {
             self.queues[priority as usize].debt += bytes * priority.cost();
@@ -195,8 +202,8 @@ impl Budget {
         !self.waiting.is_empty()
     }
 
-    /// Chooses the next waiting sender by weighted fair queueing: the priority with the least debt goes first. Returns `None` if the
-    /// window is full or no sender waits.
+    /// Chooses the next waiting sender by weighted fair queueing: the priority with the least debt
+    /// goes first. Returns `None` if the window is full or no sender waits.
     pub(crate) fn begin_turn(&mut self) -> Option<Sender> {
         if !self.has_room() {
             return None;
@@ -220,8 +227,8 @@ impl Budget {
         self.turn = None;
     }
 
-    /// Returns whether to send an empty ack request before the next frame, and records it as sent. Its receipt measures the round trip without a
-    /// queue.
+    /// Returns whether to send an empty ack request before the next frame, and records it as sent.
+    /// Its receipt measures the round trip without a queue.
     pub(crate) fn takes_probe(&mut self, now: Instant) -> bool {
         let is_due = self.ack_requests.is_empty() && self.next_probe <= Some(now);
         if is_due {
@@ -236,8 +243,8 @@ impl Budget {
         is_due
     }
 
-    /// Returns whether to request a receipt after the last frame, and records that request as sent. One is due after each eighth of the
-    /// window.
+    /// Returns whether to request a receipt after the last frame, and records that request as sent.
+    /// One is due after each eighth of the window.
     pub(crate) fn takes_ack_request(&mut self, now: Instant) -> bool {
         let is_due = self.bytes_since_request >= self.window.bytes / 8;
         if is_due {
@@ -250,8 +257,9 @@ impl Budget {
         is_due
     }
 
-    /// Frees the bytes of the oldest ack request when its receipt arrives, and adapts the window to the latency. `has_waited` means that the
-    /// peer has delayed the receipt for its disk, so the latency says nothing about the link.
+    /// Frees the bytes of the oldest ack request when its receipt arrives, and adapts the window to
+    /// the latency. `has_waited` means that the peer has delayed the receipt for its disk, so the
+    /// latency says nothing about the link.
     pub(crate) fn receive(&mut self, has_waited: bool, now: Instant) {
         let Some(SentAckRequest {
             sent,
@@ -315,7 +323,8 @@ impl Budget {
         self.round_trip
     }
 
-    /// Advances the clock. While a quorum waits for this link, returns the bytes that snapshots may take in this tick.
+    /// Advances the clock. While a quorum waits for this link, returns the bytes that snapshots may
+    /// take in this tick.
     pub(crate) fn tick(&mut self) -> Option<u64> {
         for ticks in [
             &mut self.reservation_ticks,
@@ -336,18 +345,21 @@ impl Budget {
         {
             self.contention_ticks = CONTENTION_TICKS;
         }
-        // Snapshots get the share of a catch-up: an eighth of the bytes that were sent since the last tick.
+        // Snapshots get the share of a catch-up: an eighth of the bytes that were sent since the
+        // last tick.
         let share =
             std::mem::take(&mut self.spent) * Priority::Quorum.cost() / Priority::CatchUp.cost();
         (self.contention_ticks > 0).then_some(share)
     }
 
-    /// Returns whether this link is a bottleneck: senders wait although receipts arrive, or callers wait while the latency shows a queue.
+    /// Returns whether this link is a bottleneck: senders wait although receipts arrive, or callers
+    /// wait while the latency shows a queue.
     pub(crate) fn is_full(&self, do_callers_wait: bool) -> bool {
         self.has_senders() && self.working_ticks > 0 || do_callers_wait && self.queue_ticks > 0
     }
 
-    /// Returns whether the peer has recently delayed a receipt for its disk. A full link is then reported as a slow disk.
+    /// Returns whether the peer has recently delayed a receipt for its disk. A full link is then
+    /// reported as a slow disk.
     pub(crate) const fn waits_for_disk(&self) -> bool {
         self.peer_disk_ticks > 0
     }

@@ -1,7 +1,7 @@
 //! The speed of the own disk, and of the disks of the other hosts.
 //!
-//! The sync time of a disk is the least time of its last small writes. Neither a queue nor a single delay raises it. So it separates
-//! a slow disk from a busy one.
+//! The sync time of a disk is the least time of its last small writes. Neither a queue nor a single
+//! delay raises it. So it separates a slow disk from a busy one.
 
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ pub(crate) struct DiskPace {
 }
 
 impl DiskPace {
-    /// Creates the state of a disk without measurements. `unit_bytes` is the smallest window of a link, and `tick` the length of a tick.
+    /// Creates the state of a disk without measurements. `unit_bytes` is the smallest window of a
+    /// link, and `tick` the length of a tick.
     pub(crate) const fn new(unit_bytes: u64, tick: Duration) -> Self {
         Self {
             tick,
@@ -51,7 +52,8 @@ impl DiskPace {
     /// Records a durable write.
     /// Its duration can become a sample of the sync time, and it adapts the window.
     pub(crate) fn written(&mut self, bytes: u64, took: Duration) {
-        // The batches of a slow disk grow. Up to a limit, the time that their size cannot explain counts too.
+        // The batches of a slow disk grow. Up to a limit, the time that their size cannot explain
+        // counts too.
         let unexplained = took.saturating_sub(Duration::from_secs_f64(bytes as f64 / SLOWEST_RATE));
         let time = if bytes <= SMALL_BYTES || took < self.sync_time() {
             Some(took)
@@ -79,7 +81,8 @@ impl DiskPace {
         self.window.bytes
     }
 
-    /// Returns the number of ticks after which a job that writes these bytes hangs. A job can need several syncs.
+    /// Returns the number of ticks after which a job that writes these bytes hangs. A job can need
+    /// several syncs.
     pub(crate) fn hang_timeout_ticks(&self, bytes: u64) -> u64 {
         let expected = 4 * self.sync_time() + Duration::from_secs_f64(bytes as f64 / SLOWEST_RATE);
         HANGING_TICKS.min(ELECTION_TICKS + expected.div_duration_f64(self.tick) as u64)
@@ -95,7 +98,8 @@ pub(crate) struct PeerDisks {
 }
 
 impl PeerDisks {
-    /// Records the sync time that a peer has announced. `faster` forgets it after `REACHABLE_TICKS`.
+    /// Records the sync time that a peer has announced. `faster` forgets it after
+    /// `REACHABLE_TICKS`.
     pub(crate) fn note(&mut self, host: HostId, sync_time: Duration, now: Tick) {
         self.times.insert(host, (sync_time, now));
     }
@@ -108,8 +112,9 @@ impl PeerDisks {
             .unwrap_or_default()
     }
 
-    /// Returns the hosts whose disks have long been clearly faster than the sync time `own`, so that they should lead instead of this
-    /// host. `hosts` returns the peers that would announce a slow disk. Without an announcement, they count as fast.
+    /// Returns the hosts whose disks have long been clearly faster than the sync time `own`, so
+    /// that they should lead instead of this host. `hosts` returns the peers that would announce a
+    /// slow disk. Without an announcement, they count as fast.
     pub(crate) fn faster(
         &mut self,
         own: Duration,
@@ -127,7 +132,8 @@ impl PeerDisks {
         hosts
     }
 
-    /// Returns the hosts that must not get their leaders back. The lower limit keeps a leadership from going back and forth.
+    /// Returns the hosts that must not get their leaders back. The lower limit keeps a leadership
+    /// from going back and forth.
     pub(crate) fn slower(&self, own: Duration) -> Vec<HostId> {
         let slower = self
             .times

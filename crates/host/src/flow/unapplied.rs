@@ -1,7 +1,9 @@
-//! The writes that are in the log of a replica, and not applied yet. A leader does not append them again.
+//! The writes that are in the log of a replica, and not applied yet. A leader does not append them
+//! again.
 //!
-//! **Invariant:** each listed write is in the log after the last applied entry. So its host gets a result, or learns of another
-//! leader. The list can lack a write, because a further copy in the log has no effect.
+//! **Invariant:** each listed write is in the log after the last applied entry. So its host gets a
+//! result, or learns of another leader. The list can lack a write, because a further copy in the
+//! log has no effect.
 
 use std::collections::VecDeque;
 
@@ -12,7 +14,8 @@ use crate::tuning::ELECTION_TICKS;
 /// The bytes that the slowest expected link carries in a tick.
 const SLOWEST_RATE: u64 = 8 << 10;
 
-/// Returns the additional ticks before a write of this size is retried, if its connection and its leader report each loss.
+/// Returns the additional ticks before a write of this size is retried, if its connection and its
+/// leader report each loss.
 pub(crate) const fn reliable_delay_ticks(bytes: usize) -> u64 {
     8 * ELECTION_TICKS + bytes as u64 / SLOWEST_RATE
 }
@@ -39,7 +42,8 @@ impl WriteRun {
         self.index + self.count > index
     }
 
-    /// Adds a write that continues this run. Returns whether the write needs no further run, which is also true for a retry.
+    /// Adds a write that continues this run. Returns whether the write needs no further run, which
+    /// is also true for a retry.
     fn absorbs(&mut self, write: Self) -> bool {
         let end = self.number + self.count;
         let continues = (end, self.index + self.count) == (write.number, write.index);
@@ -47,7 +51,8 @@ impl WriteRun {
         continues || write.number < end
     }
 
-    /// Returns whether the write with this number belongs to the run, and its entry comes after `applied`.
+    /// Returns whether the write with this number belongs to the run, and its entry comes after
+    /// `applied`.
     const fn contains(&self, number: u64, applied: LogIndex) -> bool {
         self.number <= number
             && number < self.number + self.count
@@ -59,7 +64,8 @@ impl WriteRun {
 #[derive(Debug)]
 pub(crate) enum Unapplied<O> {
     Empty,
-    /// The usual case among many groups. It needs no allocation, and so no further line of the processor's cache.
+    /// The usual case among many groups. It needs no allocation, and so no further line of the
+    /// processor's cache.
     One(O, WriteRun),
     /// The runs of each origin, with rising numbers and indexes.
     Many(Vec<(O, VecDeque<WriteRun>)>),
@@ -68,7 +74,8 @@ pub(crate) enum Unapplied<O> {
 impl<O: Copy + PartialEq> Unapplied<O> {
     /// Keeps only the entries after `applied` and before `replaced`.
     pub(crate) fn trim(&mut self, applied: LogIndex, replaced: LogIndex) {
-        // A partly replaced run is dropped completely, which the invariant allows. A partly applied one stays.
+        // A partly replaced run is dropped completely, which the invariant allows. A partly applied
+        // one stays.
         let is_replaced = |it: &WriteRun| it.ends_after(replaced.0);
         let is_applied = |it: &WriteRun| !it.ends_after(applied.0 + 1);
         let is_empty = match self {
@@ -92,7 +99,8 @@ impl<O: Copy + PartialEq> Unapplied<O> {
         }
     }
 
-    /// Records that the entry at `index` contains this write. Consecutive writes of one origin share a run.
+    /// Records that the entry at `index` contains this write. Consecutive writes of one origin
+    /// share a run.
     pub(crate) fn add(&mut self, origin: O, number: u64, index: LogIndex) {
         let write = WriteRun::of(number, index);
         match self {
@@ -119,7 +127,8 @@ impl<O: Copy + PartialEq> Unapplied<O> {
         }
     }
 
-    /// Returns whether a write is known to be in the log after `applied`, so that the leader need not append its retry.
+    /// Returns whether a write is known to be in the log after `applied`, so that the leader need
+    /// not append its retry.
     pub(crate) fn contains(&self, origin: O, number: u64, applied: LogIndex) -> bool {
         let run = match self {
             Self::Empty => None,

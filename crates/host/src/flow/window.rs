@@ -1,7 +1,8 @@
 //! The size of the work that may be in flight, from its measured latency.
 //!
-//! If `n` bytes were in flight and the last of them took the time `t`, the bottleneck handles at least `n / t`. The window approaches
-//! this rate times a target latency. So it fills the bottleneck, and the queue in front of it stays within the target.
+//! If `n` bytes were in flight and the last of them took the time `t`, the bottleneck handles at
+//! least `n / t`. The window approaches this rate times a target latency. So it fills the
+//! bottleneck, and the queue in front of it stays within the target.
 
 use std::time::Duration;
 
@@ -31,12 +32,13 @@ impl Window {
         self.bytes <= self.min_bytes
     }
 
-    /// Moves the window towards the measured rate times `target`. A sample within the target can only grow it, and a late one can only
-    /// shrink it.
+    /// Moves the window towards the measured rate times `target`. A sample within the target can
+    /// only grow it, and a late one can only shrink it.
     pub(super) fn adjust(&mut self, sample: LatencySample, target: Duration) {
         let current = self.bytes as f64;
         let in_flight = sample.in_flight.max(1) as f64;
-        // The constant part lets the windows of several hosts converge to equal shares of one bottleneck.
+        // The constant part lets the windows of several hosts converge to equal shares of one
+        // bottleneck.
         let goal = in_flight * target.div_duration_f64(sample.took).min(MAX_GROWTH)
             + (self.min_bytes / 8) as f64;
         // A sample has more weight if it is a larger part of the bytes that were in flight.

@@ -1,15 +1,18 @@
 //! Which groups save their state so that the log can shrink, and whose writes wait meanwhile.
 //!
-//! Cleaning reports the groups that keep the oldest file in the log. Each of them removes these entries, after saving its state if
-//! necessary. A group that has not done so after two election timeouts counts as stuck, whatever the cause is: it may be closed,
-//! slow or broken. The log then moves its entries into kept files, so that the other groups continue. The kept entries still count
-//! against the room of the stuck group itself. The log waits for a large snapshot that makes progress, until other groups need the room.
+//! Cleaning reports the groups that keep the oldest file in the log. Each of them removes these
+//! entries, after saving its state if necessary. A group that has not done so after two election
+//! timeouts counts as stuck, whatever the cause is: it may be closed, slow or broken. The log then
+//! moves its entries into kept files, so that the other groups continue. The kept entries still
+//! count against the room of the stuck group itself. The log waits for a large snapshot that makes
+//! progress, until other groups need the room.
 //!
-//! A leader also retains the entries after a snapshot while another replica catches up. These are kept too, but do not count against
-//! its room.
+//! A leader also retains the entries after a snapshot while another replica catches up. These are
+//! kept too, but do not count against its room.
 //!
-//! `saves` runs the jobs that save states, and `room` decides which writes the log accepts. `large` adapts both to large states. For
-//! services, `trials` finds faulty encodings early, and `histories` keeps the entries that no snapshot may replace yet.
+//! `saves` runs the jobs that save states, and `room` decides which writes the log accepts. `large`
+//! adapts both to large states. For services, `trials` finds faulty encodings early, and
+//! `histories` keeps the entries that no snapshot may replace yet.
 
 mod histories;
 mod large;
@@ -33,8 +36,8 @@ use self::saves::Saves;
 use self::trials::Trials;
 use super::groups::{GroupOutput, Groups, GroupsView};
 use crate::clock::Tick;
-use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::event_log::LogLine;
+use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::{GroupId, NeededEntries};
 use crate::machine::{SaveReason, SaveReport, TrialEncoding};
 use crate::membership::{ReplicaKey, Split};
@@ -53,7 +56,8 @@ pub(crate) enum CompactionDone {
     Save(ReplicaKey, SaveReport),
     /// These snapshots have no files.
     Missing(Vec<(GroupId, LogId)>),
-    /// The replaced snapshots of a placed replica were removed. The flag says whether its saves have waited for this.
+    /// The replaced snapshots of a placed replica were removed. The flag says whether its saves
+    /// have waited for this.
     ReplacedSnapshotsRemoved(GroupId, bool),
     /// The results of trial encodings, their queue, and their time.
     Tried(Vec<TrialEncoding>, Queue, Duration),
@@ -85,7 +89,8 @@ pub(crate) struct Compaction {
     demands: SortedMap<GroupId, Demand>,
     /// The groups that retain entries for other replicas.
     retaining: BTreeSet<GroupId>,
-    /// Whether the log may use kept files. With them, a host cannot be downgraded to the first release.
+    /// Whether the log may use kept files. With them, a host cannot be downgraded to the first
+    /// release.
     pub(crate) may_keep: bool,
     saves: Saves,
     room: RoomWaiters,
@@ -117,7 +122,8 @@ impl Compaction {
         demand.map_or(0, |it| it.kept_bytes.saturating_sub(it.retained_bytes))
     }
 
-    /// Returns the groups whose entries the log has to move into kept files. `can_wait` is false if other groups need the room.
+    /// Returns the groups whose entries the log has to move into kept files. `can_wait` is false if
+    /// other groups need the room.
     pub(crate) fn stuck(&self, now: Tick, can_wait: bool) -> BTreeSet<GroupId> {
         if !self.may_keep {
             return BTreeSet::new();
@@ -131,8 +137,8 @@ impl Compaction {
         all.copied().collect()
     }
 
-    /// Acts on the output of a group: requests a snapshot that a peer needs, queues a leader that is out of log space, and starts
-    /// snapshot transfers.
+    /// Acts on the output of a group: requests a snapshot that a peer needs, queues a leader that
+    /// is out of log space, and starts snapshot transfers.
     pub(crate) fn review(
         &mut self,
         id: GroupId,
@@ -150,7 +156,8 @@ impl Compaction {
         };
         if output.wants_snapshot {
             let keeps_entries = self.keeps_entries(group);
-            // If no new snapshot may replace the entries, new replicas get the last one, although it is older than their addition.
+            // If no new snapshot may replace the entries, new replicas get the last one, although
+            // it is older than their addition.
             group.raft.set_final_snapshot(keeps_entries);
             if !keeps_entries {
                 self.request_save(group, SaveReason::Host);
@@ -164,8 +171,9 @@ impl Compaction {
         }
     }
 
-    /// Starts the transfer for an `InstallSnapshot` message, and keeps the later entries for its receiver if that is allowed. A snapshot
-    /// with placeholder data has no file, so its state is streamed from the state machine.
+    /// Starts the transfer for an `InstallSnapshot` message, and keeps the later entries for its
+    /// receiver if that is allowed. A snapshot with placeholder data has no file, so its state is
+    /// streamed from the state machine.
     fn send_snapshot(
         &mut self,
         id: GroupId,
@@ -187,7 +195,8 @@ impl Compaction {
         let replica = Arc::clone(&group.applier.replica);
         let capture = Box::new(move || {
             let (snapshot, content) = replica.copy()?;
-            // The receiver learns up to which child group the splits may have removed data from this state.
+            // The receiver learns up to which child group the splits may have removed data from
+            // this state.
             let last_child = replica.split().map_or(GroupId::NONE, Split::last_child);
             Ok((
                 StreamHead {
@@ -204,8 +213,9 @@ impl Compaction {
         }
     }
 
-    /// Runs the periodic work of compaction: checks the snapshot files, and advances the waiting writers, the saves and the trial
-    /// encodings. Throttles the writers if the kept entries grow too large.
+    /// Runs the periodic work of compaction: checks the snapshot files, and advances the waiting
+    /// writers, the saves and the trial encodings. Throttles the writers if the kept entries grow
+    /// too large.
     pub(crate) fn tick(
         &mut self,
         groups: &mut Groups,
@@ -246,8 +256,9 @@ impl Compaction {
         }
     }
 
-    /// Requests a save for each placed on-disk replica that has applied its snapshot file, and no longer uses it. The save lets the host
-    /// delete that file, which would otherwise double the size of the replica.
+    /// Requests a save for each placed on-disk replica that has applied its snapshot file, and no
+    /// longer uses it. The save lets the host delete that file, which would otherwise double the
+    /// size of the replica.
     fn release_snapshots(&mut self, groups: &GroupsView, transport: &Transport) {
         let in_use: BTreeSet<u64> = transport.transfers().map(|it| it.group).collect();
         let placed = groups.all().filter(|it| it.raft.is_placed());
@@ -262,8 +273,9 @@ impl Compaction {
         }
     }
 
-    /// Reviews and paces the entries that leaders keep for followers that catch up from a snapshot. Returns whether to throttle the
-    /// writers, because these entries grow so large that another snapshot may become necessary.
+    /// Reviews and paces the entries that leaders keep for followers that catch up from a snapshot.
+    /// Returns whether to throttle the writers, because these entries grow so large that another
+    /// snapshot may become necessary.
     fn tick_retentions(
         &mut self,
         groups: &mut Groups,
@@ -290,7 +302,8 @@ impl Compaction {
             if group.pace_retentions(kept_bytes, max_bytes, &self.settings) {
                 groups.touch(id);
             }
-            // The time for compaction begins when a retention ends. One that ends at once must not put it off: its transfer is retried.
+            // The time for compaction begins when a retention ends. One that ends at once must not
+            // put it off: its transfer is retried.
             if is_retaining {
                 if let Some(demand) = self.demands.get_mut(&id) {
                     demand.since = now;
@@ -302,9 +315,9 @@ impl Compaction {
         is_costly
     }
 
-    /// Asks groups to compact their logs after a cleaning of the shared log. `blocking` lists the entries that prevent the removal of its
-    /// oldest file, and `kept` those in kept files. A group that has not met its earlier demand keeps its waiting time, and so becomes
-    /// stuck.
+    /// Asks groups to compact their logs after a cleaning of the shared log. `blocking` lists the
+    /// entries that prevent the removal of its oldest file, and `kept` those in kept files. A group
+    /// that has not met its earlier demand keeps its waiting time, and so becomes stuck.
     pub(crate) fn cleaned(
         &mut self,
         blocking: &[NeededEntries],
@@ -314,12 +327,14 @@ impl Compaction {
     ) {
         let earlier = mem::take(&mut self.demands);
         let now = groups.now();
-        // Votes and changes of the members never wait for room, and each restart of the host begins the waiting time again.
-        // So a log above 1.75 times its limit does not wait for a group that does not run.
+        // Votes and changes of the members never wait for room, and each restart of the host begins
+        // the waiting time again. So a log above 1.75 times its limit does not wait for a group
+        // that does not run.
         let is_overfull = self.may_keep && storage.used_bytes() / 7 > storage.max_bytes() / 4;
         let mut goals = SortedMap::new();
         let all = kept.iter().map(|it| (it, it.bytes));
-        for (&NeededEntries { group, last, .. }, kept_bytes) in all.chain(blocking.iter().map(|it| (it, 0)))
+        for (&NeededEntries { group, last, .. }, kept_bytes) in
+            all.chain(blocking.iter().map(|it| (it, 0)))
         {
             let demand = self.demands.entry(group).or_insert_with(|| {
                 let start = storage.log(group).begins_after().index;
@@ -340,7 +355,8 @@ impl Compaction {
             *goal = last.max(*goal);
         }
         let is_stuck = |need: &NeededEntries| self.demands[&need.group].is_stuck(now);
-        // Writes stop waiting for room if they would wait forever: a stuck group blocks the log, and its entries cannot be moved.
+        // Writes stop waiting for room if they would wait forever: a stuck group blocks the log,
+        // and its entries cannot be moved.
         storage.is_limited = self.may_keep || !blocking.iter().any(is_stuck);
         self.review_histories(groups);
         goals.retain(|id, _| !self.histories.keeping.contains_key(id));
@@ -350,15 +366,21 @@ impl Compaction {
     }
 
     /// Makes a group remove its entries up to `goal`, as far as they are applied.
-    fn compact_to(&mut self, id: GroupId, goal: LogIndex, groups: &mut Groups, storage: &mut Storage) {
+    fn compact_to(
+        &mut self,
+        id: GroupId,
+        goal: LogIndex,
+        groups: &mut Groups,
+        storage: &mut Storage,
+    ) {
         let now = groups.now();
         let Some(group) = groups.get_mut(id).filter(|it| !it.is_retaining()) else {
             return;
         };
         let goal = goal.min(group.applied);
         if goal.0 > group.raft.log_start() {
-            // `false` means that the state has to be saved first. After `true`, `compacted` runs when the batch is durable. An error ends
-            // the group.
+            // `false` means that the state has to be saved first. After `true`, `compacted` runs
+            // when the batch is durable. An error ends the group.
             match group.raft.compact_to(&mut storage.batch, goal) {
                 Ok(true) => drop(storage.report(Written::Compaction(id, None))),
                 Ok(false) => self.request_staggered_save(group, now),
@@ -367,7 +389,8 @@ impl Compaction {
         }
     }
 
-    /// Processes the result of a job of this module. For a missing snapshot file, it wakes the group, whose tick then requests a new one.
+    /// Processes the result of a job of this module. For a missing snapshot file, it wakes the
+    /// group, whose tick then requests a new one.
     pub(crate) fn done(
         &mut self,
         done: CompactionDone,
@@ -413,8 +436,8 @@ impl Compaction {
         }
     }
 
-    /// Cleans up after a compaction is durable. If it has replaced snapshots, this cancels their transfers and deletes their files in a
-    /// job.
+    /// Cleans up after a compaction is durable. If it has replaced snapshots, this cancels their
+    /// transfers and deletes their files in a job.
     pub(crate) fn compacted(
         &mut self,
         (id, is_placed): (GroupId, bool),
@@ -447,12 +470,13 @@ impl Compaction {
         // After an error, the next snapshot removes these files.
         self.jobs.push(TypedJob::background(move || {
             drop(snapshots.remove_replaced(id, before));
-            (is_placed || blocks_saves).then_some(CompactionDone::ReplacedSnapshotsRemoved(id, blocks_saves))
+            (is_placed || blocks_saves)
+                .then_some(CompactionDone::ReplacedSnapshotsRemoved(id, blocks_saves))
         }));
     }
 
-    /// Returns the problems of compaction: a full log, too many kept entries, faulty encodings, and saves that hang. A full log names at
-    /// most 16 of the groups that have to remove entries.
+    /// Returns the problems of compaction: a full log, too many kept entries, faulty encodings, and
+    /// saves that hang. A full log names at most 16 of the groups that have to remove entries.
     pub(crate) fn problems(&self, now: Tick) -> impl Iterator<Item = Problem> {
         let groups = || self.demands.keys().take(16).map(|it| it.0).collect();
         let is_full = self.room.is_lacking(now);
@@ -470,7 +494,8 @@ impl Compaction {
             }))
     }
 
-    /// Asserts that each request to save waits in the queue, and that the log keeps what leaders retain.
+    /// Asserts that each request to save waits in the queue, and that the log keeps what leaders
+    /// retain.
     pub(crate) fn check_invariants(&self, groups: &Groups) {
         self.saves.check_invariants(groups);
         for group in groups.all().filter(|it| it.is_retaining()) {

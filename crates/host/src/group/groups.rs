@@ -1,11 +1,17 @@
 //! The groups that run on this host.
 //!
-//! An event touches the groups that it concerns, and a round of the engine runs the Ready loop only for these. So idle groups cost nothing. The steps for one group:
+//! An event touches the groups that it concerns, and a round of the engine runs the Ready loop only
+//! for these. So idle groups cost nothing. The steps for one group:
 //!
-//! 1. [`Groups::step`] passes a message to its Raft node, or [`Groups::tick`] a tick. `scheduler` knows which groups need ticks. `sleep` wakes groups after failures, and `waking` limits how many wake at once.
-//! 2. [`Groups::run_ready_loop`] adds its new entries to the batch of the log, and sends its messages within the `budgets` of the links. `fetching` reads older entries from the disk.
-//! 3. `applying` passes the committed entries to the state machine in a job, and [`Groups::done`] takes the results.
-//! 4. `consistency` compares these results with those of the other replicas, and `status` publishes the new status.
+//! 1. [`Groups::step`] passes a message to its Raft node, or [`Groups::tick`] a tick. `scheduler`
+//!    knows which groups need ticks. `sleep` wakes groups after failures, and `waking` limits how
+//!    many wake at once.
+//! 2. [`Groups::run_ready_loop`] adds its new entries to the batch of the log, and sends its
+//!    messages within the `budgets` of the links. `fetching` reads older entries from the disk.
+//! 3. `applying` passes the committed entries to the state machine in a job, and [`Groups::done`]
+//!    takes the results.
+//! 4. `consistency` compares these results with those of the other replicas, and `status` publishes
+//!    the new status.
 //!
 //! Other parts read the groups through a [`GroupsView`].
 
@@ -14,13 +20,13 @@ mod budgets;
 mod consistency;
 mod fetching;
 mod messages;
+mod scheduler;
 mod sleep;
 mod status;
 mod ticks;
-mod scheduler;
-mod waking;
 mod usage;
 mod view;
+mod waking;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
@@ -77,10 +83,12 @@ pub(crate) struct Groups {
     pub(crate) clocks: Clocks,
     /// Whether this host has opened a service, and so needs a correct clock.
     has_services: bool,
-    /// No service has a later time than this. While it is ahead of the clocks, `ahead` has the problems of such services.
+    /// No service has a later time than this. While it is ahead of the clocks, `ahead` has the
+    /// problems of such services.
     latest_time: u64,
     ahead: Vec<Problem>,
-    /// The last group that has had requests or entries, and the tick from which it counts as the only such group.
+    /// The last group that has had requests or entries, and the tick from which it counts as the
+    /// only such group.
     last_busy: GroupId,
     only_busy_from: Tick,
     postponed: PostponedTasks,
@@ -88,9 +96,11 @@ pub(crate) struct Groups {
     budgets: Budgets,
     /// How often the wanted members have changed.
     member_changes: u64,
-    /// While the disk is full: the size of the commands that the catalog may still store, so that groups can be deleted and moved.
+    /// While the disk is full: the size of the commands that the catalog may still store, so that
+    /// groups can be deleted and moved.
     catalog_room: Option<u64>,
-    /// The group of each job that uses a state machine or its files, outside of the queue of the group.
+    /// The group of each job that uses a state machine or its files, outside of the queue of the
+    /// group.
     pins: Vec<GroupId>,
     /// The groups that have lost a pin after their end.
     pub(super) unpinned: Vec<GroupId>,
@@ -100,7 +110,8 @@ pub(crate) struct Groups {
     pub(crate) has_new_problem: bool,
     /// Whether entries have waited for a working state machine at this tick.
     pub(crate) has_late_machine: bool,
-    /// The services that have applied commands since their last encoding, and those whose states lack something new.
+    /// The services that have applied commands since their last encoding, and those whose states
+    /// lack something new.
     pub(super) untried: VecDeque<GroupId>,
     pub(super) with_losses: Vec<GroupId>,
     /// The number of entries that all groups have applied since the last tick.
@@ -177,7 +188,8 @@ impl Groups {
         self.get(self.last_busy)
     }
 
-    /// Records activity of a group. After a change of the active group, `only_busy` returns none for a short time.
+    /// Records activity of a group. After a change of the active group, `only_busy` returns none
+    /// for a short time.
     fn note_busy(&mut self, id: GroupId) {
         if self.last_busy != id {
             self.last_busy = id;
@@ -192,19 +204,23 @@ impl Groups {
         Some(group)
     }
 
-    /// Like `touch`, but returns `None` if the group was reopened since `key` was issued. So late results of jobs are ignored.
+    /// Like `touch`, but returns `None` if the group was reopened since `key` was issued. So late
+    /// results of jobs are ignored.
     pub(super) fn touch_run(&mut self, key: ReplicaKey) -> Option<&mut RunningGroup> {
         self.touch(key.group).filter(|it| it.key() == key)
     }
 
-    /// Returns the group of a caller. If it sleeps, it is queued to wake, and its output is collected then.
+    /// Returns the group of a caller. If it sleeps, it is queued to wake, and its output is
+    /// collected then.
     pub(crate) fn touch_target(&mut self, target: CallTarget) -> Option<&mut RunningGroup> {
-        // `None` means the first group. A key matches only the run of the group for which it was issued.
+        // `None` means the first group. A key matches only the run of the group for which it was
+        // issued.
         let id = target.map_or(FIRST_GROUP, |it| it.group);
         let group = current(&mut self.view.running, id, self.view.now)
             .filter(|it| target.is_none_or(|key| it.key() == key))?;
         match group.activity {
-            // An idle group only skips ticks. The others sleep, and the scheduler wakes only a limited number of them at a time.
+            // An idle group only skips ticks. The others sleep, and the scheduler wakes only a
+            // limited number of them at a time.
             Activity::Awake | Activity::Idle => drop(self.touched.insert(id)),
             // After the restart of a host, nearly all groups are `AsleepUntilCheck`.
             Activity::AsleepUntilCheck | Activity::Asleep | Activity::QueuedToWake(_) => {
@@ -214,7 +230,9 @@ impl Groups {
         Some(group)
     }
 
-    /// Returns whether to collect the output of a touched group at once, and then no longer counts it as touched. A group that coalesces its ticks has little to batch, and is in the cache of the processor now.
+    /// Returns whether to collect the output of a touched group at once, and then no longer counts
+    /// it as touched. A group that coalesces its ticks has little to batch, and is in the cache of
+    /// the processor now.
     pub(crate) fn take_if_coalescing(&mut self, id: GroupId) -> bool {
         self.get(id).is_some_and(RunningGroup::coalesces_ticks) && self.touched.remove(&id)
     }
@@ -223,9 +241,9 @@ impl Groups {
         self.touched.pop_first()
     }
 
-    /// Adds a group that was just opened.
-    /// It gets the current state of the host, and what its state machine has reported in `summary`. The first group wakes at once, and
-    /// any other one is queued to be woken.
+    /// Adds a group that was just opened. It gets the current state of the host, and what its state
+    /// machine has reported in `summary`. The first group wakes at once, and any other one is
+    /// queued to be woken.
     pub(super) fn insert(
         &mut self,
         mut group: Box<RunningGroup>,
@@ -275,7 +293,8 @@ impl Groups {
         };
     }
 
-    /// Applies what a recovery has decided while a group was closed, and stores what the next one has to know about it.
+    /// Applies what a recovery has decided while a group was closed, and stores what the next one
+    /// has to know about it.
     fn prepare_recovery(
         &mut self,
         group: &mut RunningGroup,
@@ -289,12 +308,14 @@ impl Groups {
                 id,
                 &"a recovery has begun while the group was opened. Open it again",
             );
-        } else if applied.term.0 < freeze.term && freeze.chosen.is_some_and(|it| it.lacks(applied)) {
+        } else if applied.term.0 < freeze.term && freeze.chosen.is_some_and(|it| it.lacks(applied))
+        {
             self.fail(id, &OTHER_HISTORY);
         }
         // A node with a lower term steps down, and waits for that recovery.
         group.raft.freeze_for_recovery(Term(freeze.term));
-        // The log records once that the state machine has its own disk, with its position and its members.
+        // The log records once that the state machine has its own disk, with its position and its
+        // members.
         let is_unknown = || read_on_disk(&storage.log(id)).is_none() && !storage.is_disk_full();
         if group.applier.replica.has_disk() && is_unknown() {
             let members = group.raft.node().membership().to_conf_state();
@@ -309,7 +330,8 @@ impl Groups {
         }
     }
 
-    /// Takes a group out of the running ones and out of the scheduler, and invalidates the cached metrics of the leaders.
+    /// Takes a group out of the running ones and out of the scheduler, and invalidates the cached
+    /// metrics of the leaders.
     pub(super) fn remove(&mut self, id: GroupId) -> Option<Box<RunningGroup>> {
         let group = self.view.running.remove(&id)?;
         self.scheduler.forget(&group);
@@ -327,12 +349,14 @@ impl Groups {
         self.failed.entry(id).or_insert_with(|| error.to_string());
     }
 
-    /// Keeps the state machine and the files of a group until [`unpin`](Self::unpin), even if the group ends.
+    /// Keeps the state machine and the files of a group until [`unpin`](Self::unpin), even if the
+    /// group ends.
     pub(crate) fn pin(&mut self, id: GroupId) {
         self.pins.push(id);
     }
 
-    /// Releases one `pin`. If the group has ended meanwhile, its life cycle can then continue to close it.
+    /// Releases one `pin`. If the group has ended meanwhile, its life cycle can then continue to
+    /// close it.
     pub(crate) fn unpin(&mut self, id: GroupId) {
         if let Some(position) = self.pins.iter().position(|&it| it == id) {
             self.pins.swap_remove(position);
@@ -354,7 +378,8 @@ impl Groups {
         }
     }
 
-    /// Passes the wanted members and their roles from the first group to all groups. The changed counter wakes them at the next tick.
+    /// Passes the wanted members and their roles from the first group to all groups. The changed
+    /// counter wakes them at the next tick.
     pub(crate) fn set_wanted(&mut self, wanted: Wanted) {
         self.for_each(|it| it.raft.set_wanted(&wanted));
         self.view.wanted = wanted;
@@ -371,7 +396,8 @@ impl Groups {
         self.wake_all();
     }
 
-    /// Passes on to a group whether the disk is full. The catalog instead gets a reserve, so that groups can still be deleted and moved.
+    /// Passes on to a group whether the disk is full. The catalog instead gets a reserve, so that
+    /// groups can still be deleted and moved.
     fn note_disk(&mut self, group: &mut RunningGroup, storage: &Storage) {
         let is_catalog = storage.is_catalog(group.id());
         if is_catalog {
@@ -382,7 +408,8 @@ impl Groups {
         group.set_disk_full(storage.is_disk_full() && !is_catalog);
     }
 
-    /// Counts commands that a group has stored. When the catalog has used up its room, its disk is full like that of all others.
+    /// Counts commands that a group has stored. When the catalog has used up its room, its disk is
+    /// full like that of all others.
     fn charge_catalog_reserve(&mut self, id: GroupId, bytes: u64) {
         if id != CATALOG {
             return;
@@ -407,7 +434,8 @@ impl Groups {
         self.wake_all();
     }
 
-    /// Asserts that each group gets the ticks that it needs, and that no state machine is ahead of its log.
+    /// Asserts that each group gets the ticks that it needs, and that no state machine is ahead of
+    /// its log.
     pub(crate) fn check_invariants(&self) {
         let all_run = self.awake().count() == self.scheduler.awake.len();
         assert!(all_run, "a group that has ended gets ticks");

@@ -1,8 +1,9 @@
 //! The slower clock of idle groups.
 //!
-//! The Raft node of an idle group gets only some of the ticks, so that thousands of idle groups cost little. But then the node
-//! would notice the failure of its leader too late. So each host regularly sends a keepalive message to the other hosts. If these
-//! messages from the host of a leader stop, the group gets every tick again.
+//! The Raft node of an idle group gets only some of the ticks, so that thousands of idle groups
+//! cost little. But then the node would notice the failure of its leader too late. So each host
+//! regularly sends a keepalive message to the other hosts. If these messages from the host of a
+//! leader stop, the group gets every tick again.
 //!
 //! This code does not access the Raft nodes.
 
@@ -13,8 +14,8 @@ use crate::tuning::{IDLE_AFTER_TICKS, IDLE_TICK_DIVISOR};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IdleClock {
     busy_until: Tick,
-    /// A number that differs between groups, so that the nodes of idle groups get different ticks and do not all work at the same
-    /// time.
+    /// A number that differs between groups, so that the nodes of idle groups get different ticks
+    /// and do not all work at the same time.
     offset: u64,
 }
 
@@ -31,13 +32,14 @@ impl IdleClock {
         self.busy_until = now + IDLE_AFTER_TICKS;
     }
 
-    /// Returns whether the group is idle, because it has had no requests and no messages except heartbeats for some time.
+    /// Returns whether the group is idle, because it has had no requests and no messages except
+    /// heartbeats for some time.
     pub(crate) const fn is_idle(&self, now: Tick) -> bool {
         now.since_start() > self.busy_until.since_start()
     }
 
-    /// Returns whether the Raft node of this group receives the current tick. `now` is the number of this tick. An idle group
-    /// skips most ticks.
+    /// Returns whether the Raft node of this group receives the current tick. `now` is the number
+    /// of this tick. An idle group skips most ticks.
     pub(crate) fn is_due(&self, now: Tick) -> bool {
         !self.is_idle(now) || now.since_start().wrapping_add(self.offset) % IDLE_TICK_DIVISOR == 0
     }

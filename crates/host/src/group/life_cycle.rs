@@ -1,4 +1,5 @@
-//! The life of the groups on this host. It is the same for groups on all hosts, for the catalog and for placed replicas.
+//! The life of the groups on this host. It is the same for groups on all hosts, for the catalog and
+//! for placed replicas.
 //!
 //! ```text
 //! closed -> opening -> running -> handing over -> releasing -> closed
@@ -6,9 +7,11 @@
 //!                         +--------> failed ---------+    +--> removed
 //! ```
 //!
-//! `attempts` opens groups, and `removal` removes their data. Releasing waits for the jobs of the state machine, and then drops it.
+//! `attempts` opens groups, and `removal` removes their data. Releasing waits for the jobs of the
+//! state machine, and then drops it.
 //!
-//! Calls and results only mark their group as due. [`LifeCycle::settle`] then takes the next step with each such group.
+//! Calls and results only mark their group as due. [`LifeCycle::settle`] then takes the next step
+//! with each such group.
 //!
 //! A group is pinned while a job outside its own queue uses its state machine or its files.
 
@@ -34,8 +37,8 @@ use super::opener::OpenResult;
 use super::running::RunningGroup;
 use crate::clock::Tick;
 use crate::error::OUTDATED;
-use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::event_log::LogLine;
+use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Applier, GroupListChanges, StateSummary, Waiter};
 use crate::membership::{CATALOG, FIRST_GROUP, RESERVED, ReplicaKey};
@@ -52,7 +55,8 @@ use crate::tuning::{HAND_OVER_TICKS, LOADING_TICKS};
 pub(crate) enum LifeEvent {
     /// The first group runs, with this state, or could not be opened. Call [`LifeCycle::begin`].
     FirstOpened(Option<StateSummary>),
-    /// Ask the first group for the first voters of this group, and pass them to [`LifeCycle::created`].
+    /// Ask the first group for the first voters of this group, and pass them to
+    /// [`LifeCycle::created`].
     NeedsVoters(GroupId),
     /// A group no longer runs. These other replicas may rely on it while they sleep.
     Ended(GroupId, Vec<NodeId>),
@@ -67,7 +71,8 @@ pub(crate) enum LifeDone {
     Refused(Vec<GroupId>),
     /// The state machine of a group that has ended was dropped.
     Released(GroupId),
-    /// The files of these groups were removed, or could not be removed. Placed replicas still have their own data.
+    /// The files of these groups were removed, or could not be removed. Placed replicas still have
+    /// their own data.
     FilesRemoved(Vec<(GroupId, Option<RemoveData>)>, Result<(), String>),
     DataRemoved(GroupId, Result<(), String>),
 }
@@ -97,7 +102,8 @@ pub(crate) struct LifeCycle {
     removals: Removals,
     /// The existing groups that were created before this replica has joined.
     earlier: BTreeSet<GroupId>,
-    /// The groups that the first group has left to the catalog, and the groups with a placed replica on this host.
+    /// The groups that the first group has left to the catalog, and the groups with a placed
+    /// replica on this host.
     adopted: BTreeSet<GroupId>,
     placed: BTreeSet<GroupId>,
     /// The first voters of groups that need this host after its removal.
@@ -112,7 +118,8 @@ pub(crate) struct LifeCycle {
 }
 
 impl LifeCycle {
-    /// Creates the life cycle without an open group, and publishes the further groups that have data in the log.
+    /// Creates the life cycle without an open group, and publishes the further groups that have
+    /// data in the log.
     pub(crate) fn new(
         settings: Arc<Settings>,
         published: Arc<Published>,
@@ -121,9 +128,12 @@ impl LifeCycle {
     ) -> Self {
         let logged = storage.logged_groups().into_iter();
         let stored = logged.filter(|&id| id > FIRST_GROUP);
-        // A recovery can freeze the catalog on a host that does not know of placement yet. A user must not open it as a group.
+        // A recovery can freeze the catalog on a host that does not know of placement yet. A user
+        // must not open it as a group.
         let is_only_frozen = |id: GroupId| {
-            id == CATALOG && !storage.has_entries(id) && read_recovery_freeze(&storage.log(id)).is_some()
+            id == CATALOG
+                && !storage.has_entries(id)
+                && read_recovery_freeze(&storage.log(id)).is_some()
         };
         let stored = Vec::from_iter(stored.filter(|&id| !is_only_frozen(id)));
         planted!(GroupsUnlisted => let stored = Vec::new());
@@ -152,7 +162,8 @@ impl LifeCycle {
         self.failure.as_ref()
     }
 
-    /// Returns the groups on all hosts that are in the directory or in the list of the cluster: with the catalog, but without the first one.
+    /// Returns the groups on all hosts that are in the directory or in the list of the cluster:
+    /// with the catalog, but without the first one.
     pub(crate) fn listed(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
         self.published.groups.lock()
     }
@@ -166,7 +177,8 @@ impl LifeCycle {
             .collect()
     }
 
-    /// Adds a group to that list. Old entries of the first group, and other hosts, can still name a group that is placed by now.
+    /// Adds a group to that list. Old entries of the first group, and other hosts, can still name a
+    /// group that is placed by now.
     fn list(&self, id: GroupId) {
         if !self.placed.contains(&id) {
             self.listed().insert(id);
@@ -219,7 +231,8 @@ impl LifeCycle {
         self.attempts.stalled_ticks(id, now)
     }
 
-    /// Records that a group is reading or writing a whole state. Its opening or its state machine then does not count as hanging.
+    /// Records that a group is reading or writing a whole state. Its opening or its state machine
+    /// then does not count as hanging.
     pub(crate) fn note_progress(&mut self, id: GroupId, groups: &mut Groups) {
         self.attempts.note_progress(id);
         if let Some(group) = groups.get_mut(id) {
@@ -238,7 +251,8 @@ impl LifeCycle {
         ids.into_iter().filter(|&it| !self.is_deleted(it)).collect()
     }
 
-    /// Returns whether a former group on all hosts was handed to the catalog, to become a placed group.
+    /// Returns whether a former group on all hosts was handed to the catalog, to become a placed
+    /// group.
     pub(crate) fn is_adopted(&self, id: GroupId) -> bool {
         self.adopted.contains(&id)
     }
@@ -250,8 +264,9 @@ impl LifeCycle {
         is_reserved || self.placed.contains(&id) || self.is_adopted(id)
     }
 
-    /// Records whether this host has a placed replica of a group. In both cases, the group leaves the list of the groups on all hosts. A
-    /// reserved id needs no record, because it shows the owner by itself.
+    /// Records whether this host has a placed replica of a group. In both cases, the group leaves
+    /// the list of the groups on all hosts. A reserved id needs no record, because it shows the
+    /// owner by itself.
     pub(crate) fn set_placed(&mut self, id: GroupId, is_placed: bool) {
         self.listed().remove(&id);
         if is_placed && !RESERVED.contains(&id) {
@@ -262,8 +277,9 @@ impl LifeCycle {
     }
 
     /// Updates this host's lists of groups after the first group has applied changes. Created
-    /// groups are listed, and deleted ones get their data removed. Adopted groups belong to the catalog from now on. Forgotten ones
-    /// are only unlisted, because a recovery has found no data of them.
+    /// groups are listed, and deleted ones get their data removed. Adopted groups belong to the
+    /// catalog from now on. Forgotten ones are only unlisted, because a recovery has found no data
+    /// of them.
     pub(crate) fn learn(&mut self, news: GroupListChanges) {
         for id in news.forgotten {
             self.listed().remove(&id);
@@ -286,8 +302,8 @@ impl LifeCycle {
         }
     }
 
-    /// Records that a group still needs this host, which the first group has removed. `voters` are the encoded first voters of that
-    /// group, with which this host can still open it.
+    /// Records that a group still needs this host, which the first group has removed. `voters` are
+    /// the encoded first voters of that group, with which this host can still open it.
     pub(crate) fn learn_needed(&mut self, id: GroupId, voters: Bytes) {
         if id > FIRST_GROUP && !self.is_deleted(id) {
             self.needed.insert(id, voters);
@@ -295,7 +311,8 @@ impl LifeCycle {
         }
     }
 
-    /// Returns the first voters of a group without a request to the first group, if this host knows them.
+    /// Returns the first voters of a group without a request to the first group, if this host knows
+    /// them.
     pub(crate) fn known_first_voters(&self, id: GroupId) -> Option<Bytes> {
         let reported = || self.needed.get(&id).cloned();
         self.first_replica.first_voters(id).or_else(reported)
@@ -306,7 +323,8 @@ impl LifeCycle {
         if let Some(group) = groups.remove(id) {
             let node = group.raft.node();
             let mut others = node.membership().members();
-            // The event names the replicas that may sleep and rely on this one. The first group never sleeps.
+            // The event names the replicas that may sleep and rely on this one. The first group
+            // never sleeps.
             others.retain(|&it| id != FIRST_GROUP && it != node.id());
             self.events.push_back(LifeEvent::Ended(id, others));
             let ended = Ended {
@@ -323,7 +341,8 @@ impl LifeCycle {
         }
     }
 
-    /// Stops a group that cannot continue. Its status then shows the reason, and its callers receive errors.
+    /// Stops a group that cannot continue. Its status then shows the reason, and its callers
+    /// receive errors.
     pub(crate) fn fail(&mut self, id: GroupId, state: State, groups: &mut Groups) {
         groups.settings.event_log.record_with(
             LogLine::error("the group has stopped on this host").group(id),
@@ -349,8 +368,8 @@ impl LifeCycle {
         }
     }
 
-    /// Begins to close a group, and cancels pending calls to open it. A leader first tries to hand over. The caller gets its answer when
-    /// the state machine is dropped.
+    /// Begins to close a group, and cancels pending calls to open it. A leader first tries to hand
+    /// over. The caller gets its answer when the state machine is dropped.
     pub(crate) fn close(&mut self, id: GroupId, caller: Waiter, groups: &mut Groups) {
         self.cancel_openings(id);
         if self.attempts.has_job(id) || groups.contains(id) || self.has_ended(id) {
@@ -375,9 +394,13 @@ impl LifeCycle {
         }
     }
 
-    /// Registers a caller that waits until a group is closed, and makes a running replica hand its leadership over.
+    /// Registers a caller that waits until a group is closed, and makes a running replica hand its
+    /// leadership over.
     fn begin_closing(&mut self, id: GroupId, caller: Waiter, groups: &mut Groups) {
-        let new = CloseRequest { since: groups.now(), callers: Vec::new() };
+        let new = CloseRequest {
+            since: groups.now(),
+            callers: Vec::new(),
+        };
         self.closing.entry(id).or_insert(new).callers.push(caller);
         if let Some(group) = groups.touch(id) {
             group.raft.leave();
@@ -395,15 +418,17 @@ impl LifeCycle {
             if self.removals.contains(id) {
                 // The user may now remove the data of the state machine.
                 self.listed().remove(&id);
-                // When the removal from the log is durable, the engine calls `remove_files` for its snapshots.
+                // When the removal from the log is durable, the engine calls `remove_files` for its
+                // snapshots.
                 storage.report(Written::Removal(id)).remove(id);
             }
             self.open_deferred(id, groups, storage);
         }
     }
 
-    /// Takes the next step to close a group: waits for its hand-over, stops it, and drops its state machine when no job uses it. Returns
-    /// true if the group is not being closed or removed, or if its state machine is gone.
+    /// Takes the next step to close a group: waits for its hand-over, stops it, and drops its state
+    /// machine when no job uses it. Returns true if the group is not being closed or removed, or if
+    /// its state machine is gone.
     fn continue_closing(&mut self, id: GroupId, groups: &mut Groups) -> bool {
         let has_waited = match self.closing.get(&id) {
             _ if self.removals.contains(id) => true,
@@ -415,7 +440,12 @@ impl LifeCycle {
         }
         self.end(id, State::Closed, groups);
         let Some(ended) = self.ended.get_mut(&id) else {
-            for caller in self.closing.remove(&id).into_iter().flat_map(|request| request.callers) {
+            for caller in self
+                .closing
+                .remove(&id)
+                .into_iter()
+                .flat_map(|request| request.callers)
+            {
                 self.attempts.answer_closer(id, caller);
             }
             return true;
@@ -451,8 +481,9 @@ impl LifeCycle {
         }
     }
 
-    /// Drops the openings whose callers have given up, replaces hanging ones, and starts waiting removals. Marks all closing groups as
-    /// due, so that `settle` checks their hand-overs and timeouts.
+    /// Drops the openings whose callers have given up, replaces hanging ones, and starts waiting
+    /// removals. Marks all closing groups as due, so that `settle` checks their hand-overs and
+    /// timeouts.
     pub(crate) fn tick(&mut self, now: Tick, storage: &Storage, transport: &Transport) {
         self.drop_cancelled(now);
         self.attempts.tick(now);
@@ -461,7 +492,8 @@ impl LifeCycle {
         self.start_removals(storage, transport);
     }
 
-    /// Drops all state machines, even if handles still exist. So the user can open their data again.
+    /// Drops all state machines, even if handles still exist. So the user can open their data
+    /// again.
     pub(crate) fn release_all(&self) {
         let ended = self.ended.values().map(|it| &it.applier.replica);
         let all = ended.chain(self.attempts.replicas());
@@ -471,11 +503,15 @@ impl LifeCycle {
 
     /// Returns the groups that no longer run, but whose state machines or removals hang.
     pub(crate) fn hanging_ends(&self, now: Tick) -> impl Iterator<Item = GroupId> {
-        let ended = self.ended.iter().filter(move |(_, ended)| now >= ended.hangs_from);
+        let ended = self
+            .ended
+            .iter()
+            .filter(move |(_, ended)| now >= ended.hangs_from);
         ended.map(|(&id, _)| id).chain(self.removals.hanging(now))
     }
 
-    /// Returns the groups that have stopped with an error, and those whose opening, state machine or removal hangs.
+    /// Returns the groups that have stopped with an error, and those whose opening, state machine
+    /// or removal hangs.
     pub(crate) fn problems(&self, now: Tick) -> impl Iterator<Item = Problem> {
         let hanging = self.attempts.hanging(now).chain(self.hanging_ends(now));
         let hanging = hanging.map(|it| Problem::MachineHanging {

@@ -1,6 +1,7 @@
 //! The job that opens a group: it restores the state, and starts the Raft node.
 //!
-//! The lasting memory of a group is then not mixed with the buffers of the engine, whose allocation would become slow.
+//! The lasting memory of a group is then not mixed with the buffers of the engine, whose allocation
+//! would become slow.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,13 +13,13 @@ use super::raft::Group;
 use super::running::RunningGroup;
 use crate::clock::Tick;
 use crate::error::OpenError;
-use crate::machine::{AnyReplica, Applier, StateSource, Callers, Opening, Origin, StateSummary};
+use crate::machine::{AnyReplica, Applier, Callers, Opening, Origin, StateSource, StateSummary};
 use crate::membership::{Directed, FIRST_GROUP, Features, ReplicaKey};
 use crate::service::{Checks, KindVersion};
 use crate::settings::Settings;
 use crate::status::published::GroupStatus;
 use crate::storage::read_recovery_freeze;
-use crate::tuning::{TERMS_WITHOUT_WRITES, ELECTION_TICKS};
+use crate::tuning::{ELECTION_TICKS, TERMS_WITHOUT_WRITES};
 
 pub(crate) type OpenResult = Result<(Box<RunningGroup>, StateSummary), OpenError>;
 
@@ -31,20 +32,23 @@ pub(crate) struct Opener {
 }
 
 impl Opener {
-    /// Restores the state machine and builds the Raft node of a group. Returns the group with a summary of its state. This can block.
+    /// Restores the state machine and builds the Raft node of a group. Returns the group with a
+    /// summary of its state. This can block.
     pub(crate) fn open(self, settings: &Settings, status: GroupStatus) -> OpenResult {
         let key = self.key;
         let replica = self.replica;
         let mut opening = self.opening;
         let placed = opening.beginning.placed();
-        // `Some` exactly for a placed replica, and true if the catalog wants this host as the leader.
+        // `Some` exactly for a placed replica, and true if the catalog wants this host as the
+        // leader.
         let campaigns = placed.map(|it| it.campaigns);
         let is_inert = placed.is_some_and(|it| it.is_inert);
         if let Some(placed) = placed {
             opening.origin.replica = placed.replica.0;
             opening.voters = placed.founders.clone();
         }
-        // A derived group begins with a state that no log entry contains. A replica with an empty log lacks it, and must not campaign.
+        // A derived group begins with a state that no log entry contains. A replica with an empty
+        // log lacks it, and must not campaign.
         let is_derived = matches!(opening.beginning, StateSource::Derived(_));
         let is_catalog = matches!(opening.beginning, StateSource::Catalog);
         let is_to_lead =
@@ -85,8 +89,8 @@ impl Opener {
         // So a host that restarts knows its replicas and its routes without a leader.
         raft.stores_commits = is_catalog;
         raft.omits_unapplied_retries = settings.features.has(Features::FLOW);
-        // If the log records a recovery from the loss of a quorum, the replica enters its term and waits for it. The term 0 has no
-        // effect.
+        // If the log records a recovery from the loss of a quorum, the replica enters its term and
+        // waits for it. The term 0 has no effect.
         raft.freeze_for_recovery(Term(freeze.map_or(0, |it| it.term)));
         if is_to_lead && !lacks_state {
             raft.campaign();
@@ -95,8 +99,9 @@ impl Opener {
 
         let applier = Applier::new(key, replica, Callers::new(origin), snapshots);
         let mut group = RunningGroup::new(raft, applier, Arc::new(Mutex::new(status)));
-        // Only a service has rules. `Checks` compares the replicas, and also keeps the version and the timer of a service.
-        let rules = summary.rules.take().map(|it| *it);
+        // Only a service has rules. `Checks` compares the replicas, and also keeps the version and
+        // the timer of a service.
+        let rules = summary.hooks.take().map(|it| *it);
         group.is_service = rules.is_some();
         let own = (me, key.start);
         let applied = summary.last_applied.index.0;
@@ -113,8 +118,8 @@ impl Opener {
     }
 }
 
-/// Builds the configuration of a Raft node whose state machine has reached `applied`. `origin` has the id of the replica and the number
-/// of this start. `seed` randomizes the election timeouts.
+/// Builds the configuration of a Raft node whose state machine has reached `applied`. `origin` has
+/// the id of the replica and the number of this start. `seed` randomizes the election timeouts.
 fn config(
     settings: &Settings,
     origin: Origin,
@@ -138,17 +143,19 @@ fn config(
         .map_err(|_| OpenError::Identity)
 }
 
-/// Returns whether this host starts an election at once, so that a new group does not wait for an election timeout. For each
-/// group, exactly one of its first voters does this. The groups are distributed evenly among the voters.
+/// Returns whether this host starts an election at once, so that a new group does not wait for an
+/// election timeout. For each group, exactly one of its first voters does this. The groups are
+/// distributed evenly among the voters.
 fn is_to_lead(opening: &Opening) -> bool {
     let voters = &opening.voters.voters;
     let position = opening.log.id().0.wrapping_sub(FIRST_GROUP.0) as usize % voters.len().max(1);
     voters.get(position).map(|it| it.get()) == Some(opening.origin.replica)
 }
 
-/// Returns whether at least `TERMS_WITHOUT_WRITES` terms have passed within the last `TERMS_WITHOUT_WRITES` entries, so that the log shows little but
-/// elections. A host that fails right after each start may have caused this, by winning each election. It then has to let the others go
-/// first.
+/// Returns whether at least `TERMS_WITHOUT_WRITES` terms have passed within the last
+/// `TERMS_WITHOUT_WRITES` entries, so that the log shows little but elections. A host that fails
+/// right after each start may have caused this, by winning each election. It then has to let the
+/// others go first.
 fn has_only_elections(opening: &Opening) -> bool {
     let log = &opening.log;
     let index = LogIndex(log.last_index().0.saturating_sub(TERMS_WITHOUT_WRITES));

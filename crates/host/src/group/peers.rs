@@ -1,7 +1,8 @@
 //! The information that the leader of a group has about the other replicas.
 //!
-//! Contains the time of the last message from each replica, and the replicas that ask to become members. The decisions that use
-//! this information are in `raft/membership.rs` and `raft/leadership.rs`.
+//! Contains the time of the last message from each replica, and the replicas that ask to become
+//! members. The decisions that use this information are in `raft/membership.rs` and
+//! `raft/leadership.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,50 +17,57 @@ use crate::tuning::{CANDIDATE_TICKS, CAUGHT_UP_TICKS};
 
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    /// The tick at which the last message from each member arrived. For a member that has sent nothing yet, the tick at which the
-    /// leader began to wait for it.
+    /// The tick at which the last message from each member arrived. For a member that has sent
+    /// nothing yet, the tick at which the leader began to wait for it.
     heard: LiteMap<NodeId, Tick>,
     /// The replicas that ask to become members, each with the tick of its last request.
     candidates: LazyBox<SortedMap<HostId, (Member, Tick)>>,
     /// The commit index at each of the last ticks, with the oldest tick first.
     commits: VecDeque<LogIndex>,
-    /// Whether the leader has slept for longer than these ticks. Its commit index has not changed meanwhile.
+    /// Whether the leader has slept for longer than these ticks. Its commit index has not changed
+    /// meanwhile.
     has_slept: bool,
     /// The tick at which each member has last reported a long apply lag.
     apply_lag_reports: LazyBox<SortedMap<NodeId, Tick>>,
 }
 
 impl Peers {
-    /// Records a message from a member. Ignores a peer that `tick` has not listed, so this has no effect on a follower.
+    /// Records a message from a member. Ignores a peer that `tick` has not listed, so this has no
+    /// effect on a follower.
     pub(crate) fn heard(&mut self, peer: NodeId, now: Tick) {
         if let Some(heard) = self.heard.get_mut(&peer) {
             *heard = now;
         }
     }
 
-    /// Records that a peer counts as heard at the tick `until`, and has to answer again. It has been silent only because it slept.
+    /// Records that a peer counts as heard at the tick `until`, and has to answer again. It has
+    /// been silent only because it slept.
     pub(crate) fn suspect(&mut self, peer: NodeId, until: Tick) {
         self.heard(peer, until);
     }
 
-    /// Records the report of a member that its state machine has many committed entries left to apply.
+    /// Records the report of a member that its state machine has many committed entries left to
+    /// apply.
     pub(super) fn note_apply_lag(&mut self, peer: NodeId, now: Tick) {
         self.apply_lag_reports.insert(peer, now);
     }
 
-    /// Returns whether a member has recently reported a long apply lag. A report expires unless the member repeats it.
+    /// Returns whether a member has recently reported a long apply lag. A report expires unless the
+    /// member repeats it.
     pub(super) fn has_apply_lag(&self, peer: NodeId, now: Tick) -> bool {
         self.apply_lag_reports
             .get(&peer)
             .is_some_and(|it| now - it < 2 * DECLINE_TICKS)
     }
 
-    /// Records that the replica on `host` asks to become a member. This is not a candidate in an election.
+    /// Records that the replica on `host` asks to become a member. This is not a candidate in an
+    /// election.
     pub(crate) fn candidate(&mut self, host: HostId, member: Member, now: Tick) {
         self.candidates.insert(host, (member, now));
     }
 
-    /// Records the commit index at the tick `now`, and updates the list of members. Only the leader calls this.
+    /// Records the commit index at the tick `now`, and updates the list of members. Only the leader
+    /// calls this.
     pub(crate) fn tick(&mut self, replicas: &ConfState, commit_index: LogIndex, now: Tick) {
         let voters = || replicas.voters.iter().chain(&replicas.voters_outgoing);
         let members = || voters().chain(&replicas.learners);
@@ -73,14 +81,15 @@ impl Peers {
         self.commits.push_back(commit_index);
     }
 
-    /// Deletes all information about the members, because this node is not the leader. The members send messages only to the
-    /// leader, so the information would become outdated.
+    /// Deletes all information about the members, because this node is not the leader. The members
+    /// send messages only to the leader, so the information would become outdated.
     pub(crate) fn forget(&mut self) {
         (self.heard, self.apply_lag_reports, self.commits) = Default::default();
         self.has_slept = false;
     }
 
-    /// Records that the leader has slept for `ticks`. A long sleep counts as the time that a new leader needs to observe its peers.
+    /// Records that the leader has slept for `ticks`. A long sleep counts as the time that a new
+    /// leader needs to observe its peers.
     pub(super) fn slept(&mut self, ticks: u64) {
         if !self.are_known() && ticks > CAUGHT_UP_TICKS as u64 {
             self.commits.drain(..self.commits.len().saturating_sub(1));
@@ -88,13 +97,14 @@ impl Peers {
         }
     }
 
-    /// Returns whether this node has been the leader for long enough to know which members are running.
+    /// Returns whether this node has been the leader for long enough to know which members are
+    /// running.
     pub(super) fn are_known(&self) -> bool {
         self.has_slept || self.commits.len() > CAUGHT_UP_TICKS
     }
 
-    /// Returns whether a message from this member has arrived within the last `ticks` ticks. Right after an election, the new
-    /// leader does not know this yet, and the result is false.
+    /// Returns whether a message from this member has arrived within the last `ticks` ticks. Right
+    /// after an election, the new leader does not know this yet, and the result is false.
     pub(crate) fn is_there(&self, peer: NodeId, now: Tick, ticks: u64) -> bool {
         self.are_known() && !self.is_silent(peer, now, ticks)
     }
@@ -105,8 +115,8 @@ impl Peers {
         heard.is_some_and(|heard| now - heard >= ticks)
     }
 
-    /// Returns whether a replica that has all entries up to `match_index` has caught up. It may lack only entries that were
-    /// committed within the last few ticks.
+    /// Returns whether a replica that has all entries up to `match_index` has caught up. It may
+    /// lack only entries that were committed within the last few ticks.
     pub(super) fn has_caught_up(&self, match_index: LogIndex) -> bool {
         self.are_known() && self.commits.front().is_some_and(|&it| match_index >= it)
     }
@@ -116,7 +126,9 @@ impl Peers {
         self.candidates
             .reduce(|all| all.retain(|_, (_, asked)| now - *asked <= CANDIDATE_TICKS));
         let recent = self.candidates.iter();
-        recent.map(|(&id, (member, _))| (id, member.clone())).collect()
+        recent
+            .map(|(&id, (member, _))| (id, member.clone()))
+            .collect()
     }
 }
 

@@ -1,8 +1,9 @@
 //! The order in which the output of a Raft node is processed.
 //!
-//! Decides which output has to wait for writes to the disk. A message that confirms data waits until this data is durable. A
-//! snapshot from the leader is restored only after it is durable. This code accesses neither the Raft node nor the disk. The
-//! group passes the output of the node to this code, and reports when writes are durable.
+//! Decides which output has to wait for writes to the disk. A message that confirms data waits
+//! until this data is durable. A snapshot from the leader is restored only after it is durable.
+//! This code accesses neither the Raft node nor the disk. The group passes the output of the node
+//! to this code, and reports when writes are durable.
 
 use std::collections::VecDeque;
 
@@ -23,26 +24,29 @@ const MAX_UNWRITTEN: usize = 1024;
 pub struct Work {
     /// Messages to send now, in this order.
     pub messages: Vec<Message>,
-    /// Commands of callers on this host, and the leader to which they have to be sent. The leader passes them to
-    /// [`Group::propose`](crate::group::raft::Group::propose).
+    /// Commands of callers on this host, and the leader to which they have to be sent. The leader
+    /// passes them to [`Group::propose`](crate::group::raft::Group::propose).
     pub forwarded: Vec<(NodeId, Vec<Bytes>)>,
-    /// Tasks for the state machine. Carry them out in this order, after all tasks from earlier calls.
+    /// Tasks for the state machine. Carry them out in this order, after all tasks from earlier
+    /// calls.
     pub tasks: Vec<Task>,
     /// The numbers of the reads that can be answered from the state machine now.
     pub reads: Vec<u64>,
-    /// The number to pass to [`Group::written`](crate::group::raft::Group::written) when the changes of the log are durable. `None` if
-    /// no other work waits for these changes.
+    /// The number to pass to [`Group::written`](crate::group::raft::Group::written) when the
+    /// changes of the log are durable. `None` if no other work waits for these changes.
     pub written: Option<u64>,
-    /// Whether the host has to create a snapshot of the state machine, because another replica needs one.
+    /// Whether the host has to create a snapshot of the state machine, because another replica
+    /// needs one.
     pub wants_snapshot: bool,
 }
 
-/// The queue for the output of a Raft node. Each `Ready` stays in the queue until its writes are durable.
+/// The queue for the output of a Raft node. Each `Ready` stays in the queue until its writes are
+/// durable.
 #[derive(Debug)]
 pub(crate) struct Pipeline {
     unwritten: VecDeque<Unwritten>,
-    /// A hard state in which only the commit index is new. It needs no fsync of its own, so it is written together with the next
-    /// data.
+    /// A hard state in which only the commit index is new. It needs no fsync of its own, so it is
+    /// written together with the next data.
     deferred: Option<HardState>,
 }
 
@@ -51,14 +55,15 @@ struct Unwritten {
     ready: Box<Ready>,
     /// The tick at which the write began.
     since: Tick,
-    /// The tasks for the state machine that have to wait until the snapshot in this `Ready` is restored. Empty if this `Ready`
-    /// contains no snapshot.
+    /// The tasks for the state machine that have to wait until the snapshot in this `Ready` is
+    /// restored. Empty if this `Ready` contains no snapshot.
     then: Vec<Task>,
 }
 
 impl Pipeline {
-    /// Creates an empty queue. A state machine on a disk can be ahead of the commit index in `stored`. The node then starts with a higher
-    /// `commit_index`, which has to be stored before the log is compacted.
+    /// Creates an empty queue. A state machine on a disk can be ahead of the commit index in
+    /// `stored`. The node then starts with a higher `commit_index`, which has to be stored before
+    /// the log is compacted.
     pub(crate) fn new(stored: HardState, commit_index: LogIndex) -> Self {
         let is_behind = stored.commit_index < commit_index;
         planted!(PlacedCommitRaised => let is_behind = false);
@@ -71,10 +76,12 @@ impl Pipeline {
         }
     }
 
-    /// Adds the writes of a `Ready` to `batch`. Adds to `work` the output that need not wait for these writes.
+    /// Adds the writes of a `Ready` to `batch`. Adds to `work` the output that need not wait for
+    /// these writes.
     ///
-    /// To get the rest of the output, call [`written`](Self::written). If this method returns true, first wait until the writes
-    /// of this `Ready` and of all earlier ones are durable. If it returns false, call `written` immediately.
+    /// To get the rest of the output, call [`written`](Self::written). If this method returns true,
+    /// first wait until the writes of this `Ready` and of all earlier ones are durable. If it
+    /// returns false, call `written` immediately.
     pub(crate) fn begin(
         &mut self,
         mut ready: Box<Ready>,
@@ -107,8 +114,8 @@ impl Pipeline {
         has_to_wait
     }
 
-    /// Removes the hard state from a `Ready` if only the commit index is new. The next write that needs an fsync then contains
-    /// this hard state.
+    /// Removes the hard state from a `Ready` if only the commit index is new. The next write that
+    /// needs an fsync then contains this hard state.
     fn defer_commit_index(&mut self, ready: &mut Ready) {
         let deferred = self.deferred.take();
         planted!(OldVote => ready.hard_state = deferred.or(ready.hard_state));
@@ -139,8 +146,8 @@ impl Pipeline {
         self.deferred.take()
     }
 
-    /// Removes and returns the oldest `Ready`, if its writes are durable. Adds to `work` the output that had to wait for these
-    /// writes.
+    /// Removes and returns the oldest `Ready`, if its writes are durable. Adds to `work` the output
+    /// that had to wait for these writes.
     ///
     /// `number` is the number of the last `Ready` whose writes are durable.
     pub(crate) fn written(&mut self, number: u64, work: &mut Work) -> Option<Box<Ready>> {

@@ -13,7 +13,8 @@ pub(crate) struct Proposals<T> {
     sent: SortedMap<WriteNumber, T>,
 }
 
-/// The number of a write of this host to one group, as in [`RequestId`](crate::machine::results::RequestId).
+/// The number of a write of this host to one group, as in
+/// [`RequestId`](crate::machine::results::RequestId).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WriteNumber(pub(super) u64);
 
@@ -40,8 +41,8 @@ impl<T> Proposals<T> {
         self.unsent.len() + self.sent.len()
     }
 
-    /// Passes proposals to `write`, until `limit` of them wait for their results. `write` returns the number of the write, or `None`
-    /// if the group accepts none now.
+    /// Passes proposals to `write`, until `limit` of them wait for their results. `write` returns
+    /// the number of the write, or `None` if the group accepts none now.
     pub(crate) fn send(&mut self, limit: usize, mut write: impl FnMut(&T) -> Option<WriteNumber>) {
         while self.sent.len() < limit {
             let Some(proposal) = self.unsent.pop_front() else {
@@ -54,7 +55,8 @@ impl<T> Proposals<T> {
         }
     }
 
-    /// Removes and returns the sent proposal whose write has got its result. Returns `None` for the write of another part.
+    /// Removes and returns the sent proposal whose write has got its result. Returns `None` for the
+    /// write of another part.
     pub(crate) fn finish(&mut self, number: WriteNumber) -> Option<T> {
         self.sent.remove(&number)
     }

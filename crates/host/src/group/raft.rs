@@ -1,17 +1,17 @@
 //! One Raft group on one host: its Raft node, and the unfinished writes and reads of callers.
 //!
-//! This file passes ticks and messages to the Raft node, and collects its output. The submodules decide about requests, members,
-//! leadership, compaction and sleep. The state machine is not part of this code, because another thread applies the entries: see
-//! `machine/replica.rs`.
+//! This file passes ticks and messages to the Raft node, and collects its output. The submodules
+//! decide about requests, members, leadership, compaction and sleep. The state machine is not part
+//! of this code, because another thread applies the entries: see `machine/replica.rs`.
 //!
 //! An idle node gets only some of the ticks, and a sleeping node gets none.
 
 mod compaction;
-mod partitions;
 mod fetching;
 mod flow;
 mod leadership;
 mod membership;
+mod partitions;
 mod placed;
 mod recovery;
 mod requests;
@@ -30,15 +30,15 @@ use self::placed::PlacedState;
 use self::requests::{Forwarded, Timestamping};
 use self::sleep::PeerContact;
 use self::stalls::Stall;
-use super::observer::GroupEventLog;
 use super::idle_clock::IdleClock;
+use super::observer::GroupEventLog;
 use super::peers::Peers;
 use super::pipeline::{Pipeline, Work};
 use super::reads::Reads;
 use super::writes::Writes;
 use crate::clock::Tick;
-use crate::flow::Unapplied;
 use crate::event_log::LogLine;
+use crate::flow::Unapplied;
 use crate::log::{Batch, Directory, Files};
 use crate::machine::{Applied, Origin, is_write, reset_in};
 use crate::membership::{Liveness, Member, Members, Roles};
@@ -48,8 +48,8 @@ use crate::tuning::{AWAKE_TICKS, REQUESTED_TICKS};
 
 /// A Raft group on one host.
 #[derive(Debug)]
-// Each tick reads the fields up to `node`, of thousands of groups. So they are next to each other. The small fields stand together,
-// because `repr(C)` would pad each of them.
+// Each tick reads the fields up to `node`, of thousands of groups. So they are next to each other.
+// The small fields stand together, because `repr(C)` would pad each of them.
 #[repr(C)]
 pub struct Group<F: Files = Directory> {
     /// The number of ticks since this group was opened.
@@ -57,9 +57,9 @@ pub struct Group<F: Files = Directory> {
     idle_clock: IdleClock,
     /// Whether the Raft node gets fewer ticks while the group is idle.
     slows_when_idle: bool,
-    /// Whether the disk of the leader is full. Such a leader accepts no new commands, and replicates only entries that are
-    /// already in its log. This node stores these entries even if its own disk is full too. For this, it uses a part of its
-    /// reserved disk space.
+    /// Whether the disk of the leader is full. Such a leader accepts no new commands, and
+    /// replicates only entries that are already in its log. This node stores these entries even if
+    /// its own disk is full too. For this, it uses a part of its reserved disk space.
     is_leader_full: bool,
     /// Whether this replica cannot work, for example because its state machine fails.
     is_ineligible: bool,
@@ -73,21 +73,25 @@ pub struct Group<F: Files = Directory> {
     awaits_scan: bool,
     /// Whether this host is about to stop, and therefore transfers leadership to other hosts.
     is_leaving: bool,
-    /// Whether the leader has reported that this replica was removed. Becomes false when the replica hears from a leader again.
+    /// Whether the leader has reported that this replica was removed. Becomes false when the
+    /// replica hears from a leader again.
     is_removed: bool,
     contact: PeerContact,
-    /// The number of rivals to which this replica does not yield, because it was chosen to replace a leader.
+    /// The number of rivals to which this replica does not yield, because it was chosen to replace
+    /// a leader.
     precedence: u8,
     /// Whether only a single request has woken the node since it has last fallen asleep.
     is_briefly_awake: bool,
-    /// The number of ticks that this follower has had since it has heard a leader, or has searched for one.
+    /// The number of ticks that this follower has had since it has heard a leader, or has searched
+    /// for one.
     unheard_ticks: u32,
     /// The tick at which this replica has learned of its leader.
     led_since: Tick,
     stall: Option<Box<Stall>>,
     /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
     sleeping_followers: Option<Vec<NodeId>>,
-    /// The tick from which leases are valid. The Raft node has missed ticks, so it would overestimate an earlier lease.
+    /// The tick from which leases are valid. The Raft node has missed ticks, so it would
+    /// overestimate an earlier lease.
     leases_from: Tick,
     /// A leader does not sleep before this tick.
     awake_until: Tick,
@@ -109,24 +113,28 @@ pub struct Group<F: Files = Directory> {
     members: Arc<Members>,
     /// The replicas that have ever been members of this group, including removed ones.
     past: Arc<Members>,
-    /// The number of the last `Ready` that has committed the reset of a recovery, until its commit index is durable.
+    /// The number of the last `Ready` that has committed the reset of a recovery, until its commit
+    /// index is durable.
     unstored_reset: Option<u64>,
     /// A member can be replaced after it has sent nothing for this number of ticks.
     replace_after: u64,
     peers: Peers,
-    /// Until this tick, the leader sends each new commit index immediately, because callers on other hosts may wait for it.
-    /// Afterwards, it sends the commit index only with entries or heartbeats, which saves half of all messages.
+    /// Until this tick, the leader sends each new commit index immediately, because callers on
+    /// other hosts may wait for it. Afterwards, it sends the commit index only with entries or
+    /// heartbeats, which saves half of all messages.
     broadcasts_commits_until: Tick,
-    /// The last entry in the latest snapshot that [`compact`](Self::compact) has used to shorten the log. If `compact` later
-    /// receives an older snapshot, it ignores that snapshot. The group stores this entry itself, because the storage returns a
-    /// new snapshot only after the snapshot is durable. [`compact_durable`](Self::compact_durable) treats its position like a
-    /// snapshot.
+    /// The last entry in the latest snapshot that [`compact`](Self::compact) has used to shorten
+    /// the log. If `compact` later receives an older snapshot, it ignores that snapshot. The group
+    /// stores this entry itself, because the storage returns a new snapshot only after the snapshot
+    /// is durable. [`compact_durable`](Self::compact_durable) treats its position like a snapshot.
     saved: LogId,
     /// The work that the next call of [`work`](Self::work) returns.
     work: Option<Box<Work>>,
-    /// Whether the disk of this host is full. The log then has only its reserved space, for elections and for compaction.
+    /// Whether the disk of this host is full. The log then has only its reserved space, for
+    /// elections and for compaction.
     is_disk_full: bool,
-    /// Whether the group began with data that no log entry contains, for example a part of the state of another group.
+    /// Whether the group began with data that no log entry contains, for example a part of the
+    /// state of another group.
     has_first_state: bool,
     /// Whether each new commit index is made durable.
     pub(super) stores_commits: bool,
@@ -154,8 +162,9 @@ pub struct Group<F: Files = Directory> {
 impl<F: Files> Group<F> {
     /// Starts the Raft node of a group.
     ///
-    /// `members` are the members in the replicated state of the group. `origin` identifies this start of the host, so each start
-    /// needs a different one. A member can be replaced after it has sent nothing for `replace_after` ticks.
+    /// `members` are the members in the replicated state of the group. `origin` identifies this
+    /// start of the host, so each start needs a different one. A member can be replaced after it
+    /// has sent nothing for `replace_after` ticks.
     ///
     /// # Errors
     ///
@@ -170,7 +179,8 @@ impl<F: Files> Group<F> {
         Self::open_with(config, storage, origin, members, replace_after, None)
     }
 
-    /// Like `open`. If there is a `event_log`, it receives the events of the Raft node as log lines.
+    /// Like `open`. If there is a `event_log`, it receives the events of the Raft node as log
+    /// lines.
     pub(super) fn open_with(
         config: Config,
         storage: GroupStorage<F>,
@@ -248,8 +258,8 @@ impl<F: Files> Group<F> {
 
     /// Reduces the number of ticks that the Raft node gets while the group is idle.
     ///
-    /// All hosts of the group must have the same setting. Otherwise the rare heartbeats of an idle leader come too late for the
-    /// followers.
+    /// All hosts of the group must have the same setting. Otherwise the rare heartbeats of an idle
+    /// leader come too late for the followers.
     #[must_use]
     pub const fn resting_when_idle(mut self) -> Self {
         self.slows_when_idle = true;
@@ -258,8 +268,8 @@ impl<F: Files> Group<F> {
 
     /// Records that the group began with an existing state, which no log entries can reproduce.
     ///
-    /// A host with an empty log lacks this state, so it must not become the leader. This host therefore ignores vote requests
-    /// from such a host.
+    /// A host with an empty log lacks this state, so it must not become the leader. This host
+    /// therefore ignores vote requests from such a host.
     #[must_use]
     pub const fn with_first_state(mut self) -> Self {
         self.has_first_state = true;
@@ -281,14 +291,16 @@ impl<F: Files> Group<F> {
         self.now
     }
 
-    /// Returns whether the group is idle: for some time, it has had no requests and no messages except heartbeats.
+    /// Returns whether the group is idle: for some time, it has had no requests and no messages
+    /// except heartbeats.
     #[must_use]
     pub const fn is_idle(&self) -> bool {
         self.idle_clock.is_idle(self.now)
     }
 
-    /// Marks the group as busy for some time. The Raft node of a busy group gets every tick, but the node of an idle group skips most
-    /// ticks. This also ends a sleep, and keeps a leader from sleeping again for `AWAKE_TICKS`.
+    /// Marks the group as busy for some time. The Raft node of a busy group gets every tick, but
+    /// the node of an idle group skips most ticks. This also ends a sleep, and keeps a leader from
+    /// sleeping again for `AWAKE_TICKS`.
     pub(crate) fn wake(&mut self) {
         self.end_sleep();
         self.is_briefly_awake = false;
@@ -296,8 +308,8 @@ impl<F: Files> Group<F> {
         self.idle_clock.wake(self.now);
     }
 
-    /// Records that a caller on another host waits for a new commit index. For some time, the leader sends each new commit index
-    /// immediately.
+    /// Records that a caller on another host waits for a new commit index. For some time, the
+    /// leader sends each new commit index immediately.
     fn broadcast_commits(&mut self) {
         if self.now >= self.broadcasts_commits_until {
             self.node.set_skip_commit_broadcast(false);
@@ -307,7 +319,8 @@ impl<F: Files> Group<F> {
 
     /// Records whether the disk of this host is full.
     ///
-    /// While it is full, this host accepts no new commands, but its Raft node still votes and answers reads.
+    /// While it is full, this host accepts no new commands, but its Raft node still votes and
+    /// answers reads.
     pub const fn set_disk_full(&mut self, is_disk_full: bool) {
         self.is_disk_full = is_disk_full;
     }
@@ -318,20 +331,22 @@ impl<F: Files> Group<F> {
         self.is_disk_full
     }
 
-    /// Returns the index of the last entry that was removed from the log, or 0 if no entry was removed.
+    /// Returns the index of the last entry that was removed from the log, or 0 if no entry was
+    /// removed.
     #[must_use]
     pub fn log_start(&self) -> u64 {
         let first = self.node.storage().first_index();
         first.map_or(0, |first| first.previous().0)
     }
 
-    /// Advances the clock by `ticks`. Returns whether the group may have work to do. `hosts` shows which other hosts are running,
-    /// and which of their disks are full.
+    /// Advances the clock by `ticks`. Returns whether the group may have work to do. `hosts` shows
+    /// which other hosts are running, and which of their disks are full.
     ///
-    /// Normally, pass 1, even if the process was paused and has missed several ticks. With all missed ticks at once, this replica
-    /// could start an election although unread messages from the leader have already arrived. With
-    /// [leases](almadia::ConfigBuilder::lease_reads), pass the number of all ticks since the last call instead. A lease can
-    /// expire while the process is paused, so the missed ticks count too.
+    /// Normally, pass 1, even if the process was paused and has missed several ticks. With all
+    /// missed ticks at once, this replica could start an election although unread messages from the
+    /// leader have already arrived. With [leases](almadia::ConfigBuilder::lease_reads), pass the
+    /// number of all ticks since the last call instead. A lease can expire while the process is
+    /// paused, so the missed ticks count too.
     ///
     /// # Errors
     ///
@@ -342,7 +357,8 @@ impl<F: Files> Group<F> {
         if self.awaits_disk() || !self.is_due(hosts) {
             return Ok(false);
         }
-        if self.now >= self.broadcasts_commits_until && !self.node.config().skip_commit_broadcast() {
+        if self.now >= self.broadcasts_commits_until && !self.node.config().skip_commit_broadcast()
+        {
             self.node.set_skip_commit_broadcast(true);
         }
         // While this node leads, the entries in its own log are not lost.
@@ -372,8 +388,9 @@ impl<F: Files> Group<F> {
         Ok(true)
     }
 
-    /// Returns whether the Raft node gets the current tick. An idle group skips most ticks. This also wakes a sleeping leader that has to
-    /// hand over, a busy group, and a leader with a pending membership change. A node that sleeps on misses the tick, so its lease ends.
+    /// Returns whether the Raft node gets the current tick. An idle group skips most ticks. This
+    /// also wakes a sleeping leader that has to hand over, a busy group, and a leader with a
+    /// pending membership change. A node that sleeps on misses the tick, so its lease ends.
     fn is_due(&mut self, hosts: &Liveness) -> bool {
         if self.is_asleep() {
             if self.node.role() != RoleKind::Leader || !self.has_to_yield() {
@@ -391,7 +408,8 @@ impl<F: Files> Group<F> {
         if is_busy || is_due && self.node.role() == RoleKind::Leader && !self.is_complete() {
             self.wake();
         }
-        // A silent leader does not wake the group. It may only have paused, and its next heartbeat can be far away.
+        // A silent leader does not wake the group. It may only have paused, and its next heartbeat
+        // can be far away.
         is_busy || is_due || self.has_lost_leader(hosts)
     }
 
@@ -402,21 +420,25 @@ impl<F: Files> Group<F> {
             || !(self.reads.is_empty() && self.pipeline.is_empty())
     }
 
-    /// Returns whether the leader is on another host whose keepalives have stopped. That host may have failed.
+    /// Returns whether the leader is on another host whose keepalives have stopped. That host may
+    /// have failed.
     fn has_lost_leader(&self, hosts: &Liveness) -> bool {
         let leader = self.node.leader();
         leader.is_some_and(|it| it != self.node.id() && hosts.is_silent(it))
     }
 
-    /// Returns the number of ticks until [`tick`](Self::tick) has work, if the group is idle and nothing else happens.
+    /// Returns the number of ticks until [`tick`](Self::tick) has work, if the group is idle and
+    /// nothing else happens.
     pub(crate) fn tick_pause(&self, hosts: &Liveness) -> Option<u64> {
-        let is_idle =
-            self.slows_when_idle && self.is_idle() && !self.is_busy() && !self.has_lost_leader(hosts);
+        let is_idle = self.slows_when_idle
+            && self.is_idle()
+            && !self.is_busy()
+            && !self.has_lost_leader(hosts);
         is_idle.then(|| self.idle_clock.until_due(self.now))
     }
 
-    /// Returns whether the Raft node can miss a few ticks. It cannot if it uses leases, knows no leader, has to hand over, or is a new
-    /// leader that still observes its peers.
+    /// Returns whether the Raft node can miss a few ticks. It cannot if it uses leases, knows no
+    /// leader, has to hand over, or is a new leader that still observes its peers.
     pub(super) fn can_skip_ticks(&self) -> bool {
         let is_established = if self.node.role() == RoleKind::Leader {
             self.peers.are_known()
@@ -426,13 +448,15 @@ impl<F: Files> Group<F> {
         is_established && !self.has_to_yield() && !self.node.config().lease_reads()
     }
 
-    /// Advances the clock by ticks that the Raft node does not get, for example while it is [idle](Self::tick_pause).
+    /// Advances the clock by ticks that the Raft node does not get, for example while it is
+    /// [idle](Self::tick_pause).
     pub(crate) fn skip(&mut self, ticks: u64) {
         self.now += ticks;
         self.end_lease();
     }
 
-    /// Lets reads ask a majority, until all answers that the Raft node has received until now are too old for a lease.
+    /// Lets reads ask a majority, until all answers that the Raft node has received until now are
+    /// too old for a lease.
     pub(super) fn end_lease(&mut self) {
         self.leases_from = self.now + u64::from(self.node.config().election_timeout_ticks());
     }
@@ -456,21 +480,23 @@ impl<F: Files> Group<F> {
             return Ok(());
         }
         let body = &message.body;
-        // A leader that has woken for a single request expects these answers. They must not keep it awake afterwards.
+        // A leader that has woken for a single request expects these answers. They must not keep it
+        // awake afterwards.
         let is_expected = self.is_briefly_awake && matches!(body, Body::AppendEntriesResponse(_));
         if !is_expected && !matches!(body, Body::Heartbeat(_) | Body::HeartbeatResponse(_)) {
             self.wake();
         }
         if matches!(message.body, Body::TransferLeader { transferee } if !self.can_pass_leadership(transferee))
         {
-            // The sender asks again. An idle leader receives too few messages to know whether the other node runs. It has woken
-            // up now.
+            // The sender asks again. An idle leader receives too few messages to know whether the
+            // other node runs. It has woken up now.
             return Ok(());
         }
         if let Body::TransferLeader { transferee } = message.body {
             self.log_hand_over(transferee, "a caller has requested it");
         }
-        // This replica was chosen to replace a lost leader. It repeats its own campaign instead of granting the pre-vote of a rival.
+        // This replica was chosen to replace a lost leader. It repeats its own campaign instead of
+        // granting the pre-vote of a rival.
         if self.outranks(&message) {
             self.campaign();
             return self.halted();
@@ -492,8 +518,8 @@ impl<F: Files> Group<F> {
         self.halted()
     }
 
-    /// Records whether the node `to` has received a snapshot. The leader sends no entries to that node until this call, or until
-    /// the node itself acknowledges the snapshot.
+    /// Records whether the node `to` has received a snapshot. The leader sends no entries to that
+    /// node until this call, or until the node itself acknowledges the snapshot.
     pub fn snapshot_sent(&mut self, to: NodeId, status: SnapshotStatus) {
         self.node.report_snapshot(to, status);
     }
@@ -509,14 +535,12 @@ impl<F: Files> Group<F> {
         self.ready_loop(batch, &mut { u64::MAX })
     }
 
-    /// The Ready loop: proposes the waiting writes and reads, and processes each `Ready` of the Raft node until it has no further one.
+    /// The Ready loop: proposes the waiting writes and reads, and processes each `Ready` of the
+    /// Raft node until it has no further one.
     ///
-    /// Like [`work`](Self::work), but appends or forwards users' writes only while `room` is above zero. Subtracts their bytes from `room`.
-    pub(super) fn ready_loop(
-        &mut self,
-        batch: &mut Batch,
-        room: &mut u64,
-    ) -> Result<Work, Halted> {
+    /// Like [`work`](Self::work), but appends or forwards users' writes only while `room` is above
+    /// zero. Subtracts their bytes from `room`.
+    pub(super) fn ready_loop(&mut self, batch: &mut Batch, room: &mut u64) -> Result<Work, Halted> {
         let mut work = self.work.take().map(|it| *it).unwrap_or_default();
         loop {
             self.send_writes(&mut work, room);
@@ -533,7 +557,8 @@ impl<F: Files> Group<F> {
             self.note_unapplied(&ready);
             let number = ready.number;
             if self.apply_changes(&ready)? {
-                // The Raft node sees only a command in a reset. Without this commit index, it would ask the lost members for votes after a restart.
+                // The Raft node sees only a command in a reset. Without this commit index, it would
+                // ask the lost members for votes after a restart.
                 ready.must_sync = true;
                 self.unstored_reset = Some(number);
             }
@@ -565,8 +590,8 @@ impl<F: Files> Group<F> {
         });
     }
 
-    /// Records that changes of the log are durable. `number` is the value of [`Work::written`] that was returned together with
-    /// these changes.
+    /// Records that changes of the log are durable. `number` is the value of [`Work::written`] that
+    /// was returned together with these changes.
     ///
     /// The next call of [`work`](Self::work) returns the work that had to wait for them.
     ///
@@ -580,7 +605,8 @@ impl<F: Files> Group<F> {
         finished
     }
 
-    /// Reports the `Ready`s up to `number` as persisted, and adds the output that has waited for them to `work`.
+    /// Reports the `Ready`s up to `number` as persisted, and adds the output that has waited for
+    /// them to `work`.
     fn finish(&mut self, number: u64, work: &mut Work) -> Result<(), Halted> {
         // This can only fail because the node has halted, since the number comes from a `Ready`.
         drop(self.node.persisted(number));
@@ -600,8 +626,8 @@ impl<F: Files> Group<F> {
         self.node.halted().cloned().map_or(Ok(()), Err)
     }
 
-    /// Applies the membership changes among the committed entries. Returns whether one was the reset of a recovery, which replaces all
-    /// voters.
+    /// Applies the membership changes among the committed entries. Returns whether one was the
+    /// reset of a recovery, which replaces all voters.
     fn apply_changes(&mut self, ready: &Ready) -> Result<bool, Halted> {
         let mut has_reset = false;
         if let Some(snapshot) = &ready.snapshot {
@@ -614,11 +640,13 @@ impl<F: Files> Group<F> {
                     self.apply_reset(&reset, entry.id)?;
                 }
             } else if let Payload::Change(change) = &entry.payload {
-                // Any other error means that the change is impossible on every node, so it has no effect.
+                // Any other error means that the change is impossible on every node, so it has no
+                // effect.
                 if let Err(ChangeError::Halted(halted)) = self.node.apply_conf_change(change) {
                     return Err(halted);
                 }
-                // If this leader fails before the others know the change, they may need members that are gone.
+                // If this leader fails before the others know the change, they may need members
+                // that are gone.
                 self.broadcast_commits();
             }
         }
@@ -630,15 +658,16 @@ impl<F: Files> Group<F> {
         self.node.report_unreachable(node);
     }
 
-    /// Records that the state machine has applied all entries up to `index`. Returns the numbers and results of the writes for
-    /// which callers on this host wait.
+    /// Records that the state machine has applied all entries up to `index`. Returns the numbers
+    /// and results of the writes for which callers on this host wait.
     ///
-    /// `writes` contains the outcomes of all writes that were applied since the last call. `members` contains all replicas that
-    /// have ever been members of the group.
+    /// `writes` contains the outcomes of all writes that were applied since the last call.
+    /// `members` contains all replicas that have ever been members of the group.
     ///
     /// # Errors
     ///
-    /// If the Raft node has not returned the entry at `index` yet, or if the storage cannot be read.
+    /// If the Raft node has not returned the entry at `index` yet, or if the storage cannot be
+    /// read.
     pub fn applied(
         &mut self,
         index: LogIndex,
@@ -665,16 +694,16 @@ fn is_empty_candidate(message: &Message) -> bool {
     vote.last_log == LogId::ZERO
 }
 
-/// Returns whether a message has users' writes from the term of its leader. Writes from earlier terms do not count, because a new leader
-/// must commit them before it can answer a read.
+/// Returns whether a message has users' writes from the term of its leader. Writes from earlier
+/// terms do not count, because a new leader must commit them before it can answer a read.
 fn has_new_writes(message: &Message) -> bool {
     matches!(&message.body, Body::AppendEntries(append) if append.entries.iter().any(|it| it.id.term == message.term && write_size(it) > 0))
 }
 
 /// Returns the size of the users' writes in a message, in bytes.
 ///
-/// A node with a full disk or a full log rejects only messages with such writes. Elections and membership changes also need log
-/// entries, but small ones, for which there is reserved space.
+/// A node with a full disk or a full log rejects only messages with such writes. Elections and
+/// membership changes also need log entries, but small ones, for which there is reserved space.
 pub(crate) fn write_bytes(message: &Message) -> u64 {
     let Body::AppendEntries(append) = &message.body else {
         return 0;

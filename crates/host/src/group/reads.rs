@@ -1,7 +1,7 @@
 //! The unfinished linearizable reads of one group on one host.
 //!
-//! All new reads share one request to the leader. The leader answers with a log index. The reads then wait until the state
-//! machine has applied the entry at this index.
+//! All new reads share one request to the leader. The leader answers with a log index. The reads
+//! then wait until the state machine has applied the entry at this index.
 //!
 //! This code accesses neither the Raft node nor the callers.
 
@@ -18,7 +18,8 @@ pub(crate) struct Reads {
     next_request: u64,
     /// Reads that are not part of a request to the leader yet.
     new: LazyBox<Vec<u64>>,
-    /// Whether at least one of the new reads needs the confirmation of a majority, even if the leader has a lease.
+    /// Whether at least one of the new reads needs the confirmation of a majority, even if the
+    /// leader has a lease.
     needs_majority: bool,
     /// Reads that wait for the answer of the leader, by the number of their request.
     requested: LazyBox<BTreeMap<u64, Vec<u64>>>,
@@ -38,7 +39,8 @@ impl Reads {
         self.next_read
     }
 
-    /// Adds a read that a majority has to confirm, even if the leader has a lease. Returns the number of the read.
+    /// Adds a read that a majority has to confirm, even if the leader has a lease. Returns the
+    /// number of the read.
     pub(super) fn add_confirmed(&mut self) -> u64 {
         self.needs_majority = true;
         self.add()
@@ -55,7 +57,8 @@ impl Reads {
         }
     }
 
-    /// Drops the reads for which `has_caller` returns false, because no caller waits for them any more.
+    /// Drops the reads for which `has_caller` returns false, because no caller waits for them any
+    /// more.
     pub(crate) fn retain(&mut self, has_caller: impl Fn(u64) -> bool) {
         let retain = |reads: &mut Vec<u64>| {
             reads.retain(|&read| has_caller(read));
@@ -70,8 +73,9 @@ impl Reads {
 
     /// Sends one request for all new reads, if there are any.
     ///
-    /// The function `send` receives the number of the request, and whether a majority has to confirm it. `send` returns whether
-    /// the request was sent. If it was not sent, the reads wait for the next call.
+    /// The function `send` receives the number of the request, and whether a majority has to
+    /// confirm it. `send` returns whether the request was sent. If it was not sent, the reads wait
+    /// for the next call.
     pub(crate) fn request(&mut self, send: impl FnOnce(u64, bool) -> bool) {
         if !self.new.is_empty() && send(self.next_request, self.needs_majority) {
             self.needs_majority = false;
@@ -83,8 +87,8 @@ impl Reads {
 
     /// Processes the answer to a request.
     ///
-    /// `index` is the entry that must be applied before the reads are answered. If it is `None`, the request has failed, and the
-    /// next request contains its reads again.
+    /// `index` is the entry that must be applied before the reads are answered. If it is `None`,
+    /// the request has failed, and the next request contains its reads again.
     pub(crate) fn answered(&mut self, request: u64, index: Option<LogIndex>) {
         let mut reads = self.requested.remove(&request).unwrap_or_default();
         planted!(EarlyRead => let index = index.map(|_| LogIndex(0)));
@@ -98,7 +102,8 @@ impl Reads {
         }
     }
 
-    /// Removes and returns the reads that can be answered, because all entries up to `applied` are applied.
+    /// Removes and returns the reads that can be answered, because all entries up to `applied` are
+    /// applied.
     pub(super) fn take_ready(&mut self, applied: LogIndex) -> Vec<u64> {
         if self.waiting.is_empty() {
             return Vec::new();

@@ -1,13 +1,16 @@
-//! One group that runs on this host: its Raft node, its callers, and the condition of its state machine.
+//! One group that runs on this host: its Raft node, its callers, and the condition of its state
+//! machine.
 //!
-//! A paused replica applies nothing, because it needs an upgrade or has diverged. A diverged one is also sealed: its state must not reach a file or another host. A save makes the state durable, so that the log can be compacted or a snapshot sent.
+//! A paused replica applies nothing, because it needs an upgrade or has diverged. A diverged one is
+//! also sealed: its state must not reach a file or another host. A save makes the state durable, so
+//! that the log can be compacted or a snapshot sent.
 
 mod activity;
+mod coalescing;
 mod facts;
 mod orders;
 mod retention;
 mod services;
-mod coalescing;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -36,8 +39,8 @@ use crate::status::State;
 use crate::status::problem::{Operation, Problem};
 use crate::status::published::GroupStatus;
 use crate::tuning::{
-    APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, RECOVERY_FREEZE_TICKS, LOADING_TICKS, MAX_SAVE_FAILURES,
-    REFUSAL_TICKS,
+    APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, LOADING_TICKS, MAX_SAVE_FAILURES,
+    RECOVERY_FREEZE_TICKS, REFUSAL_TICKS,
 };
 
 pub(crate) use self::activity::{Activity, TickPause, WakeReason};
@@ -115,7 +118,8 @@ pub(super) struct CallerCounts {
     pub(super) reads: usize,
 }
 
-/// Each tick reads the fields before `raft`, of thousands of groups. So they are small, and next to each other.
+/// Each tick reads the fields before `raft`, of thousands of groups. So they are small, and next to
+/// each other.
 #[repr(C)]
 pub(crate) struct RunningGroup {
     /// The tick of the engine up to which the clock of the group has advanced.
@@ -128,7 +132,8 @@ pub(crate) struct RunningGroup {
     ticked_with: LogIndex,
     /// Whether the state machine has tasks that get their job at the next tick.
     pub(super) has_late_tasks: bool,
-    /// Whether the engine reads for other hosts. It needs the answers at once, so no other thread may send them.
+    /// Whether the engine reads for other hosts. It needs the answers at once, so no other thread
+    /// may send them.
     pub(crate) serves_remote_reads: bool,
     /// The applied entries and the reads since the busiest groups were last ranked.
     pub(super) recent_calls: u32,
@@ -169,7 +174,8 @@ pub(crate) struct RunningGroup {
     pub(super) has_bad_snapshot: bool,
     /// Whether the group is in the queue of those that wait for room in the log.
     pub(super) is_queued: bool,
-    /// Whether a service has applied commands since its last encoding, and whether that encoding has failed.
+    /// Whether a service has applied commands since its last encoding, and whether that encoding
+    /// has failed.
     pub(super) is_untried: bool,
     pub(super) is_unsavable: bool,
     pub(crate) diverged: Option<Box<DivergedRange>>,
@@ -254,7 +260,8 @@ impl RunningGroup {
         }
     }
 
-    /// Returns the id of this run of the group. It changes when the group is opened again, so that late results are ignored.
+    /// Returns the id of this run of the group. It changes when the group is opened again, so that
+    /// late results are ignored.
     pub(crate) fn key(&self) -> ReplicaKey {
         self.applier.key
     }
@@ -263,7 +270,8 @@ impl RunningGroup {
         self.raft.node().storage().id()
     }
 
-    /// Returns whether the group has a leader, and this replica has applied an entry of the current term.
+    /// Returns whether the group has a leader, and this replica has applied an entry of the current
+    /// term.
     pub(crate) fn is_current(&self) -> bool {
         self.leader().is_some() && self.term_at(self.applied) == Some(self.term())
     }
@@ -275,23 +283,32 @@ impl RunningGroup {
     /// Returns the new group of an unfinished split, while this group is frozen as its parent.
     pub(crate) fn child(&self) -> Option<GroupId> {
         let frozen = self.raft.frozen();
-        frozen.map(|split| split.child).filter(|&child| child != self.id())
+        frozen
+            .map(|split| split.child)
+            .filter(|&child| child != self.id())
     }
 
-    /// Returns whether the state machine waits for the permission to drop the data of [`child`](Self::child). Its job can be ahead of
-    /// its reports, and wait at a later split. That does not count, because the engine cannot end such a wait yet.
+    /// Returns whether the state machine waits for the permission to drop the data of
+    /// [`child`](Self::child). Its job can be ahead of its reports, and wait at a later split. That
+    /// does not count, because the engine cannot end such a wait yet.
     pub(crate) fn awaits_child(&self) -> bool {
-        self.child().is_some_and(|child| self.applier.awaits_child(child))
+        self.child()
+            .is_some_and(|child| self.applier.awaits_child(child))
     }
 
     /// Returns whether this is the new group of a split that its parent may still give up.
     pub(crate) fn is_tentative_child(&self) -> bool {
-        self.split().is_some_and(|split| split.is_frozen_for(self.id()))
+        self.split()
+            .is_some_and(|split| split.is_frozen_for(self.id()))
     }
 
     /// Returns whether the status has the current term and leader.
     pub(crate) fn shows_leader(&self) -> bool {
-        self.shown.get() == LeaderInTerm { term: self.term(), leader: self.leader() }
+        self.shown.get()
+            == LeaderInTerm {
+                term: self.term(),
+                leader: self.leader(),
+            }
     }
 
     /// Returns the last entry in the snapshot to which the log refers.
@@ -302,18 +319,23 @@ impl RunningGroup {
 
     /// Returns the leader, if it is another replica.
     pub(crate) fn other_leader(&self) -> Option<NodeId> {
-        if self.is_leader() { None } else { self.leader() }
+        if self.is_leader() {
+            None
+        } else {
+            self.leader()
+        }
     }
 
-    /// Returns whether no read waits, and only the entries of the next write wait for their commit. The engine then has little to do
-    /// during that write, and may perform it on its own thread.
+    /// Returns whether no read waits, and only the entries of the next write wait for their commit.
+    /// The engine then has little to do during that write, and may perform it on its own thread.
     pub(crate) fn has_single_batch(&self) -> bool {
         let node = self.raft.node();
         let is_alone = self.is_leader() && node.persisted_index() <= node.commit_index();
         (is_alone || node.last_log().index <= node.commit_index().next()) && self.readers.is_empty()
     }
 
-    /// Returns whether another host leads the group, and no caller of this host waits. The work of this replica is then not urgent.
+    /// Returns whether another host leads the group, and no caller of this host waits. The work of
+    /// this replica is then not urgent.
     pub(crate) fn is_passive_follower(&self) -> bool {
         self.other_leader().is_some() && self.readers.is_empty() && !self.raft.has_writes()
     }
@@ -324,10 +346,14 @@ impl RunningGroup {
         } else {
             0
         };
-        CallerCounts { writes: writes + self.waiting.len(), reads: self.readers.len() }
+        CallerCounts {
+            writes: writes + self.waiting.len(),
+            reads: self.readers.len(),
+        }
     }
 
-    /// Proposes the write of a caller, or refuses it if the replica is paused or its disk is full. A removed replica drops the caller.
+    /// Proposes the write of a caller, or refuses it if the replica is paused or its disk is full.
+    /// A removed replica drops the caller.
     pub(crate) fn write(&mut self, command: Bytes, caller: Caller) {
         if self.raft.is_removed() {
             return;
@@ -345,7 +371,8 @@ impl RunningGroup {
         }
     }
 
-    /// Starts a linearizable read. With `needs_majority`, a majority confirms the leader even if it has a lease.
+    /// Starts a linearizable read. With `needs_majority`, a majority confirms the leader even if it
+    /// has a lease.
     pub(crate) fn read(&mut self, needs_majority: bool, reader: Reader) {
         if self.raft.is_removed() {
             return;
@@ -362,10 +389,13 @@ impl RunningGroup {
         self.readers.insert(number, WaitingReader { reader, since });
     }
 
-    /// Lets the callers of these read numbers proceed, because the state machine has reached their read index.
+    /// Lets the callers of these read numbers proceed, because the state machine has reached their
+    /// read index.
     pub(super) fn answer_reads(&mut self, reads: &[u64]) {
         let mut taken = Vec::with_capacity(reads.len());
-        for WaitingReader { reader, .. } in reads.iter().filter_map(|read| self.readers.remove(read)) {
+        for WaitingReader { reader, .. } in
+            reads.iter().filter_map(|read| self.readers.remove(read))
+        {
             self.served = self.raft.current_tick();
             if self.serves_remote_reads {
                 reply(reader, Ok(Delivery::default()))
@@ -373,7 +403,8 @@ impl RunningGroup {
                 taken.push((reader, None))
             }
         }
-        // `answer` lets the first woken caller send the other results, which saves switches between threads.
+        // `answer` lets the first woken caller send the other results, which saves switches between
+        // threads.
         answer(taken, |reader, delivery| reply(reader, Ok(delivery)));
     }
 
@@ -382,14 +413,15 @@ impl RunningGroup {
         if !self.raft.is_removed() {
             let since = self.raft.current_tick();
             self.transfers.push(LeaderTransfer { to, caller, since });
-            // The first attempt assumes no partial partition. `supervise` retries with the known ones.
+            // The first attempt assumes no partial partition. `supervise` retries with the known
+            // ones.
             self.continue_transfers(&PartialPartitions::default());
         }
     }
 
-    /// Requests all unfinished transfers of leadership again, because the leader may have changed or given up. Answers the callers whose
-    /// transfer has succeeded or has become impossible. No transfer is requested to a replica that
-    /// this host cannot reach.
+    /// Requests all unfinished transfers of leadership again, because the leader may have changed
+    /// or given up. Answers the callers whose transfer has succeeded or has become impossible. No
+    /// transfer is requested to a replica that this host cannot reach.
     fn continue_transfers(&mut self, partitions: &PartialPartitions) {
         for LeaderTransfer { to, caller, since } in self.transfers.take() {
             let voters: BTreeMap<String, u64> = self.raft.voters().collect();
@@ -400,7 +432,8 @@ impl RunningGroup {
                 }
                 Some(_) if caller.is_closed() => {}
                 Some(replica) => {
-                    // Across a partial partition, this host would never learn of its success, and the new leader would hand over again and again.
+                    // Across a partial partition, this host would never learn of its success, and
+                    // the new leader would hand over again and again.
                     let own = self.raft.host_of(self.raft.node().id());
                     if partitions.misses(own, [self.raft.host_of(replica)]) == 0 {
                         self.raft.transfer_leader(replica);
@@ -411,7 +444,8 @@ impl RunningGroup {
         }
     }
 
-    /// Records that the disk has become full or has space again. The writes in `waiting` are then refused or proposed.
+    /// Records that the disk has become full or has space again. The writes in `waiting` are then
+    /// refused or proposed.
     pub(crate) fn set_disk_full(&mut self, is_full: bool) {
         if self.raft.is_disk_full() && !is_full {
             // A follower may have slept without all entries.
@@ -422,7 +456,8 @@ impl RunningGroup {
         self.retry_waiting();
     }
 
-    /// Passes the writes that the group could not accept to `write` again. Each is proposed, refused, or queued once more.
+    /// Passes the writes that the group could not accept to `write` again. Each is proposed,
+    /// refused, or queued once more.
     fn retry_waiting(&mut self) {
         for DeferredWrite { command, caller } in self.waiting.take() {
             self.write(command, caller);
@@ -440,7 +475,8 @@ impl RunningGroup {
         self.verifying = LazyBox::default();
     }
 
-    /// Stops the group on this host, and ends all calls. Returns the applier, which still has the state machine.
+    /// Stops the group on this host, and ends all calls. Returns the applier, which still has the
+    /// state machine.
     pub(crate) fn end(self, state: State) -> Arc<Applier> {
         self.applier.stop();
         self.status.lock().end(state);
@@ -454,8 +490,8 @@ impl RunningGroup {
         self.refusals = None;
     }
 
-    /// Records that the state machine has applied all entries up to `index`. This clears an earlier failure, and retries the writes that
-    /// have waited for earlier ones to finish.
+    /// Records that the state machine has applied all entries up to `index`. This clears an earlier
+    /// failure, and retries the writes that have waited for earlier ones to finish.
     pub(crate) fn applied(&mut self, index: LogIndex) {
         self.applied = index;
         self.progressed = self.raft.current_tick();
@@ -464,8 +500,8 @@ impl RunningGroup {
         self.retry_waiting();
     }
 
-    /// Records that a task of the state machine has failed, and plans its retry. An error counts as progress, because the task does not
-    /// hang.
+    /// Records that a task of the state machine has failed, and plans its retry. An error counts as
+    /// progress, because the task does not hang.
     pub(super) fn apply_failed(&mut self, operation: Operation, error: String) {
         self.progressed = self.raft.current_tick();
         let retry_at = self.raft.current_tick() + APPLY_RETRY_TICKS;
@@ -477,7 +513,8 @@ impl RunningGroup {
         }));
     }
 
-    /// Returns true once when the retry of a failed task of the state machine is due. The caller must then start its job.
+    /// Returns true once when the retry of a failed task of the state machine is due. The caller
+    /// must then start its job.
     pub(super) fn takes_retry(&mut self) -> bool {
         let Some(failure) = &mut self.apply_failure else {
             return false;
@@ -489,8 +526,8 @@ impl RunningGroup {
         is_due
     }
 
-    /// Clears the last failure to save, if this save makes up for it. Only a snapshot file does so when a file was needed.
-    /// `SaveReason::Log` means that the save only had to shorten the log.
+    /// Clears the last failure to save, if this save makes up for it. Only a snapshot file does so
+    /// when a file was needed. `SaveReason::Log` means that the save only had to shorten the log.
     pub(super) fn save_succeeded(&mut self, is_file: bool) {
         self.save_failure
             .take_if(|failed| is_file || failed.purpose == SaveReason::Log);
@@ -502,8 +539,8 @@ impl RunningGroup {
         self.save_failure = None;
     }
 
-    /// Records a failed save, and plans its retry with exponential backoff. If the purposes of the attempts differ, the need for a
-    /// snapshot file wins over that for a shorter log.
+    /// Records a failed save, and plans its retry with exponential backoff. If the purposes of the
+    /// attempts differ, the need for a snapshot file wins over that for a shorter log.
     pub(super) fn save_failed(&mut self, purpose: SaveReason, operation: Operation, error: String) {
         let last = self.save_failure.as_deref();
         let count = last.map_or(0, |last| last.failure.count);
@@ -522,30 +559,36 @@ impl RunningGroup {
     /// Returns whether the state may be saved now. After a failure, there is a pause.
     pub(super) fn may_save(&self) -> bool {
         let last = self.save_failure.as_deref();
-        !self.is_sealed() && last.is_none_or(|last| self.raft.current_tick() >= last.failure.retry_at)
+        !self.is_sealed()
+            && last.is_none_or(|last| self.raft.current_tick() >= last.failure.retry_at)
     }
 
-    /// Returns the purpose for which an earlier attempt has left the state unsaved. A missing or damaged snapshot counts as the need for
-    /// a file (`SaveReason::Host`), which outranks the need for a shorter log.
+    /// Returns the purpose for which an earlier attempt has left the state unsaved. A missing or
+    /// damaged snapshot counts as the need for a file (`SaveReason::Host`), which outranks the need
+    /// for a shorter log.
     pub(crate) fn unsaved(&self) -> Option<SaveReason> {
         let failed = self.save_failure.as_deref().map(|failed| failed.purpose);
         failed.max(self.has_bad_snapshot.then_some(SaveReason::Host))
     }
 
-    /// Runs at each tick of the group. Ends the calls that cannot succeed, and tracks the progress of the state machine. Marks the
-    /// replica as unable to lead if it cannot apply, read or save, or if `may_lead` is false because of its host.
+    /// Runs at each tick of the group. Ends the calls that cannot succeed, and tracks the progress
+    /// of the state machine. Marks the replica as unable to lead if it cannot apply, read or save,
+    /// or if `may_lead` is false because of its host.
     pub(super) fn supervise(&mut self, may_lead: bool, partitions: &PartialPartitions) {
         let now = self.raft.current_tick();
         if self.readers.is_empty() && !self.raft.has_writes() || self.is_machine_stuck() {
             self.served = now;
         }
         self.drop_abandoned_calls();
-        let is_long_full = self.full_since.is_some_and(|since| now - since >= ELECTION_TICKS);
+        let is_long_full = self
+            .full_since
+            .is_some_and(|since| now - since >= ELECTION_TICKS);
         if is_long_full {
             // The remaining writes may have to wait for a long time.
             self.applier.callers.fail(WriteError::DiskHasFilled);
         }
-        // A follower with a full disk stores no new entries, so its reads may never reach their index.
+        // A follower with a full disk stores no new entries, so its reads may never reach their
+        // index.
         self.end_hopeless_reads(is_long_full && self.other_leader().is_some());
         if !self.transfers.is_empty() {
             self.continue_transfers(partitions);
@@ -554,7 +597,8 @@ impl RunningGroup {
             // The Raft node needs ticks to read the committed entries again.
             self.raft.wake();
         }
-        // The state machine does not hang if it has no work, or waits for the new group of a split. Otherwise it must have made a step.
+        // The state machine does not hang if it has no work, or waits for the new group of a split.
+        // Otherwise it must have made a step.
         if self.queries == 0 && (self.applied >= self.handed || self.awaits_child()) {
             self.progressed = now;
         } else if self.steps != self.applier.steps.get() {
@@ -563,8 +607,10 @@ impl RunningGroup {
         }
         self.read_failure
             .take_if(|failure| now - failure.at > 2 * ELECTION_TICKS);
-        self.refusals.take_if(|period| now - period.last > REFUSAL_TICKS);
-        let is_unhealthy = self.is_machine_stuck() || self.read_failure.is_some() || self.cannot_save();
+        self.refusals
+            .take_if(|period| now - period.last > REFUSAL_TICKS);
+        let is_unhealthy =
+            self.is_machine_stuck() || self.read_failure.is_some() || self.cannot_save();
         self.raft.set_ineligible(is_unhealthy || !may_lead);
         if may_lead {
             self.host_ineligible_since = None;
@@ -572,12 +618,14 @@ impl RunningGroup {
             self.host_ineligible_since = NonZeroU64::new(now.since_start());
         }
         if self.is_machine_stuck() {
-            // The Raft node treats these entries as applied, so that an unapplied membership change does not prevent its election.
+            // The Raft node treats these entries as applied, so that an unapplied membership change
+            // does not prevent its election.
             self.raft.follow_without_machine(self.handed);
         }
     }
 
-    /// Drops the reads whose callers have given up. If the replica `lacks_entries`, this also fails those that have waited for two election timeouts.
+    /// Drops the reads whose callers have given up. If the replica `lacks_entries`, this also fails
+    /// those that have waited for two election timeouts.
     fn end_hopeless_reads(&mut self, lacks_entries: bool) {
         let now = self.raft.current_tick();
         let is_hopeless = |read: &WaitingReader| {
@@ -592,39 +640,45 @@ impl RunningGroup {
         for read in hopeless.into_values() {
             reply(read.reader, Err(ReadError::DISK_FULL));
         }
-        self.raft.retain_reads(|number| self.readers.contains_key(&number));
+        self.raft
+            .retain_reads(|number| self.readers.contains_key(&number));
     }
 
-    /// Returns whether clearly more committed entries wait than the state machine has applied in the last election timeout.
+    /// Returns whether clearly more committed entries wait than the state machine has applied in
+    /// the last election timeout.
     pub(super) fn has_long_apply_lag(&self) -> bool {
         planted!(BacklogIgnored => return false);
         self.apply_lag.is_long(self.applied, self.committed())
     }
 
-    /// Returns whether `MAX_SAVE_FAILURES` saves have failed in a row. The replica then counts as unhealthy.
+    /// Returns whether `MAX_SAVE_FAILURES` saves have failed in a row. The replica then counts as
+    /// unhealthy.
     pub(crate) fn cannot_save(&self) -> bool {
         let last = self.save_failure.as_deref();
         last.is_some_and(|last| last.failure.count >= MAX_SAVE_FAILURES)
     }
 
-    /// Records an error of reading the log or a snapshot. The replica counts as unhealthy until `supervise` lets the record expire.
+    /// Records an error of reading the log or a snapshot. The replica counts as unhealthy until
+    /// `supervise` lets the record expire.
     pub(super) fn read_failed(&mut self, error: String) {
         let at = self.raft.current_tick();
         self.read_failure = Some(Box::new(ReadFailure { error, at }));
     }
 
-    /// Returns whether the state machine applies nothing, because it has failed, is paused, or hangs.
+    /// Returns whether the state machine applies nothing, because it has failed, is paused, or
+    /// hangs.
     pub(crate) fn is_machine_stuck(&self) -> bool {
         self.apply_failure.is_some() || self.is_paused() || self.is_machine_hanging()
     }
 
-    /// Records that the state machine has made progress without applying an entry, for example with a snapshot. It then does not count as
-    /// hanging.
+    /// Records that the state machine has made progress without applying an entry, for example with
+    /// a snapshot. It then does not count as hanging.
     pub(super) const fn note_progress(&mut self) {
         self.progressed = self.raft.current_tick();
     }
 
-    /// Records that a job for the requests of other hosts has ended, which shows that the state machine does not hang.
+    /// Records that a job for the requests of other hosts has ended, which shows that the state
+    /// machine does not hang.
     pub(crate) const fn note_query_job_ended(&mut self) {
         self.queries = self.queries.saturating_sub(1);
         self.note_progress();
@@ -633,11 +687,17 @@ impl RunningGroup {
     /// Records that this follower has had no room for entries or for a snapshot of its leader.
     pub(super) fn note_refusal(&mut self) {
         let now = self.raft.current_tick();
-        let new = || Box::new(RefusalPeriod { first: now, last: now });
+        let new = || {
+            Box::new(RefusalPeriod {
+                first: now,
+                last: now,
+            })
+        };
         self.refusals.get_or_insert_with(new).last = now;
     }
 
-    /// Returns the ticks between the first and the last refusal since this follower has last had room for entries, or 0.
+    /// Returns the ticks between the first and the last refusal since this follower has last had
+    /// room for entries, or 0.
     fn refused_ticks(&self) -> u64 {
         self.refusals
             .as_deref()
@@ -656,15 +716,17 @@ impl RunningGroup {
         self.raft.current_tick() - self.progressed > ELECTION_TICKS
     }
 
-    /// Returns whether the replica has a fault that only its replacement can repair, if it lasts. A replica that needs an upgrade is not
-    /// broken. A restore and a full log get a longer timeout, because snapshots can be slow.
+    /// Returns whether the replica has a fault that only its replacement can repair, if it lasts. A
+    /// replica that needs an upgrade is not broken. A restore and a full log get a longer timeout,
+    /// because snapshots can be slow.
     pub(crate) fn is_broken(&self) -> bool {
         let is_restoring = self.applied.0 < self.raft.log_start();
         let hangs = self.is_machine_hanging()
             && (!is_restoring || self.raft.current_tick() - self.progressed > LOADING_TICKS);
         let has_failed =
             self.is_sealed() || self.apply_failure.is_some() || self.read_failure.is_some();
-        // Such a learner gets no vote, so its move would never end. A full log refuses nothing while the group is idle.
+        // Such a learner gets no vote, so its move would never end. A full log refuses nothing
+        // while the group is idle.
         let node = self.raft.node();
         let now = self.raft.current_tick();
         let is_host_ineligible = self.id() != CATALOG
@@ -683,18 +745,21 @@ impl RunningGroup {
             || !self.is_paused() && self.refused_ticks() > LOADING_TICKS
     }
 
-    /// Returns whether the state machine has had work, but has shown no progress, for more than `HANGING_TICKS`.
+    /// Returns whether the state machine has had work, but has shown no progress, for more than
+    /// `HANGING_TICKS`.
     pub(super) fn is_machine_hanging(&self) -> bool {
         !self.is_paused() && self.raft.current_tick() - self.progressed > HANGING_TICKS
     }
 
-    /// Returns the names of the other voters for which the callers of this host wait. For a leader, these are the voters that lag or are
-    /// silent. For a candidate, they are those that have not granted their vote. A follower waits for its leader, or for all others if it
-    /// knows none.
+    /// Returns the names of the other voters for which the callers of this host wait. For a leader,
+    /// these are the voters that lag or are silent. For a candidate, they are those that have not
+    /// granted their vote. A follower waits for its leader, or for all others if it knows none.
     fn awaited_members(&self) -> Vec<String> {
         let node = self.raft.node();
         let is_awaited = |&id: &NodeId| match (node.progress(id), node.why_no_leader()) {
-            (Some(progress), _) => progress.match_index() < node.last_log().index || !progress.recently_active(),
+            (Some(progress), _) => {
+                progress.match_index() < node.last_log().index || !progress.recently_active()
+            }
             (None, Some(NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes))) => {
                 !votes.granted.contains(&id)
             }
@@ -704,21 +769,29 @@ impl RunningGroup {
         awaited.filter_map(|id| self.raft.name(id)).collect()
     }
 
-    /// Returns the problems of this replica for the status: failures, divergence, and operations that have waited for too long.
+    /// Returns the problems of this replica for the status: failures, divergence, and operations
+    /// that have waited for too long.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
         let group = self.id().0;
         let now = self.raft.current_tick();
         let mut problems = self.problems_of_checks();
         let save_failure = self.save_failure.as_deref().map(|failed| &failed.failure);
         let failures = [self.apply_failure.as_deref(), save_failure];
-        problems.extend(failures.into_iter().flatten().map(|failure| Problem::Machine {
-            group,
-            operation: failure.operation,
-            error: failure.error.clone(),
-            group_name: None,
-        }));
+        problems.extend(
+            failures
+                .into_iter()
+                .flatten()
+                .map(|failure| Problem::Machine {
+                    group,
+                    operation: failure.operation,
+                    error: failure.error.clone(),
+                    group_name: None,
+                }),
+        );
         if let Some(failure) = &self.read_failure {
-            problems.push(Problem::Log { error: failure.error.clone() });
+            problems.push(Problem::Log {
+                error: failure.error.clone(),
+            });
         }
         let is_long = |since: Tick| now - since > 2 * ELECTION_TICKS;
         let slow = self
@@ -746,7 +819,11 @@ impl RunningGroup {
         }
         // Otherwise the calls wait for this host.
         let is_ready = !self.is_queued && self.applied >= self.handed;
-        let members = if is_long(self.served) && is_ready { self.awaited_members() } else { Vec::new() };
+        let members = if is_long(self.served) && is_ready {
+            self.awaited_members()
+        } else {
+            Vec::new()
+        };
         if !members.is_empty() {
             problems.push(Problem::CallsWait {
                 group,

@@ -1,7 +1,7 @@
 //! Finds damaged files before they are needed, and has them replaced.
 //!
-//! One job at a time reads a part of the stored files: see `walk`. A pause follows that keeps the rate. The groups take no part in this,
-//! so they stay asleep.
+//! One job at a time reads a part of the stored files: see `walk`. A pause follows that keeps the
+//! rate. The groups take no part in this, so they stay asleep.
 //!
 //! | damaged file | what replaces it |
 //! |---|---|
@@ -43,14 +43,14 @@ struct Damage {
     /// The last pass that has found it.
     pass: u64,
     /// The replica that was running when a snapshot was found.
-        replica: Option<SnapshotOwner>,
-    }
+    replica: Option<SnapshotOwner>,
+}
 
-    struct SnapshotOwner {
-        key: ReplicaKey,
-        /// Whether the replica was asked for a new snapshot.
-        is_asked: bool,
-    }
+struct SnapshotOwner {
+    key: ReplicaKey,
+    /// Whether the replica was asked for a new snapshot.
+    is_asked: bool,
+}
 
 pub(crate) struct Scrubber {
     /// The rate, and the least work of a job.
@@ -97,8 +97,8 @@ impl Scrubber {
         (bytes as f64 / self.bytes_per_tick).ceil() as u64
     }
 
-    /// Schedules the next pass over all files. Passes have a minimum distance, so that a host with little data does not read it
-    /// constantly.
+    /// Schedules the next pass over all files. Passes have a minimum distance, so that a host with
+    /// little data does not read it constantly.
     fn begin_pass(&mut self, not_before: Tick) {
         let shortest = self.ticks_for(SCRUB_PASS_STEPS * self.step_bytes);
         self.next = not_before.max(self.pass_began.saturating_add(shortest));
@@ -106,7 +106,8 @@ impl Scrubber {
         self.pass_began = self.next;
     }
 
-    /// Regularly retries the replacement of damaged files, and starts the next job when its pause has ended.
+    /// Regularly retries the replacement of damaged files, and starts the next job when its pause
+    /// has ended.
     pub(crate) fn tick(&mut self, groups: &mut Groups, storage: &mut Storage) {
         let now = groups.now();
         if now % SCRUB_REVIEW_TICKS == 0 && !self.damaged.is_empty() {
@@ -123,7 +124,8 @@ impl Scrubber {
         }
     }
 
-    /// Records the damage that a job has found, and schedules the next job so that the configured rate is kept.
+    /// Records the damage that a job has found, and schedules the next job so that the configured
+    /// rate is kept.
     pub(crate) fn done(&mut self, done: Scrubbed, groups: &mut Groups, storage: &mut Storage) {
         let Scrubbed(walk, report) = done;
         counter!("almadia_scrub_bytes").increment(report.read_bytes);
@@ -154,7 +156,10 @@ impl Scrubber {
     /// Records a damaged file, or that the current pass has found it again.
     fn note(&mut self, subject: StoredFile, error: String, groups: &mut Groups) {
         let replica = match subject {
-            StoredFile::Snapshot(id, _) => groups.get(id).map(|group| SnapshotOwner { key: group.key(), is_asked: false }),
+            StoredFile::Snapshot(id, _) => groups.get(id).map(|group| SnapshotOwner {
+                key: group.key(),
+                is_asked: false,
+            }),
             StoredFile::End | StoredFile::Groups | StoredFile::Log(_) => None,
         };
         let damage = self.damaged.entry(subject).or_insert_with(|| {
@@ -179,14 +184,18 @@ impl Scrubber {
                     return true;
                 };
                 // Another run of the replica has read the file, or does not need it yet.
-                let own = damage.replica.as_mut().filter(|owner| owner.key == group.key());
+                let own = damage
+                    .replica
+                    .as_mut()
+                    .filter(|owner| owner.key == group.key());
                 let Some(SnapshotOwner { is_asked, .. }) = own else {
                     return false;
                 };
                 let asks = !*is_asked && can_replace(group, last);
                 planted!(DamagedSnapshotStays => let asks = false);
                 if asks {
-                    // This flag makes the group save a new snapshot at its next tick. It is cleared when the file is written.
+                    // This flag makes the group save a new snapshot at its next tick. It is cleared
+                    // when the file is written.
                     *is_asked = true;
                     group.has_bad_snapshot = true;
                     groups.wake(id);
@@ -204,8 +213,8 @@ impl Scrubber {
         storage.replace_files(files.collect());
     }
 
-    /// Returns the first damaged files, and the error of a job that could read no file. Reports a hanging job as a hanging disk, unless
-    /// the storage has noticed that itself.
+    /// Returns the first damaged files, and the error of a job that could read no file. Reports a
+    /// hanging job as a hanging disk, unless the storage has noticed that itself.
     pub(crate) fn problems(&self, now: Tick, storage: &Storage) -> impl Iterator<Item = Problem> {
         let first = self.damaged.iter().take(MAX_GROUP_PROBLEMS);
         let damaged = first.map(|(subject, it)| Problem::DamagedFile {
@@ -219,8 +228,9 @@ impl Scrubber {
     }
 }
 
-/// Returns whether a replica can write a replacement for its damaged snapshot at `last`. It must have applied that entry. A state that
-/// lacks values during an upgrade would make this replica differ from the others, which still have these values.
+/// Returns whether a replica can write a replacement for its damaged snapshot at `last`. It must
+/// have applied that entry. A state that lacks values during an upgrade would make this replica
+/// differ from the others, which still have these values.
 fn can_replace(group: &RunningGroup, last: LogId) -> bool {
     let lacks_values = group.loss_summary().is_some_and(|it| it.is_incomplete());
     planted!(DamagedHistoryReplaced => let lacks_values = false);
@@ -233,7 +243,8 @@ fn is_needed(subject: StoredFile, groups: &GroupsView, storage: &Storage) -> boo
         StoredFile::End | StoredFile::Groups => true,
         StoredFile::Log(file) => storage.has_file(file),
         StoredFile::Snapshot(id, last) => {
-            // A placed replica that does not run reports its own failure, or is being removed. Its files go before its log.
+            // A placed replica that does not run reports its own failure, or is being removed. Its
+            // files go before its log.
             let log = storage.log(id);
             snapshot_id(&log) == Some(last) && (groups.contains(id) || !is_placed(&log))
         }

@@ -29,7 +29,8 @@ impl Watchdog {
         }
     }
 
-    /// Records whether the encoding has made steps since the last call. Call this regularly while the job runs.
+    /// Records whether the encoding has made steps since the last call. Call this regularly while
+    /// the job runs.
     pub(super) fn check_progress(&mut self, now: Tick) {
         let steps = self.monitor.steps.get();
         let last = mem::replace(&mut self.checked_at, now);
@@ -39,7 +40,8 @@ impl Watchdog {
         }
     }
 
-    /// Returns whether the job has made no step for `HANGING_TICKS`, plus twice the time that its encoding has taken.
+    /// Returns whether the job has made no step for `HANGING_TICKS`, plus twice the time that its
+    /// encoding has taken.
     pub(super) fn is_hanging(&self, now: Tick) -> bool {
         // The decoding that follows an encoding shows no progress.
         now - self.progressed > HANGING_TICKS + 2 * self.encoding_ticks

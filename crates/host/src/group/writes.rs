@@ -1,7 +1,8 @@
-//! The unfinished writes of one host to one group. A local replica and the router of placed groups both use this.
+//! The unfinished writes of one host to one group. A local replica and the router of placed groups
+//! both use this.
 //!
-//! Gives each write its number, and decides when it is sent again. A group applies each number only once. This code accesses neither
-//! the Raft node nor the callers.
+//! Gives each write its number, and decides when it is sent again. A group applies each number only
+//! once. This code accesses neither the Raft node nor the callers.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -20,15 +21,17 @@ pub(crate) struct Writes<T = Bytes> {
     origin: Origin,
     /// The number of the oldest unfinished write.
     oldest: u64,
-    /// The writes from number `oldest` on, in order. When a write gets its result, `None` replaces it. For example, if `oldest` is 5
-    /// and only write 6 has a result, the second element is `None`.
+    /// The writes from number `oldest` on, in order. When a write gets its result, `None` replaces
+    /// it. For example, if `oldest` is 5 and only write 6 has a result, the second element is
+    /// `None`.
     commands: VecDeque<Option<T>>,
     /// The number of the first write that was not sent to the current leader yet.
     next: u64,
-    /// All requests before this number that are no writes were sent, even if earlier writes have to wait.
+    /// All requests before this number that are no writes were sent, even if earlier writes have to
+    /// wait.
     overtaken: u64,
-    /// The tick at which the oldest write began to wait. The waiting time begins again when the write is sent again, or when
-    /// another write becomes the oldest.
+    /// The tick at which the oldest write began to wait. The waiting time begins again when the
+    /// write is sent again, or when another write becomes the oldest.
     since: Tick,
     /// In ticks.
     retry_timeout: u64,
@@ -70,7 +73,8 @@ impl<T> Writes<T> {
         self.next < self.numbers().end
     }
 
-    /// Adds a write with the next number, without a limit. If no other write is unfinished, the retry timeout begins now.
+    /// Adds a write with the next number, without a limit. If no other write is unfinished, the
+    /// retry timeout begins now.
     pub(crate) fn push(&mut self, write: T, now: Tick) {
         if self.commands.is_empty() {
             self.since = now;
@@ -78,8 +82,9 @@ impl<T> Writes<T> {
         grow_queue(&mut self.commands).push_back(Some(write));
     }
 
-    /// Records that a write has a result. Returns the write if it belongs to this host and had no result before. If it was the oldest
-    /// one, the retry timeout begins again at `now` for the next.
+    /// Records that a write has a result. Returns the write if it belongs to this host and had no
+    /// result before. If it was the oldest one, the retry timeout begins again at `now` for the
+    /// next.
     pub(crate) fn finish(&mut self, id: RequestId, now: Tick) -> Option<T> {
         if id.origin != self.origin {
             return None;
@@ -106,15 +111,16 @@ impl<T> Writes<T> {
         self.next = self.oldest;
     }
 
-    /// Returns whether `waited` ticks have reached the retry timeout. If so, this doubles the timeout, up to `max` ticks.
+    /// Returns whether `waited` ticks have reached the retry timeout. If so, this doubles the
+    /// timeout, up to `max` ticks.
     pub(crate) fn is_overdue(&mut self, waited: u64, max: u64) -> bool {
         let is_overdue = waited >= self.retry_timeout;
         self.retry_timeout = max.min(self.retry_timeout << u8::from(is_overdue));
         is_overdue
     }
 
-    /// Passes to the function `send` each write that was not sent to the current leader yet, in order. A group keeps the results of
-    /// only [`MAX_UNFINISHED`] writes, so later ones wait.
+    /// Passes to the function `send` each write that was not sent to the current leader yet, in
+    /// order. A group keeps the results of only [`MAX_UNFINISHED`] writes, so later ones wait.
     ///
     /// Stops if `send` returns false. The next call then continues with the same write.
     pub(crate) fn send(&mut self, mut send: impl FnMut(RequestId, &T) -> bool) {
@@ -138,7 +144,8 @@ impl<T> Writes<T> {
 impl Writes {
     /// Adds a request, and returns its number. Returns `None` if too many requests are unfinished.
     ///
-    /// `encode` creates the command. Its arguments are the id of this request, and the number of the oldest unfinished request.
+    /// `encode` creates the command. Its arguments are the id of this request, and the number of
+    /// the oldest unfinished request.
     pub(super) fn add(
         &mut self,
         encode: impl FnOnce(RequestId, u64) -> Bytes,
@@ -157,7 +164,8 @@ impl Writes {
         self.commands.shrink_to_fit();
     }
 
-    /// Sends all unfinished writes again, because there is a new leader. The waiting time for an answer begins again.
+    /// Sends all unfinished writes again, because there is a new leader. The waiting time for an
+    /// answer begins again.
     pub(super) const fn begin_again(&mut self, now: Tick) {
         self.rewind();
         self.overtaken = 0;
@@ -172,7 +180,8 @@ impl Writes {
         self.rewind();
     }
 
-    /// Drops the writes of users for which `is_dropped` returns true, if the oldest write has waited for an election timeout.
+    /// Drops the writes of users for which `is_dropped` returns true, if the oldest write has
+    /// waited for an election timeout.
     pub(super) fn drop_late(&mut self, now: Tick, is_dropped: impl Fn(u64, &[u8]) -> bool) {
         if now - self.since < ELECTION_TICKS {
             return;
@@ -186,23 +195,27 @@ impl Writes {
         }
     }
 
-    /// Sends all unfinished writes again if the oldest one has waited for too long. `is_reliable` means that each loss would be reported,
-    /// so the timeout is much longer.
+    /// Sends all unfinished writes again if the oldest one has waited for too long. `is_reliable`
+    /// means that each loss would be reported, so the timeout is much longer.
     pub(super) fn tick(&mut self, now: Tick, is_reliable: bool) {
         let delay = self
             .get(self.oldest)
             .filter(|it| is_reliable && is_write(it))
             .map_or(0, |it| reliable_delay_ticks(it.len()));
         if !self.is_empty()
-            && self.is_overdue((now - self.since).saturating_sub(delay), MAX_RETRY_TIMEOUT_TICKS)
+            && self.is_overdue(
+                (now - self.since).saturating_sub(delay),
+                MAX_RETRY_TIMEOUT_TICKS,
+            )
         {
             self.since = now;
             self.rewind();
         }
     }
 
-    /// Passes the waiting requests that are no writes to `send`, so that they do not wait for writes that have no room.
-    /// [`send`](Self::send) may send them again later, which has no effect.
+    /// Passes the waiting requests that are no writes to `send`, so that they do not wait for
+    /// writes that have no room. [`send`](Self::send) may send them again later, which has no
+    /// effect.
     pub(super) fn overtake(&mut self, mut send: impl FnMut(&Bytes) -> bool) {
         self.overtaken = self.overtaken.max(self.next);
         while self.overtaken < self.numbers().end

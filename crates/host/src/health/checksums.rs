@@ -1,7 +1,8 @@
 //! Decides whether the replicas of all groups of a database are equal.
 //!
-//! Invariant: a report is confirmed only if a complete list of the groups was made after the last comparison, all replicas of each listed
-//! group have sent the same checksum, and no comparison has found a difference or damage.
+//! Invariant: a report is confirmed only if a complete list of the groups was made after the last
+//! comparison, all replicas of each listed group have sent the same checksum, and no comparison has
+//! found a difference or damage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +13,15 @@ const MAX_LISTS: usize = 8;
 
 type ChecksumsByMember = BTreeMap<String, Result<u32, String>>;
 
-/// The calls with which [`ChecksumReport::collect`] reaches a database. A tool can implement them with your own protocol. Give each
-/// call a timeout.
+/// The calls with which [`ChecksumReport::collect`] reaches a database. A tool can implement them
+/// with your own protocol. Give each call a timeout.
 pub trait ChecksumSource {
     /// The reason why the groups cannot be listed.
     type Error;
 
-    /// Returns the ids of the groups with [data to verify](crate::DiskStateMachine::data_to_verify), and whether this list is complete.
-    /// It is not while a group splits, or while the ranges of your keys have a gap.
+    /// Returns the ids of the groups with [data to
+    /// verify](crate::DiskStateMachine::data_to_verify), and whether this list is complete. It is
+    /// not while a group splits, or while the ranges of your keys have a gap.
     fn groups(&mut self) -> impl Future<Output = Result<(Vec<u64>, bool), Self::Error>>;
 
     /// Returns the result of [`Admin::checksums`](crate::Admin::checksums) on any host.
@@ -28,7 +30,8 @@ pub trait ChecksumSource {
     /// Waits before another attempt, for about an election timeout.
     fn pause(&mut self) -> impl Future<Output = ()>;
 
-    /// Returns whether an error means that your data is damaged. Its group gets no second attempt, because a repair would hide the damage.
+    /// Returns whether an error means that your data is damaged. Its group gets no second attempt,
+    /// because a repair would hide the damage.
     fn is_damage(&self, error: &str) -> bool;
 
     /// Receives the progress after each comparison.
@@ -60,12 +63,14 @@ pub struct ChecksumReport {
 }
 
 impl ChecksumReport {
-    /// Compares one group after the other, including those that splits create meanwhile. A group that cannot be compared gets a second attempt.
-    /// A difference is no error, so check [`is_confirmed`](Self::is_confirmed).
+    /// Compares one group after the other, including those that splits create meanwhile. A group
+    /// that cannot be compared gets a second attempt. A difference is no error, so check
+    /// [`is_confirmed`](Self::is_confirmed).
     ///
     /// # Errors
     ///
-    /// If the source cannot list its groups at the start. After that, this only makes the report incomplete.
+    /// If the source cannot list its groups at the start. After that, this only makes the report
+    /// incomplete.
     pub async fn collect<S: ChecksumSource>(source: &mut S) -> Result<Self, S::Error> {
         let mut report = Self::default();
         let mut attempts = BTreeMap::<u64, u8>::new();
@@ -130,8 +135,8 @@ impl ChecksumReport {
     }
 }
 
-/// Returns whether a fault proves that a replica is wrong.
-/// A difference or damaged data is such a proof, and its group is not compared again. Other faults may be temporary.
+/// Returns whether a fault proves that a replica is wrong. A difference or damaged data is such a
+/// proof, and its group is not compared again. Other faults may be temporary.
 fn has_proof(faults: &[ChecksumFault], source: &impl ChecksumSource) -> bool {
     faults.iter().any(|fault| match fault {
         ChecksumFault::Differs(_) => true,
@@ -139,7 +144,8 @@ fn has_proof(faults: &[ChecksumFault], source: &impl ChecksumSource) -> bool {
     })
 }
 
-/// Turns the checksums of the replicas of one group into faults. The result is empty if all have sent the same checksum.
+/// Turns the checksums of the replicas of one group into faults. The result is empty if all have
+/// sent the same checksum.
 fn faults_of(found: Result<ChecksumsByMember, String>) -> Vec<ChecksumFault> {
     let found = match found {
         Ok(found) if found.is_empty() => {

@@ -1,12 +1,14 @@
-//! The advice for a new host that no call has added. It has no log, so only the members know whom it may have to replace.
+//! The advice for a new host that no call has added. It has no log, so only the members know whom
+//! it may have to replace.
 
 use super::Message;
 use crate::group::GroupsView;
 use crate::membership::{HostId, Liveness, Member};
 use crate::transport::Transport;
 
-/// Returns the answer to the request of a new replica, if its name is not wanted and members are silent.
-/// The answer names the silent members that the candidate may replace. If some of them had its address, it names only those.
+/// Returns the answer to the request of a new replica, if its name is not wanted and members are
+/// silent. The answer names the silent members that the candidate may replace. If some of them had
+/// its address, it names only those.
 pub(crate) fn advice(
     candidate: &Member,
     groups: &GroupsView,
@@ -22,7 +24,8 @@ pub(crate) fn advice(
     let me = first.member_host();
     let is_silent = |&id: &HostId| id != me && !hosts.is_alive(id);
     let mut silent = Vec::from_iter(groups.member_ids().into_iter().filter(is_silent));
-    // A host without a configured name is named after its first address. It can have changed this address since.
+    // A host without a configured name is named after its first address. It can have changed this
+    // address since.
     let was_there = |&id: &HostId| transport.address(id) == Some(&candidate.address);
     if silent.iter().any(was_there) {
         silent.retain(was_there);

@@ -1,7 +1,8 @@
 //! Whether this host follows the catalog that the others have.
 //!
-//! Its own replica cannot know this: a catalog without a majority looks like one whose leader does not reach this host. So while the
-//! replica is awake, the host sends its index to the others. Only those with a higher index answer.
+//! Its own replica cannot know this: a catalog without a majority looks like one whose leader does
+//! not reach this host. So while the replica is awake, the host sends its index to the others. Only
+//! those with a higher index answer.
 
 use almadia::LogIndex;
 
@@ -27,12 +28,14 @@ pub(crate) struct CatalogLag {
     hosts_ahead: SortedMap<HostId, HigherIndex>,
     /// The tick since which this host has asked all others.
     asks_since: Option<Tick>,
-    /// A committed entry that the replica has not applied, and the tick since which it knows this. Older releases tell no more.
+    /// A committed entry that the replica has not applied, and the tick since which it knows this.
+    /// Older releases tell no more.
     unapplied: Option<(LogIndex, Tick)>,
 }
 
 impl CatalogLag {
-    /// Records that the catalog of the host `from` has reached `index`, and so is ahead of the copy on this host.
+    /// Records that the catalog of the host `from` has reached `index`, and so is ahead of the copy
+    /// on this host.
     pub(crate) fn note_host_ahead(&mut self, from: HostId, index: u64, now: Tick) {
         let ahead = self.hosts_ahead.entry(from).or_insert(HigherIndex {
             index,
@@ -52,9 +55,10 @@ impl CatalogLag {
                 .is_some_and(|it| now - it >= ELECTION_TICKS / 2)
     }
 
-    /// Asks the others, and records in the copy whether it is outdated.
-    /// The copy is outdated if another host has been ahead for an election timeout. Hosts of older releases cannot be asked.
-    /// While one of them runs, the copy is also outdated if the local replica makes no progress in applying its entries.
+    /// Asks the others, and records in the copy whether it is outdated. The copy is outdated if
+    /// another host has been ahead for an election timeout. Hosts of older releases cannot be
+    /// asked. While one of them runs, the copy is also outdated if the local replica makes no
+    /// progress in applying its entries.
     pub(crate) fn tick(
         &mut self,
         copy: &mut CatalogCopy,
@@ -77,7 +81,8 @@ impl CatalogLag {
             self.unapplied = None;
             return;
         };
-        // This keeps the remembered commit index and its tick until that entry is applied, and then takes the current one.
+        // This keeps the remembered commit index and its tick until that entry is applied, and then
+        // takes the current one.
         let mut entries = self
             .unapplied
             .into_iter()

@@ -1,6 +1,7 @@
 //! The groups that this host should run, and why some of them are not ready.
 //!
-//! A replica falls asleep only with the whole log of its leader, so it is ready without any message. Each other one has to complete a read.
+//! A replica falls asleep only with the whole log of its leader, so it is ready without any
+//! message. Each other one has to complete a read.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -22,15 +23,18 @@ use crate::tuning::MAX_NAMED;
 
 pub(super) const REBUILDING: &str = "the restore of this cluster is unfinished";
 
-/// The error of [`ready_all`](crate::Replicated::ready_all) and of [`can_serve`](crate::Admin::can_serve).
+/// The error of [`ready_all`](crate::Replicated::ready_all) and of
+/// [`can_serve`](crate::Admin::can_serve).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct NotReady {
-    /// The groups that were not ready. While the first group or the catalog is not ready, this contains only that one.
+    /// The groups that were not ready. While the first group or the catalog is not ready, this
+    /// contains only that one.
     pub groups: Vec<UnreadyGroup>,
 }
 
-/// One group in a [`NotReady`] or in a [`HostVerification`], and the error of [`checksums`](crate::Admin::checksums).
+/// One group in a [`NotReady`] or in a [`HostVerification`], and the error of
+/// [`checksums`](crate::Admin::checksums).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct UnreadyGroup {
@@ -172,8 +176,9 @@ fn obstacle_of_running(group: &RunningGroup) -> Option<Cow<'static, str>> {
     })
 }
 
-/// Fails with the reason if this host knows no leader, or if a member is known to run a release without checksums.
-/// Hosts without checksums would compare their snapshots with each other, and could report equal replicas as diverged.
+/// Fails with the reason if this host knows no leader, or if a member is known to run a release
+/// without checksums. Hosts without checksums would compare their snapshots with each other, and
+/// could report equal replicas as diverged.
 pub(crate) fn may_compare_checksums(
     first: Option<&RunningGroup>,
     transport: &Transport,
@@ -194,8 +199,8 @@ pub(crate) fn may_compare_checksums(
 }
 
 impl Inspector<'_> {
-    /// Returns whether this host has a voter of a group that also stays after its move. A replica that arrives or leaves does not count,
-    /// because its group works without it.
+    /// Returns whether this host has a voter of a group that also stays after its move. A replica
+    /// that arrives or leaves does not count, because its group works without it.
     pub(super) fn has_voter(&self, record: &Record) -> bool {
         let replica = record.replica_on(self.storage.me());
         replica.is_some_and(|it| record.voters.contains(&it) && record.target().contains(&it))
@@ -207,8 +212,9 @@ impl Inspector<'_> {
         self.catalog.catalog().is_rebuilding()
     }
 
-    /// Returns whether the readiness of this host depends on a group. That holds for a placed group with a lasting voter here, for the
-    /// catalog if placement is enabled, and for each group on all hosts.
+    /// Returns whether the readiness of this host depends on a group. That holds for a placed group
+    /// with a lasting voter here, for the catalog if placement is enabled, and for each group on
+    /// all hosts.
     fn should_run(&self, id: GroupId) -> bool {
         match self.catalog.record(id) {
             Some(record) => self.has_voter(record),
@@ -224,10 +230,12 @@ impl Inspector<'_> {
         on_all_hosts.chain(placed).collect()
     }
 
-    /// Returns why the local replica of a group cannot serve, or `None` if no reason is known without a read.
+    /// Returns why the local replica of a group cannot serve, or `None` if no reason is known
+    /// without a read.
     pub(super) fn obstacle(&self, id: GroupId, groups: &GroupsView) -> Option<Cow<'static, str>> {
         let Some(group) = groups.get(id) else {
-            // The replica does not run. The reason is the state in which it has ended, or the error of opening or running a placed one.
+            // The replica does not run. The reason is the state in which it has ended, or the error
+            // of opening or running a placed one.
             let state = self.life_cycle.end_of(id).map(|it| it.to_string());
             return Some(match state.or(self.reconciler.error_of(id).cloned()) {
                 Some(reason) => reason.into(),
@@ -245,8 +253,8 @@ impl Inspector<'_> {
         }
     }
 
-    /// Returns the groups in `scope` that this host should run. Unless it only lists them, it omits the sleeping groups without a known
-    /// fault, and starts a read on the awake ones to test them.
+    /// Returns the groups in `scope` that this host should run. Unless it only lists them, it omits
+    /// the sleeping groups without a known fault, and starts a read on the awake ones to test them.
     pub(crate) fn inspect(&self, scope: InspectionScope, groups: &mut Groups) -> Vec<Inspected> {
         let (ids, is_list) = match scope {
             // The read of the catalog may have brought this news.
@@ -261,7 +269,8 @@ impl Inspector<'_> {
             let obstacle = self.obstacle(id, groups);
             let mut read = None;
             if obstacle.is_none() && !is_list {
-                // A sleeping replica has the whole log of its leader. It is ready, so `?` leaves it out.
+                // A sleeping replica has the whole log of its leader. It is ready, so `?` leaves it
+                // out.
                 let awake = groups.get(id).filter(|it| !it.is_asleep_and_applied())?;
                 let (reader, result) = oneshot::channel();
                 // A read with a lease would keep its leader awake.

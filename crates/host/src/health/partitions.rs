@@ -1,6 +1,9 @@
-//! The detection of partial partitions: two running hosts of which at least one does not hear the other.
+//! The detection of partial partitions: two running hosts of which at least one does not hear the
+//! other.
 //!
-//! Silence does not show whether a host has failed or is only cut off. So a host sends probes to each silent member through a third host, and gets answers the same way. If probes keep arriving, both ends know of the partition. They announce it to all members.
+//! Silence does not show whether a host has failed or is only cut off. So a host sends probes to
+//! each silent member through a third host, and gets answers the same way. If probes keep arriving,
+//! both ends know of the partition. They announce it to all members.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +20,8 @@ pub(crate) struct Probe {
     is_answer: bool,
 }
 
-/// The ticks of the first and of the last probe from a host, and the host that has passed the last one on.
+/// The ticks of the first and of the last probe from a host, and the host that has passed the last
+/// one on.
 struct RelayedProbes {
     first: Tick,
     last: Tick,
@@ -32,8 +36,9 @@ pub(crate) struct PartitionDetector {
 }
 
 impl PartitionDetector {
-    /// Handles a probe from the host `via`, and returns the message to send, if any. A probe for another host is forwarded once. One for
-    /// this host proves that its sender runs, and gets an answer on the same path, unless it is an answer itself.
+    /// Handles a probe from the host `via`, and returns the message to send, if any. A probe for
+    /// another host is forwarded once. One for this host proves that its sender runs, and gets an
+    /// answer on the same path, unless it is an answer itself.
     pub(crate) fn probed(
         &mut self,
         (via, probe): (HostId, Probe),
@@ -48,7 +53,8 @@ impl PartitionDetector {
         }
         let first = self.relayed.get(&from).map_or(now, |it| it.first);
         let last = now;
-        self.relayed.insert(from, RelayedProbes { first, last, via });
+        self.relayed
+            .insert(from, RelayedProbes { first, last, via });
         let answer = Probe {
             from: me,
             to: probe.from,
@@ -57,13 +63,14 @@ impl PartitionDetector {
         (!probe.is_answer).then_some((via, Message::Probe(answer)))
     }
 
-    /// Records that the host `from` cannot reach the running hosts `others`. `tick` forgets this after `PARTITION_TICKS` without a renewal.
+    /// Records that the host `from` cannot reach the running hosts `others`. `tick` forgets this
+    /// after `PARTITION_TICKS` without a renewal.
     pub(crate) fn note_announcement(&mut self, from: HostId, others: Vec<HostId>, now: Tick) {
         self.announced.insert(from, (others, now));
     }
 
-    /// Passes the known partial partitions to `hosts`. Returns the probes for the silent members, and the announcements of the partitions
-    /// at this host. Call this every `PROBE_TICKS`.
+    /// Passes the known partial partitions to `hosts`. Returns the probes for the silent members,
+    /// and the announcements of the partitions at this host. Call this every `PROBE_TICKS`.
     pub(crate) fn tick(
         &mut self,
         me: HostId,
@@ -71,12 +78,15 @@ impl PartitionDetector {
         hosts: &mut Liveness,
         now: Tick,
     ) -> HealthOutbox {
-        self.relayed.retain(|_, it| now - it.last <= PARTITION_TICKS);
-        self.announced.retain(|_, (_, renewed)| now - *renewed <= PARTITION_TICKS);
+        self.relayed
+            .retain(|_, it| now - it.last <= PARTITION_TICKS);
+        self.announced
+            .retain(|_, (_, renewed)| now - *renewed <= PARTITION_TICKS);
         let running = Vec::from_iter(others.iter().copied().filter(|&it| !hosts.is_lost(it)));
         // Some of the running hosts may be cut off from the silent one too.
         let next = (now.since_start() / PROBE_TICKS).checked_rem(running.len() as u64);
-        // A probe takes the path of a recent one from its target. Otherwise, the running hosts take turns as the relay.
+        // A probe takes the path of a recent one from its target. Otherwise, the running hosts take
+        // turns as the relay.
         let probe = |&to: &HostId| {
             let known = self.relayed.get(&to);
             let known = known.filter(|it| now - it.last <= PROBE_TICKS);
@@ -103,7 +113,10 @@ impl PartitionDetector {
                     .map(|&it| (it, Message::PartialPartitions(own.clone()))),
             );
         }
-        let all = self.announced.iter().map(|(&host, (others, _))| (host, others));
+        let all = self
+            .announced
+            .iter()
+            .map(|(&host, (others, _))| (host, others));
         let pairs = all
             .chain([(me, &own)])
             .flat_map(|(host, others)| others.iter().map(move |&it| (host, it)));
@@ -116,7 +129,8 @@ impl PartitionDetector {
 mod tests {
     use super::*;
 
-    /// Runs the hosts 1 to 4, and returns for each whether it knows a partition between the first two.
+    /// Runs the hosts 1 to 4, and returns for each whether it knows a partition between the first
+    /// two.
     fn run(ticks: u64, arrives: impl Fn(u64, u64, u64) -> bool) -> Vec<bool> {
         let mut all = Vec::from_iter((1..=4).map(|_| <(PartitionDetector, Liveness)>::default()));
         for now in 1..=ticks {

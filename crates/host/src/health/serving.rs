@@ -1,6 +1,8 @@
 //! Whether calls through this host succeed.
 //!
-//! A readiness probe checks the host in each tick, and now and then reads from some groups. One answer is enough, so it begins with the group that has answered the last probe. A probe of a working host therefore wakes one group, however many there are.
+//! A readiness probe checks the host in each tick, and now and then reads from some groups. One
+//! answer is enough, so it begins with the group that has answered the last probe. A probe of a
+//! working host therefore wakes one group, however many there are.
 
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, Receiver};
@@ -51,7 +53,8 @@ pub(crate) struct Sampler {
     pub(crate) last_responder: Option<GroupId>,
     /// The last sampled group on all hosts, and the last placed one.
     cursors: [Option<GroupId>; 2],
-    /// The last group that has answered a write of this host, or has applied one beside an overloaded state machine, and the tick.
+    /// The last group that has answered a write of this host, or has applied one beside an
+    /// overloaded state machine, and the tick.
     pub(crate) last_write: Option<(GroupId, Tick)>,
 }
 
@@ -75,7 +78,8 @@ pub(crate) fn unready(id: GroupId, reason: impl Into<String>) -> UnreadyGroup {
     }
 }
 
-/// Returns up to `MAX_SAMPLED` ids after the cursor, in a circle, and moves the cursor to the last one. `ids` must be ascending.
+/// Returns up to `MAX_SAMPLED` ids after the cursor, in a circle, and moves the cursor to the last
+/// one. `ids` must be ascending.
 fn next_after<I: Iterator<Item = GroupId>>(
     cursor: &mut Option<GroupId>,
     ids: impl Fn() -> I,
@@ -88,8 +92,8 @@ fn next_after<I: Iterator<Item = GroupId>>(
 }
 
 impl Prober<'_> {
-    /// Takes one step of a readiness probe: checks this host, and starts test reads on the groups that `sample` selects. Returns an error
-    /// if further steps would not help.
+    /// Takes one step of a readiness probe: checks this host, and starts test reads on the groups
+    /// that `sample` selects. Returns an error if further steps would not help.
     pub(crate) fn step(
         &mut self,
         sample: ProbedGroups,
@@ -112,15 +116,23 @@ impl Prober<'_> {
         let has_catalog = self.is_catalog_current(now);
         let mut ids = self.choose_groups(sample, sampler);
         planted!(ReadyByFirstGroup => ids = vec![FIRST_GROUP]);
-        // An old catalog can route calls to the wrong hosts. A successful read proves that it is current.
+        // An old catalog can route calls to the wrong hosts. A successful read proves that it is
+        // current.
         if starts_reads && !has_catalog {
             ids.push(CATALOG);
         }
-        // Under overload, a read can wait for longer than a probe. A write that has returned since the first sample proves as much.
+        // Under overload, a read can wait for longer than a probe. A write that has returned since
+        // the first sample proves as much.
         let recent_write = sampler.last_write.filter(|&(id, tick)| {
-            sample == ProbedGroups::Next && now - tick < SAMPLE_TICKS && id != CATALOG && self.may_answer(id)
+            sample == ProbedGroups::Next
+                && now - tick < SAMPLE_TICKS
+                && id != CATALOG
+                && self.may_answer(id)
         });
-        let mut calls = Vec::from_iter(ids.into_iter().filter_map(|id| Some((id, self.start_read(id)?))));
+        let mut calls = Vec::from_iter(
+            ids.into_iter()
+                .filter_map(|id| Some((id, self.start_read(id)?))),
+        );
         if let Some((id, _)) = recent_write {
             calls.push((id, ProbeCall::Passed));
         }
@@ -130,34 +142,42 @@ impl Prober<'_> {
             has_catalog,
             calls,
         })
-        }
+    }
 
-        /// Returns whether the local copy of the catalog is known to be current without a read. A read needs a majority of the catalog, but this host can serve without one.
-        fn is_catalog_current(&self, now: Tick) -> bool {
-            planted!(ReadyWithOldCatalog => return true);
-            let copy = self.parts.catalog;
-            // A replica falls asleep only with the whole log of its leader.
-            let is_asleep = self.groups.get(CATALOG).is_some_and(RunningGroup::is_asleep_and_applied);
-            if !copy.is_enabled() || is_asleep {
-                return true;
+    /// Returns whether the local copy of the catalog is known to be current without a read. A
+    /// read needs a majority of the catalog, but this host can serve without one.
+    fn is_catalog_current(&self, now: Tick) -> bool {
+        planted!(ReadyWithOldCatalog => return true);
+        let copy = self.parts.catalog;
+        // A replica falls asleep only with the whole log of its leader.
+        let is_asleep = self
+            .groups
+            .get(CATALOG)
+            .is_some_and(RunningGroup::is_asleep_and_applied);
+        if !copy.is_enabled() || is_asleep {
+            return true;
+        }
+        planted!(ReadyNeedsMajority => return false);
+        // The only hosts with the catalog can be down. A new member then hears of no higher
+        // index, although its copy is empty. So the copy must also list this host.
+        let me = self.parts.storage.me();
+        copy.member_ids().any(|host| host == me) && self.lag.is_caught_up(now)
+    }
+
+    /// Returns the groups from which this step reads. If the last responder is unknown or can
+    /// no longer answer, other groups take its place.
+    fn choose_groups(&self, sample: ProbedGroups, sampler: &mut Sampler) -> Vec<GroupId> {
+        match (sample, sampler.last_responder) {
+            (ProbedGroups::None, _) => Vec::new(),
+            (ProbedGroups::LastResponder, Some(id)) if self.may_answer(id) => vec![id],
+            (ProbedGroups::LastResponder | ProbedGroups::Next, _) => {
+                self.next_groups(&mut sampler.cursors)
             }
-            planted!(ReadyNeedsMajority => return false);
-            // The only hosts with the catalog can be down. A new member then hears of no higher index, although its copy is empty. So the copy must also list this host.
-            let me = self.parts.storage.me();
-            copy.member_ids().any(|host| host == me) && self.lag.is_caught_up(now)
         }
+    }
 
-        /// Returns the groups from which this step reads. If the last responder is unknown or can no longer answer, other groups take its place.
-        fn choose_groups(&self, sample: ProbedGroups, sampler: &mut Sampler) -> Vec<GroupId> {
-            match (sample, sampler.last_responder) {
-                (ProbedGroups::None, _) => Vec::new(),
-                (ProbedGroups::LastResponder, Some(id)) if self.may_answer(id) => vec![id],
-                (ProbedGroups::LastResponder | ProbedGroups::Next, _) => self.next_groups(&mut sampler.cursors),
-            }
-        }
-
-    /// Returns why this host cannot serve even if a group answers: it has not joined the cluster, cannot follow the catalog, or has
-    /// opened none of its placed replicas.
+    /// Returns why this host cannot serve even if a group answers: it has not joined the cluster,
+    /// cannot follow the catalog, or has opened none of its placed replicas.
     fn obstacle(&self) -> Option<UnreadyGroup> {
         let Some(first) = self.groups.get(FIRST_GROUP) else {
             return self.explain(FIRST_GROUP);
@@ -176,11 +196,14 @@ impl Prober<'_> {
             return Some(unready(CATALOG, "this host cannot follow it"));
         }
         planted!(ReadyWithoutReplicas => return None);
-        let is_open = |group: &RunningGroup| copy.record(group.id()).is_some() && !group.is_paused();
+        let is_open =
+            |group: &RunningGroup| copy.record(group.id()).is_some() && !group.is_paused();
         if !copy.has_replicas_on(self.parts.storage.me()) || self.groups.all().any(is_open) {
             return None;
         }
-        let (id, _) = self.placed().find(|(_, record)| self.parts.has_voter(record))?;
+        let (id, _) = self
+            .placed()
+            .find(|(_, record)| self.parts.has_voter(record))?;
         let mut found = self.explain(id)?;
         found.reason += ". No other placed replica is open on this host";
         Some(found)
@@ -198,14 +221,17 @@ impl Prober<'_> {
         })
     }
 
-    /// Returns the placed groups that have their first state.
-    /// That excludes a group that still waits for a split or a backup, and one whose restore is unfinished.
+    /// Returns the placed groups that have their first state. That excludes a group that still
+    /// waits for a split or a backup, and one whose restore is unfinished.
     fn placed(&self) -> impl Iterator<Item = (GroupId, &Record)> {
         let catalog = self.parts.catalog.catalog();
-        catalog.groups().filter(|(_, record)| record.initial_source.is_none() && !catalog.is_restore_unfinished(record))
+        catalog.groups().filter(|(_, record)| {
+            record.initial_source.is_none() && !catalog.is_restore_unfinished(record)
+        })
     }
 
-    /// Returns whether more than half of `hosts` are this host or are heard, directly or through a relay. The id 0 names no host.
+    /// Returns whether more than half of `hosts` are this host or are heard, directly or through a
+    /// relay. The id 0 names no host.
     fn hears_majority(&self, hosts: impl ExactSizeIterator<Item = HostId>) -> bool {
         let count = hosts.len();
         let me = self.parts.storage.me();
@@ -214,23 +240,29 @@ impl Prober<'_> {
         2 * hosts.filter(is_heard).count() > count
     }
 
-    /// Returns whether this host hears a majority of the voters of a group, or of the target of its move.
+    /// Returns whether this host hears a majority of the voters of a group, or of the target of its
+    /// move.
     fn hears_majority_of(&self, record: &Record) -> bool {
         [&record.voters[..], record.target()]
             .into_iter()
             .any(|it| self.hears_majority(it.iter().copied().map(ReplicaId::host)))
     }
 
-    /// Returns whether this host hears no majority of the members, and reaches less than half of the placed groups. It cannot distinguish
-    /// a partition from the failure of the others, so the share of the groups decides.
+    /// Returns whether this host hears no majority of the members, and reaches less than half of
+    /// the placed groups. It cannot distinguish a partition from the failure of the others, so the
+    /// share of the groups decides.
     fn is_cut_off(&self) -> bool {
-        let reached = || self.placed().filter(|(_, record)| self.hears_majority_of(record));
+        let reached = || {
+            self.placed()
+                .filter(|(_, record)| self.hears_majority_of(record))
+        };
         !self.hears_majority(self.groups.member_ids().into_iter())
             && 2 * reached().count() < self.placed().count()
     }
 
-    /// Returns whether an answer of the first group proves that this host serves. With many groups, the first one often has no callers,
-    /// so it counts only beside at most one other group. The failure of that single group must not make the host unready.
+    /// Returns whether an answer of the first group proves that this host serves. With many groups,
+    /// the first one often has no callers, so it counts only beside at most one other group. The
+    /// failure of that single group must not make the host unready.
     fn does_first_count(&self) -> bool {
         let on_all = self.parts.life_cycle.further_groups(2).len();
         on_all + self.placed().take(2).count() < 2
@@ -250,8 +282,8 @@ impl Prober<'_> {
             && (id != FIRST_GROUP || self.does_first_count())
     }
 
-    /// Returns the next groups to test, in a round robin over those that may answer. Groups on all hosts and placed ones have own
-    /// cursors.
+    /// Returns the next groups to test, in a round robin over those that may answer. Groups on all
+    /// hosts and placed ones have own cursors.
     fn next_groups(&self, [on_all, placed]: &mut [Option<GroupId>; 2]) -> Vec<GroupId> {
         let may_answer = |&id: &GroupId| self.may_answer(id);
         let mut listed = self.parts.life_cycle.listed().clone();
@@ -259,13 +291,14 @@ impl Prober<'_> {
         let on_all = next_after(on_all, || listed.iter().copied().filter(may_answer));
         let placed = next_after(placed, || {
             self.placed()
-                .filter(|(_, record)| self.hears_majority_of(record)).map(|(id, _)| id)
+                .filter(|(_, record)| self.hears_majority_of(record))
+                .map(|(id, _)| id)
         });
         on_all.into_iter().chain(placed).collect()
     }
 
-    /// Starts a test read: on the local replica of a group on all hosts, or through the router for a placed group. Returns `None` if the
-    /// local replica is not available.
+    /// Starts a test read: on the local replica of a group on all hosts, or through the router for
+    /// a placed group. Returns `None` if the local replica is not available.
     fn start_read(&mut self, id: GroupId) -> Option<ProbeCall> {
         if self.parts.catalog.record(id).is_none() {
             let key = self.groups.get(id)?.key();

@@ -1,7 +1,8 @@
 //! Whether some hosts can be stopped now.
 //!
-//! In a scatter-gather, each host lists its running replicas, and each leader adds which of its voters have its log. A voter counts only if
-//! both agree: its own host knows whether it works, and its leader whether it has caught up.
+//! In a scatter-gather, each host lists its running replicas, and each leader adds which of its
+//! voters have its log. A voter counts only if both agree: its own host knows whether it works, and
+//! its leader whether it has caught up.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -67,7 +68,11 @@ impl fmt::Display for StopCheck {
             if voters.is_empty() {
                 write!(f, "\n{label} has no leader that answers")?;
             } else {
-                write!(f, "\n{label} would keep only {:?} of {voters:?}", it.remaining)?;
+                write!(
+                    f,
+                    "\n{label} would keep only {:?} of {voters:?}",
+                    it.remaining
+                )?;
             }
         }
         match self.groups.len().saturating_sub(MAX_NAMED) {
@@ -111,8 +116,8 @@ pub(crate) struct StopChecks {
     requests: ScatterGather<(), Vec<ReplicaReport>, (ClusterReplicas, ReplicasSender)>,
 }
 
-/// Describes whether a replica works, which it never does on an unhealthy host. A leader adds its voters, and those
-/// of them that answer and lack at most the latest commits.
+/// Describes whether a replica works, which it never does on an unhealthy host. A leader adds its
+/// voters, and those of them that answer and lack at most the latest commits.
 fn replica_report(group: &RunningGroup, hosts: &Liveness, is_host_healthy: bool) -> ReplicaReport {
     let members = group.members();
     let has_caught_up = |&id: &NodeId| {
@@ -137,7 +142,11 @@ fn replica_report(group: &RunningGroup, hosts: &Liveness, is_host_healthy: bool)
 }
 
 /// Describes each running replica of this host for a stop check.
-fn replica_reports(groups: &GroupsView, hosts: &Liveness, is_host_healthy: bool) -> Vec<ReplicaReport> {
+fn replica_reports(
+    groups: &GroupsView,
+    hosts: &Liveness,
+    is_host_healthy: bool,
+) -> Vec<ReplicaReport> {
     let members = groups.all().filter(|it| !it.is_removed());
     members
         .map(|it| replica_report(it, hosts, is_host_healthy))
@@ -145,12 +154,18 @@ fn replica_reports(groups: &GroupsView, hosts: &Liveness, is_host_healthy: bool)
 }
 
 /// Returns the messages that list the replicas of this host for the stop check of another one.
-pub(crate) fn answer(to: HostId, rpc_id: RpcId, groups: &GroupsView, hosts: &Liveness, is_host_healthy: bool) -> HealthOutbox {
+pub(crate) fn answer(
+    to: HostId,
+    rpc_id: RpcId,
+    groups: &GroupsView,
+    hosts: &Liveness,
+    is_host_healthy: bool,
+) -> HealthOutbox {
     let voters = |it: &ReplicaReport| it.lead.as_ref().map_or(0, |it| it.voters[0].len());
     let all = replica_reports(groups, hosts, is_host_healthy);
     let max_bytes = groups.settings.max_message_bytes();
-    // Each part fits into a frame, by an estimate of 32 bytes for each report and each voter. A host without replicas sends one empty
-    // part.
+    // Each part fits into a frame, by an estimate of 32 bytes for each report and each voter. A
+    // host without replicas sends one empty part.
     let mut parts = Vec::from_iter(in_parts(all, max_bytes, |it| 32 * (1 + voters(it))));
     parts.resize_with(parts.len().max(1), Vec::new);
     let count = parts.len();
@@ -159,8 +174,8 @@ pub(crate) fn answer(to: HostId, rpc_id: RpcId, groups: &GroupsView, hosts: &Liv
 }
 
 impl StopChecks {
-    /// Starts a stop check, and returns the requests that ask the reachable members for their replicas. `start` is the number of this
-    /// start of the host.
+    /// Starts a stop check, and returns the requests that ask the reachable members for their
+    /// replicas. `start` is the number of this start of the host.
     pub(crate) fn begin(
         &mut self,
         caller: ReplicasSender,
@@ -169,7 +184,7 @@ impl StopChecks {
         catalog: Catalog,
         hosts: &Liveness,
         is_host_healthy: bool,
-        ) -> HealthOutbox {
+    ) -> HealthOutbox {
         let known = &groups.wanted().members.known;
         let members = groups.member_ids();
         let replicas = ClusterReplicas {
@@ -188,19 +203,21 @@ impl StopChecks {
         self.follow_up()
     }
 
-    /// Adds one of the `parts` of the answer of a host, and answers the caller if all hosts have answered.
+    /// Adds one of the `parts` of the answer of a host, and answers the caller if all hosts have
+    /// answered.
     pub(crate) fn receive(
         &mut self,
         rpc_id: RpcId,
         part: Vec<ReplicaReport>,
         parts: usize,
     ) -> HealthOutbox {
-        self.requests.receive(rpc_id, part, |arrived| arrived >= parts);
+        self.requests
+            .receive(rpc_id, part, |arrived| arrived >= parts);
         self.follow_up()
     }
 
-    /// Retries the unanswered requests when that is due, and answers the callers whose checks have timed out. Returns the requests to
-    /// send.
+    /// Retries the unanswered requests when that is due, and answers the callers whose checks have
+    /// timed out. Returns the requests to send.
     pub(crate) fn tick(&mut self) -> HealthOutbox {
         self.requests.tick();
         self.follow_up()
@@ -210,7 +227,8 @@ impl StopChecks {
     fn follow_up(&mut self) -> HealthOutbox {
         while let Some(((mut replicas, caller), responses)) = self.requests.next_result() {
             for it in responses.into_iter().filter(|it| it.is_complete) {
-                replicas.answers
+                replicas
+                    .answers
                     .insert(it.host, it.parts.into_iter().flatten().collect());
             }
             reply(caller, Ok(replicas));
@@ -246,8 +264,9 @@ impl ClusterReplicas {
         names.into_iter().cloned().collect()
     }
 
-    /// Returns the groups that would have no working majority without the members `stopping`. A group without a known leader counts if
-    /// one of these members may have a replica of it. Fails if a name is unknown.
+    /// Returns the groups that would have no working majority without the members `stopping`. A
+    /// group without a known leader counts if one of these members may have a replica of it. Fails
+    /// if a name is unknown.
     pub(crate) fn judge(&self, stopping: &BTreeSet<String>) -> Result<StopCheck, WriteError> {
         let is_known = |name| self.members.values().any(|it| it == name);
         if !stopping.iter().all(is_known) {
@@ -268,7 +287,8 @@ impl ClusterReplicas {
                 group.working.push(it.replica);
             }
         }
-        // A silent host may still run, and vote in a part of the cluster that this host does not reach.
+        // A silent host may still run, and vote in a part of the cluster that this host does not
+        // reach.
         let answering = self.names(self.answers.keys().map(|it| it.member()));
         let silent = Vec::from_iter(stopping.iter().filter(|it| !answering.contains(it)));
         let is_silent =
@@ -279,8 +299,8 @@ impl ClusterReplicas {
             let remains = |id: &&ReplicaId| {
                 it.working.contains(id) && it.lead.is_some_and(|it| it.caught_up.contains(id))
             };
-            // `half` is one voter set of a joint configuration. It fails if no remaining voter reaches a majority across the partial
-            // partitions.
+            // `half` is one voter set of a joint configuration. It fails if no remaining voter
+            // reaches a majority across the partial partitions.
             let lacks_majority = |half: &Vec<ReplicaId>| {
                 let remaining = || half.iter().filter(remains).map(|&it| self.host_of(it));
                 let reached = |it| remaining().count() - self.partitions.misses(it, remaining());
@@ -320,7 +340,8 @@ mod tests {
         }))
     }
 
-    /// Returns those of the hosts 1 to 4 that can be stopped. Each answer has a host, and whether its replica works.
+    /// Returns those of the hosts 1 to 4 that can be stopped. Each answer has a host, and whether
+    /// its replica works.
     fn stoppable<const N: usize>(answers: [(u64, bool, Option<Box<LeaderReport>>); N]) -> Vec<u64> {
         let answer = |(replica, works, lead)| {
             let report = ReplicaReport {

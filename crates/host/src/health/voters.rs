@@ -1,7 +1,8 @@
 //! The number of the members that vote in the groups on all hosts.
 //!
-//! After `keep_voters`, the leader of the first group exchanges voters and learners. It changes only the wanted roles, and each group
-//! follows them in safe steps. Without that call, each host only reports that a learner should vote.
+//! After `keep_voters`, the leader of the first group exchanges voters and learners. It changes
+//! only the wanted roles, and each group follows them in safe steps. Without that call, each host
+//! only reports that a learner should vote.
 
 use super::{HealthOutbox, Message};
 use crate::clock::Tick;
@@ -28,20 +29,22 @@ pub(crate) struct VoterKeeper {
     zones: SortedMap<HostId, String>,
     /// The tick since which each member has not worked.
     failing_since: SortedMap<String, Tick>,
-    /// The last ticks at which the members were changing, and at which this host did not lead the first group.
+    /// The last ticks at which the members were changing, and at which this host did not lead the
+    /// first group.
     changed_at: Tick,
     followed_at: Tick,
     pub(crate) problem: Option<Problem>,
 }
 
-/// Returns the next exchange towards `wanted` voters. Unless the members have been stable for a while, it only replaces lost voters, so that it does not
-/// cancel the call of an operator.
+/// Returns the next exchange towards `wanted` voters. Unless the members have been stable for a
+/// while, it only replaces lost voters, so that it does not cancel the call of an operator.
 fn next_exchange(members: &[MemberHealth], wanted: usize, is_stable: bool) -> Option<Exchange> {
     let voters = || members.iter().filter(|it| it.is_voter);
     let sound = || voters().filter(|it| !it.is_lost);
     let in_zone = |member: &MemberHealth| sound().filter(|it| it.zone == member.zone).count();
     let learners = members.iter().filter(|it| !it.is_voter && it.works);
-    // Promote in the zone with the fewest voters, and demote in the one with the most. In a tie, another host is demoted before this one.
+    // Promote in the zone with the fewest voters, and demote in the one with the most. In a tie,
+    // another host is demoted before this one.
     let best = learners.min_by_key(|it| in_zone(it));
     let worst = sound().max_by_key(|it| (in_zone(it), !it.is_me));
     let lost = voters().find(|it| it.is_lost);
@@ -60,14 +63,16 @@ fn next_exchange(members: &[MemberHealth], wanted: usize, is_stable: bool) -> Op
     Some(Exchange { promoted, demoted })
 }
 
-/// Returns a problem if fewer than `wanted` voters work. Without that number, only if learners could raise the tolerated failures.
+/// Returns a problem if fewer than `wanted` voters work. Without that number, only if learners
+/// could raise the tolerated failures.
 fn shortage(members: &[MemberHealth], wanted: Option<usize>) -> Option<Problem> {
     let voters = || members.iter().filter(|it| it.is_voter);
     let count = voters().count();
     let working = voters().filter(|it| !it.is_lost).count();
     let learners = members.iter().filter(|it| !it.is_voter && it.works);
     let learners = Vec::from_iter(learners.map(|it| it.name.clone()));
-    // The goal is an odd number of at least 3. It helps if it tolerates more failures than the `working - (count / 2 + 1)` of now.
+    // The goal is an odd number of at least 3. It helps if it tolerates more failures than the
+    // `working - (count / 2 + 1)` of now.
     let possible = (count | 1).max(3).min(working + learners.len());
     let helps = possible > working && possible.div_ceil(2) + count / 2 > working;
     let wanted = wanted.or(helps.then_some(possible))?;
@@ -79,12 +84,14 @@ fn shortage(members: &[MemberHealth], wanted: Option<usize>) -> Option<Problem> 
 }
 
 impl VoterKeeper {
-    /// Records the failure zone that another member has reported to this host, as the leader of the first group.
+    /// Records the failure zone that another member has reported to this host, as the leader of the
+    /// first group.
     pub(crate) fn note_zone(&mut self, host: HostId, zone: String) {
         self.zones.insert(host, zone);
     }
 
-    /// Describes each member that has joined and stays, and updates since when each one has not worked. Returns `None` without the first group.
+    /// Describes each member that has joined and stays, and updates since when each one has not
+    /// worked. Returns `None` without the first group.
     fn describe_members(
         &mut self,
         groups: &GroupsView,
@@ -132,8 +139,9 @@ impl VoterKeeper {
         Some(wanted.staying().filter(has_joined).map(member).collect())
     }
 
-    /// Updates the problem about too few voters, and sends the zone of this host to the leader of the first group. On that leader,
-    /// returns the command that promotes or demotes a member, if one is due.
+    /// Updates the problem about too few voters, and sends the zone of this host to the leader of
+    /// the first group. On that leader, returns the command that promotes or demotes a member, if
+    /// one is due.
     pub(crate) fn tick(
         &mut self,
         groups: &Groups,
@@ -146,13 +154,17 @@ impl VoterKeeper {
         self.problem = None;
         let has_work = roles.voters.is_some() || !roles.learners.is_empty();
         // A current replica has applied an entry of its present leader.
-        let Some(first) = groups.get(FIRST_GROUP).filter(|first| has_work && first.is_current()) else {
+        let Some(first) = groups
+            .get(FIRST_GROUP)
+            .filter(|first| has_work && first.is_current())
+        else {
             self.failing_since.clear();
             self.changed_at = now;
             self.followed_at = now;
             return None;
         };
-        // The members count as changing while the first group has a change left to do, or another group may have other members.
+        // The members count as changing while the first group has a change left to do, or another
+        // group may have other members.
         let is_complete = first.is_complete();
         if !is_complete || groups.with_unsettled_members().next().is_some() {
             self.changed_at = now;
@@ -182,7 +194,8 @@ impl VoterKeeper {
 mod tests {
     use super::*;
 
-    /// Each word is a member whose zone is its first letter. A voter is in upper case. `?` marks a silent member, and `!` a lost one.
+    /// Each word is a member whose zone is its first letter. A voter is in upper case. `?` marks a
+    /// silent member, and `!` a lost one.
     fn describe_members(text: &str) -> Vec<MemberHealth> {
         let member = |word: &str| MemberHealth {
             name: word.to_owned(),

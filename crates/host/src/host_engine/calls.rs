@@ -28,7 +28,8 @@ const fn needs_cluster(request: &CallerRequest) -> bool {
 }
 
 impl Engine {
-    /// Passes the request of a handle to the part that serves it. Until the first group runs, most requests wait in `early_calls`.
+    /// Passes the request of a handle to the part that serves it. Until the first group runs, most
+    /// requests wait in `early_calls`.
     pub(super) fn call(&mut self, request: CallerRequest) {
         match &mut self.early_calls {
             Some(early_calls) if needs_cluster(&request) => return early_calls.push(request),
@@ -51,7 +52,8 @@ impl Engine {
                 }
             }
             CallerRequest::Verify(target, caller) => {
-                // Verification compares the states of the replicas, for which all members must know the messages.
+                // Verification compares the states of the replicas, for which all members must know
+                // the messages.
                 let is_known = groups.all_members_have(Features::NOTES, transport);
                 if let Some(group) = groups.touch_target(target) {
                     group.verify(is_known, caller);
@@ -94,7 +96,8 @@ impl Engine {
         }
     }
 
-    /// Passes a write to admission control. Refuses a fenced write or a transaction while some member may not understand its entry.
+    /// Passes a write to admission control. Refuses a fenced write or a transaction while some
+    /// member may not understand its entry.
     fn write(&mut self, to: Destination, command: Bytes, caller: Caller) {
         let is_known = match caller.guard.as_deref() {
             None => true,
@@ -119,7 +122,8 @@ impl Engine {
         self.admit(to, command, caller);
     }
 
-    /// Changes the metadata of this host, and writes it to the log. The caller gets its answer when the write is durable.
+    /// Changes the metadata of this host, and writes it to the log. The caller gets its answer when
+    /// the write is durable.
     fn store(&mut self, change: impl FnOnce(&mut HostMetadata), caller: Sender<()>) {
         change(&mut self.storage.metadata);
         self.storage.store_metadata(Written::HostMetadata);
@@ -128,10 +132,12 @@ impl Engine {
         self.metadata_waiters.push(caller);
     }
 
-    /// Passes the leadership of all groups to other hosts. Without a caller, the host stops afterwards.
+    /// Passes the leadership of all groups to other hosts. Without a caller, the host stops
+    /// afterwards.
     fn hand_over_leaderships(&mut self, caller: Option<Sender<()>>) {
         self.hand_over.begin(caller, &mut self.groups);
-        // The keepalives now mark this host as ineligible to lead, and the peers should learn that at once.
+        // The keepalives now mark this host as ineligible to lead, and the peers should learn that
+        // at once.
         self.neighbors
             .send_keepalives(&self.groups, &self.storage, &mut self.transport);
     }

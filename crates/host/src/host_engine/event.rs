@@ -21,10 +21,11 @@ use crate::status::Verification;
 use crate::storage::{HostMetadata, LogReport, RestoreStage};
 use crate::transport::{NetAction, NetEvent, TransportResult};
 
-/// A state machine that the runtime or the simulator drives: the engine of a host, or a step before its start.
+/// A state machine that the runtime or the simulator drives: the engine of a host, or a step before
+/// its start.
 ///
-/// Pass each event to [`handle`](Self::handle). Then call [`poll`](Self::poll) until it returns `None`, and carry out the actions.
-/// Also call `poll` at the [deadline](Self::next_deadline).
+/// Pass each event to [`handle`](Self::handle). Then call [`poll`](Self::poll) until it returns
+/// `None`, and carry out the actions. Also call `poll` at the [deadline](Self::next_deadline).
 pub trait Process: Send {
     /// Processes an event.
     fn handle(&mut self, now: Instant, event: Event);
@@ -32,11 +33,13 @@ pub trait Process: Send {
     fn poll(&mut self, now: Instant) -> Option<Action>;
     /// Returns the time at which `poll` has work without any event.
     fn next_deadline(&self) -> Instant;
-    /// Returns a pause before the next `poll`, in which further events will probably arrive. It only saves work.
+    /// Returns a pause before the next `poll`, in which further events will probably arrive. It
+    /// only saves work.
     fn pause(&self) -> Option<Duration> {
         None
     }
-    /// Returns the moment until which the thread should look for events instead of sleeping. Call `poll` then.
+    /// Returns the moment until which the thread should look for events instead of sleeping. Call
+    /// `poll` then.
     fn awake_until(&self) -> Option<Instant> {
         None
     }
@@ -68,8 +71,8 @@ pub struct Job {
     pub queue: Queue,
     /// The work. It sends its results as events.
     pub run: ErasedWork,
-    /// Whether the job will probably end soon, and the engine can wait for it. If its queue is empty, the thread of the engine may then run it,
-    /// which saves waking two threads.
+    /// Whether the job will probably end soon, and the engine can wait for it. If its queue is
+    /// empty, the thread of the engine may then run it, which saves waking two threads.
     pub is_inline: bool,
 }
 
@@ -77,8 +80,8 @@ impl Job {
     /// The engine continues after this time, even if an inline job has not ended.
     pub const MAX_DELAY: Duration = Duration::from_millis(10);
 
-    /// Lets the results of the job of a part return as events. `wrap` is the variant of `JobOutcome` that leads each result back to that
-    /// part.
+    /// Lets the results of the job of a part return as events. `wrap` is the variant of
+    /// `JobOutcome` that leads each result back to that part.
     pub(super) fn of<R: 'static>(job: TypedJob<R>, wrap: fn(Box<R>) -> JobOutcome) -> Self {
         let run = move |context: &dyn JobContext| {
             let report = |it| context.send(Event::Done(Done(wrap(Box::new(it)))));
@@ -126,7 +129,8 @@ pub(super) enum JobOutcome {
     Agent(Box<AgentDone>),
 }
 
-/// A request of a handle. If the engine drops the sender of a request, the host or the group has stopped.
+/// A request of a handle. If the engine drops the sender of a request, the host or the group has
+/// stopped.
 pub struct Call(pub(crate) CallerRequest);
 
 /// The group that receives a write.
@@ -150,13 +154,15 @@ impl Destination {
 
 pub(crate) enum CallerRequest {
     Write(Destination, Bytes, Caller),
-    /// Answer when the state is recent enough for a linearizable read. If the flag is true, a majority must confirm the read.
+    /// Answer when the state is recent enough for a linearizable read. If the flag is true, a
+    /// majority must confirm the read.
     Read(CallTarget, bool, Reader),
     /// Transfer leadership to the member with this name.
     Transfer(CallTarget, String, Waiter),
     Verify(CallTarget, Sender<Result<Verification, WriteError>>),
     ChangeMembers(NamesChange, Waiter),
-    /// Ask the host at this address for its greeting. A new host learns an address of the cluster from this.
+    /// Ask the host at this address for its greeting. A new host learns an address of the cluster
+    /// from this.
     CallHost(String),
     ChangeRole(RoleChange, Waiter),
     KeepVoters(Option<usize>, Waiter),
@@ -173,7 +179,8 @@ pub(crate) enum CallerRequest {
     /// Closes this run of a group, whose caller has given up before it took the handle.
     Abandon(ReplicaKey, Waiter),
     Delete(GroupId, Waiter),
-    /// Transfer leadership of all groups to other hosts. Answer when this is done, or when it takes too long.
+    /// Transfer leadership of all groups to other hosts. Answer when this is done, or when it takes
+    /// too long.
     HandOver(Sender<()>),
     /// End the engine. If the flag is true, hand over first.
     Stop(bool),

@@ -1,5 +1,5 @@
-//! What the simulator in `almadia-harness` needs to drive the engine in place of the runtime. **This module is not part of the
-//! API**, and can change in any release.
+//! What the simulator in `almadia-harness` needs to drive the engine in place of the runtime.
+//! **This module is not part of the API**, and can change in any release.
 
 pub use crate::api::effects::EffectHandler;
 pub use crate::backup::archive::{Archive, Source};

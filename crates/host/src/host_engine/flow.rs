@@ -75,7 +75,8 @@ impl WriteSink<Destination, CallerWrite> for Destinations<'_> {
         to.group() == FIRST_GROUP
     }
 
-    /// Returns the leading host of a group, and the number of the oldest unfinished write to it. `None` if the group refuses writes.
+    /// Returns the leading host of a group, and the number of the oldest unfinished write to it.
+    /// `None` if the group refuses writes.
     fn state(&self, to: Destination) -> Option<GroupState> {
         let Self { groups, parts } = self;
         planted!(AllAdmitted => return None);
@@ -94,7 +95,8 @@ impl WriteSink<Destination, CallerWrite> for Destinations<'_> {
         }
     }
 
-    /// Passes an admitted write to the router or to the local replica. Returns the number that the next write will get.
+    /// Passes an admitted write to the router or to the local replica. Returns the number that the
+    /// next write will get.
     fn send(&mut self, to: Destination, CallerWrite { command, caller }: CallerWrite) -> u64 {
         let Self { groups, parts } = self;
         match to {
@@ -115,29 +117,37 @@ impl Engine {
     /// Passes a write to admission control, which sends it now, queues it, or sheds it.
     pub(super) fn admit(&mut self, to: Destination, command: Bytes, caller: Caller) {
         let now = self.groups.instant;
-        let sink = &mut Destinations { groups: &mut self.groups, parts: &mut self.placement };
+        let sink = &mut Destinations {
+            groups: &mut self.groups,
+            parts: &mut self.placement,
+        };
         self.flow
             .admission
             .add(to, CallerWrite { command, caller }, sink, now);
     }
 
-    /// Reports to admission control that writes to this group have completed, so that queued ones can follow.
+    /// Reports to admission control that writes to this group have completed, so that queued ones
+    /// can follow.
     pub(super) fn writes_finished(&mut self, to: Destination) {
         // The health probes use this as evidence that the host serves writes.
         self.health.sampler.last_write = Some((to.group(), self.groups.now()));
         let now = self.groups.instant;
-        let sink = &mut Destinations { groups: &mut self.groups, parts: &mut self.placement };
+        let sink = &mut Destinations {
+            groups: &mut self.groups,
+            parts: &mut self.placement,
+        };
         self.flow.admission.finished(to, sink, now);
     }
 
-    /// Lets the next leader or route that waits for the send budget of a link send its data. Returns false if no waiting sender can go
-    /// on.
+    /// Lets the next leader or route that waits for the send budget of a link send its data.
+    /// Returns false if no waiting sender can go on.
     pub(super) fn resume_waiting_sender(&mut self) -> bool {
         let Some((host, sender)) = self.transport.begin_turn() else {
             return false;
         };
         match sender {
-            // The turn lets this sender pass the queue of the link until `end_turn`. Processing its output sends the data.
+            // The turn lets this sender pass the queue of the link until `end_turn`. Processing its
+            // output sends the data.
             Sender::Replica(id) => self.process_group(id),
             Sender::Route(id) => {
                 let parts = &mut self.placement;
@@ -156,8 +166,9 @@ impl Engine {
         true
     }
 
-    /// Estimates the latency of a write without load, from which admission control sizes its windows. Records which resources limit the
-    /// writes. Also compares the disks of the hosts, and logs delayed writes once in each election timeout.
+    /// Estimates the latency of a write without load, from which admission control sizes its
+    /// windows. Records which resources limit the writes. Also compares the disks of the hosts, and
+    /// logs delayed writes once in each election timeout.
     pub(super) fn tick_flow(&mut self) {
         self.compare_disks();
         if self.groups.now() % ELECTION_TICKS == 0 {
@@ -166,12 +177,14 @@ impl Engine {
         let flow = &mut self.flow;
         let storage = &self.storage;
         let timeout = self.settings.election_timeout;
-        // A peer with an earlier release has no measured round trip, and counts with a quarter of the timeout.
+        // A peer with an earlier release has no measured round trip, and counts with a quarter of
+        // the timeout.
         let round_trip = self
             .transport
             .longest_round_trip(timeout / 4)
             .min(timeout / 3);
-        // A write on a follower needs two round trips. Each disk can have to finish an earlier write first.
+        // A write on a follower needs two round trips. Each disk can have to finish an earlier
+        // write first.
         let base_latency = 2 * round_trip
             + 2 * storage
                 .pace
@@ -179,7 +192,10 @@ impl Engine {
                 .max(flow.disks.slowest())
                 .min(timeout);
         let now = self.groups.instant;
-        let sink = &mut Destinations { groups: &mut self.groups, parts: &mut self.placement };
+        let sink = &mut Destinations {
+            groups: &mut self.groups,
+            parts: &mut self.placement,
+        };
         // These are the hosts of the working leaders for which writes wait.
         let leaders = flow.admission.tick(base_latency, sink, now).into_iter();
         let links = self.transport.full_resources(leaders.len() > 0);
@@ -221,13 +237,14 @@ impl Engine {
         }
     }
 
-    /// Updates which peers sync clearly faster or slower than this host. A peer that is no longer slower is offered its leaderships
-    /// again.
+    /// Updates which peers sync clearly faster or slower than this host. A peer that is no longer
+    /// slower is offered its leaderships again.
     fn compare_disks(&mut self) {
         let disks = &mut self.flow.disks;
         let hosts = &mut self.neighbors.hosts;
         let own = self.storage.pace.sync_time();
-        // Only peers with this feature announce a slow disk, so only their silence means a fast one.
+        // Only peers with this feature announce a slow disk, so only their silence means a fast
+        // one.
         let announcing = || {
             hosts
                 .running()

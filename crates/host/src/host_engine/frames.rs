@@ -11,7 +11,8 @@ use crate::storage::{Written, write_fence, write_outdated};
 use crate::transport::{Frame, SleepSignal, TransportEvent};
 
 impl Engine {
-    /// Returns the next event of the transport. The reconciler decides meanwhile which incoming snapshots may begin.
+    /// Returns the next event of the transport. The reconciler decides meanwhile which incoming
+    /// snapshots may begin.
     fn next_event(&mut self) -> Option<TransportEvent> {
         let (catalog, reconciler) = (&self.placement.catalog, &mut self.placement.reconciler);
         let (groups, storage) = (&self.groups, &self.storage);
@@ -40,11 +41,13 @@ impl Engine {
                     admission::asked(replica, &member, groups, storage, transport);
                     self.advise(replica, &member);
                 }
-                // A peer has reported a new start or other features, which this host must remember after a restart.
+                // A peer has reported a new start or other features, which this host must remember
+                // after a restart.
                 TransportEvent::OthersChanged => {
                     storage.store_peer_records(&transport.starts, &transport.features)
                 }
-                // A peer has found that the directory of this host is an old copy. Several connections can report this.
+                // A peer has found that the directory of this host is an old copy. Several
+                // connections can report this.
                 TransportEvent::Outdated if self.life_cycle.failure() != Some(&State::Outdated) => {
                     planted!(OldCopy => continue);
                     planted!(OutdatedForgotten => (), else write_outdated(storage.report(Written::Nothing)));
@@ -52,19 +55,23 @@ impl Engine {
                 }
                 TransportEvent::Unreachable(host) => groups.unreachable(host),
                 TransportEvent::Reachable(host) => {
-                    // Frames may have been lost meanwhile, so the router looks again for the leaders on that host.
+                    // Frames may have been lost meanwhile, so the router looks again for the
+                    // leaders on that host.
                     self.placement.router.suspect(host);
                     groups.reachable(host);
                 }
-                // Large packets do not reach this peer. The other members then test their paths too.
+                // Large packets do not reach this peer. The other members then test their paths
+                // too.
                 TransportEvent::Blocked(host) => {
                     announce_blocked(host, groups.member_ids(), transport)
                 }
                 TransportEvent::SnapshotSent(outcome) => groups.snapshot_sent(outcome),
-                // The stream of a snapshot has kept the state machine of the group from being closed.
+                // The stream of a snapshot has kept the state machine of the group from being
+                // closed.
                 TransportEvent::StreamDropped(id) => groups.unpin(id),
                 TransportEvent::SnapshotRefused(id) => groups.snapshot_refused(id, storage),
-                // This host has learned the fence of an unsafe recovery from a peer, and must persist it.
+                // This host has learned the fence of an unsafe recovery from a peer, and must
+                // persist it.
                 TransportEvent::Fenced => {
                     write_fence(storage.report(Written::Nothing), transport.fence())
                 }
@@ -77,7 +84,8 @@ impl Engine {
         }
     }
 
-    /// Passes a frame of another host to the part that handles it. Any frame shows that its sender is alive.
+    /// Passes a frame of another host to the part that handles it. Any frame shows that its sender
+    /// is alive.
     fn receive(&mut self, from: HostId, frame: Frame) {
         self.neighbors.hosts.note_heard(from);
         // A peer has a new epoch when it has restarted, or has lost frames for this host.
@@ -102,7 +110,8 @@ impl Engine {
             // Elections are ignored while a lease from before the restart may still last.
             Frame::Message(_, message) if self.inherited_lease.forbids(&message) => {}
             Frame::Message(id, message) => {
-                // Entries are refused while the log has no room. `step` returns whether to process the output at once.
+                // Entries are refused while the log has no room. `step` returns whether to process
+                // the output at once.
                 let is_accepted = self.compaction.accepts(id, &message, groups, storage);
                 if is_accepted && groups.step(id, message, &neighbors.hosts) {
                     self.process_group(id);
@@ -121,7 +130,8 @@ impl Engine {
                 if let Some(group) = groups.touch(id).filter(|it| !it.is_placed()) {
                     group.removed();
                 }
-                // The group has dropped its requests. The next frame can already add this replica again.
+                // The group has dropped its requests. The next frame can already add this replica
+                // again.
                 self.members.send(groups, life_cycle);
                 self.placement.catalog.observe(groups, life_cycle);
                 self.placement.catalog.send(groups);
@@ -157,8 +167,8 @@ impl Engine {
         }
     }
 
-    /// Makes the routes and the sleeping groups check again what they assume about a host. Called when it has fallen silent, has come
-    /// back, or may have missed frames.
+    /// Makes the routes and the sleeping groups check again what they assume about a host. Called
+    /// when it has fallen silent, has come back, or may have missed frames.
     pub(super) fn suspect(&mut self, host: HostId) {
         self.placement.router.suspect(host);
         let is_lost = self.neighbors.hosts.is_lost(host);

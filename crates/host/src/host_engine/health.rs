@@ -13,8 +13,8 @@ use crate::transport::report_undecodable;
 use crate::tuning::PROBE_TICKS;
 
 impl Engine {
-    /// Serves a diagnostic request of an operator, such as whether a host can be stopped safely, or whether the replicas of a group
-    /// agree.
+    /// Serves a diagnostic request of an operator, such as whether a host can be stopped safely, or
+    /// whether the replicas of a group agree.
     pub(super) fn serve_health_request(&mut self, request: HealthRequest) {
         let groups = &mut self.groups;
         let storage = &self.storage;
@@ -73,8 +73,8 @@ impl Engine {
         }
     }
 
-    /// Handles a message of another host about the health of the cluster: partial partitions, zones, stop checks or the lag of the
-    /// catalog.
+    /// Handles a message of another host about the health of the cluster: partial partitions,
+    /// zones, stop checks or the lag of the catalog.
     pub(super) fn receive_health_message(&mut self, from: HostId, content: &[u8]) {
         let groups = &self.groups;
         let hosts = &self.neighbors.hosts;
@@ -89,7 +89,8 @@ impl Engine {
             Some(Message::PartialPartitions(others)) => {
                 part.partitions.note_announcement(from, others, now)
             }
-            // Large packets get lost between the sender and `other`, so this host tests its own paths to both.
+            // Large packets get lost between the sender and `other`, so this host tests its own
+            // paths to both.
             Some(Message::Blocked(other)) => {
                 let ends = other.non_zero().into_iter().chain([from]);
                 ends.for_each(|it| self.transport.test_path(it));
@@ -106,7 +107,8 @@ impl Engine {
             Some(Message::Vacancies(name, silent)) => {
                 self.groups.advice = Some((joining::explain(&name, &silent), now))
             }
-            // The sender checks whether its copy of the catalog lags. Only a host that is ahead answers.
+            // The sender checks whether its copy of the catalog lags. Only a host that is ahead
+            // answers.
             Some(Message::CatalogAt(index)) => {
                 let own = self.placement.catalog.catalog().index();
                 if own > index {
@@ -119,15 +121,16 @@ impl Engine {
         health::send(outbox, &mut self.transport);
     }
 
-    /// Answers a host that asks to join under an unwanted name with the names of the silent members, which it may be meant to replace.
+    /// Answers a host that asks to join under an unwanted name with the names of the silent
+    /// members, which it may be meant to replace.
     pub(super) fn advise(&mut self, host: HostId, member: &Member) {
         let advice = joining::advice(member, &self.groups, &self.neighbors.hosts, &self.transport);
         let message = host.non_zero().zip(advice);
         health::send(Vec::from_iter(message), &mut self.transport);
     }
 
-    /// Advances the running stop checks. Every `PROBE_TICKS`, also looks for partial partitions, a lagging catalog and a wrong number of
-    /// voters.
+    /// Advances the running stop checks. Every `PROBE_TICKS`, also looks for partial partitions, a
+    /// lagging catalog and a wrong number of voters.
     pub(super) fn tick_health_checks(&mut self) {
         let groups = &mut self.groups;
         let hosts = &mut self.neighbors.hosts;
@@ -142,14 +145,19 @@ impl Engine {
         let mut others = groups.member_ids();
         others.retain(|&it| it != me);
         let mut outbox = part.partitions.tick(me, &others, hosts, now);
-        // With other partitions, another replica may be the better leader, and a sleeping leader would not notice.
+        // With other partitions, another replica may be the better leader, and a sleeping leader
+        // would not notice.
         if *hosts.partitions() != earlier {
             groups.wake_leaders(|_| true);
         }
         let copy = &mut self.placement.catalog;
-        part.lag.tick(copy, groups, hosts, &self.transport, &mut outbox);
+        part.lag
+            .tick(copy, groups, hosts, &self.transport, &mut outbox);
         let is_host_healthy = groups.is_host_eligible(&self.storage);
-        if let Some(change) = part.voters.tick(groups, hosts, is_host_healthy, &mut outbox) {
+        if let Some(change) = part
+            .voters
+            .tick(groups, hosts, is_host_healthy, &mut outbox)
+        {
             self.members.request_once(change);
         }
         health::send(outbox, &mut self.transport);

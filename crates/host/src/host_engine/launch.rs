@@ -19,7 +19,8 @@ use crate::storage::HostDirectory;
 /// An engine that has not run yet, and the replica of its first group.
 pub type Started<M> = (Engine, Arc<SharedReplica<M>>);
 
-/// Starts a host with the data in its directory. See [`HostBuilder::open`](crate::HostBuilder::open).
+/// Starts a host with the data in its directory. See
+/// [`HostBuilder::open`](crate::HostBuilder::open).
 ///
 /// # Errors
 ///
@@ -34,11 +35,13 @@ pub fn open<M: Machine>(
     launch(settings, directory, machine, now)
 }
 
-/// Starts a new cluster with the data of a backup. See [`HostBuilder::restore`](crate::HostBuilder::restore).
+/// Starts a new cluster with the data of a backup. See
+/// [`HostBuilder::restore`](crate::HostBuilder::restore).
 ///
 /// # Errors
 ///
-/// If the directory is not new, if a listed host belongs to a cluster, or if the backup cannot be read.
+/// If the directory is not new, if a listed host belongs to a cluster, or if the backup cannot be
+/// read.
 pub fn restore<M: Machine>(
     settings: Settings,
     files: AnyFiles,
@@ -49,7 +52,8 @@ pub fn restore<M: Machine>(
     launch(settings, directory, machine, environment.now())
 }
 
-/// Starts a new cluster with the groups on all hosts of a backup. See [`HostBuilder::cluster_restore`](crate::HostBuilder::cluster_restore).
+/// Starts a new cluster with the groups on all hosts of a backup. See
+/// [`HostBuilder::cluster_restore`](crate::HostBuilder::cluster_restore).
 ///
 /// # Errors
 ///
@@ -64,7 +68,8 @@ pub fn restore_cluster<M: Machine>(
     Ok(launch(settings, directory, machine, environment.now())?)
 }
 
-/// Starts a cluster whose hosts have the same state. See [`HostBuilder::found`](crate::HostBuilder::found).
+/// Starts a cluster whose hosts have the same state. See
+/// [`HostBuilder::found`](crate::HostBuilder::found).
 ///
 /// # Errors
 ///
@@ -79,7 +84,8 @@ pub fn found<M: Machine>(
     launch(settings, directory, machine, now)
 }
 
-/// Wraps the state machine as the replica of the first group, and creates the engine for a prepared directory.
+/// Wraps the state machine as the replica of the first group, and creates the engine for a prepared
+/// directory.
 fn launch<M: Machine>(
     settings: Settings,
     directory: HostDirectory,
@@ -90,7 +96,8 @@ fn launch<M: Machine>(
     Ok((engine(settings, directory, replica.clone(), now)?, replica))
 }
 
-/// Creates the engine of a prepared directory. Generic code that owns an engine would make each program compile its destructor again.
+/// Creates the engine of a prepared directory. Generic code that owns an engine would make each
+/// program compile its destructor again.
 pub(crate) fn engine(
     settings: Settings,
     directory: HostDirectory,
@@ -135,7 +142,8 @@ impl<E: Environment> Network for E {
     }
 }
 
-/// Lets the runtime drive an exchange with other hosts before the start. It uses only the network, so other events are ignored.
+/// Lets the runtime drive an exchange with other hosts before the start. It uses only the network,
+/// so other events are ignored.
 impl Process for &mut dyn Conversation {
     fn handle(&mut self, _: Instant, event: Event) {
         if let Event::Net(event) = event {

@@ -1,7 +1,7 @@
 //! When a round waits a moment for further writes.
 //!
-//! Callers that get their results together often write again together. If the first one of them had its own round, all others would wait
-//! behind its fsync on each host.
+//! Callers that get their results together often write again together. If the first one of them had
+//! its own round, all others would wait behind its fsync on each host.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,8 @@ pub(super) struct Linger {
 }
 
 impl Linger {
-    /// Records that this number of callers have got results, and so will probably write again. Opens a new window unless one is in use.
+    /// Records that this number of callers have got results, and so will probably write again.
+    /// Opens a new window unless one is in use.
     pub(super) fn answered(&mut self, callers: usize, now: Instant) {
         if callers > 0 {
             if self.until < Some(now) || self.expected == 0 {
@@ -43,8 +44,8 @@ impl Linger {
         self.has_write = false;
     }
 
-    /// Returns how long to delay the next round, so that more writes share its fsync. `None` unless a write waits and further ones are
-    /// expected.
+    /// Returns how long to delay the next round, so that more writes share its fsync. `None` unless
+    /// a write waits and further ones are expected.
     pub(super) fn pause(&self, now: Instant) -> Option<Duration> {
         (self.has_write && self.expected > 0 && Some(now) < self.until).then_some(LINGER_PAUSE)
     }

@@ -1,6 +1,7 @@
 //! The connections between the parts that serve placed groups.
 //!
-//! The parts queue their `Relay` messages in one outbox, which `follow_up_placement` sends. Messages of this host to itself take the same way, and arrive in the next `placement_round`.
+//! The parts queue their `Relay` messages in one outbox, which `follow_up_placement` sends.
+//! Messages of this host to itself take the same way, and arrive in the next `placement_round`.
 
 use std::mem;
 use std::sync::Arc;
@@ -19,10 +20,10 @@ use crate::membership::{CATALOG, Features, HostId};
 use crate::placement::collector::ResponsePart;
 use crate::placement::machine::{decode, encode};
 use crate::placement::{
-    Announcer, BackupToken, CallAddress, CatalogCopy, Coordinator, Kinds, Leaderships, LocalRead, Meter, Order,
-    PlacedReplica, PlacementError, PlacementRequest, ReadRequest, Reconciler, ReconcilerContext, Relay,
-    RelayOutbox, Retirements, Router, Server, StatusCollector, Transactions, collector,
-    local_replicas, read_replica_metadata,
+    Announcer, BackupToken, CallAddress, CatalogCopy, Coordinator, Kinds, Leaderships, LocalRead,
+    Meter, Order, PlacedReplica, PlacementError, PlacementRequest, ReadRequest, Reconciler,
+    ReconcilerContext, Relay, RelayOutbox, Retirements, Router, Server, StatusCollector,
+    Transactions, collector, local_replicas, read_replica_metadata,
 };
 use crate::status::published::Published;
 use crate::storage::Storage;
@@ -40,7 +41,8 @@ pub(super) struct PlacementParts {
     pub(super) meter: Meter,
     pub(super) announcer: Announcer,
     pub(super) leaderships: Leaderships,
-    /// The messages of these parts. Between two events, it contains only those of this host to itself.
+    /// The messages of these parts. Between two events, it contains only those of this host to
+    /// itself.
     pub(super) outbox: RelayOutbox,
     loopback: Vec<(GroupId, Relay)>,
 }
@@ -64,14 +66,16 @@ impl PlacementParts {
         }
     }
 
-    /// Returns whether another round is needed, because the router has work or this host has messages for itself.
+    /// Returns whether another round is needed, because the router has work or this host has
+    /// messages for itself.
     pub(super) fn has_work(&self) -> bool {
         self.catalog.is_enabled() && (self.router.has_work() || !self.loopback.is_empty())
     }
 }
 
-/// Returns whether the catalog may record sizes and loads for balancing, which every member must understand. A lost member announces no
-/// features, so it is enough that the catalog already uses them.
+/// Returns whether the catalog may record sizes and loads for balancing, which every member must
+/// understand. A lost member announces no features, so it is enough that the catalog already uses
+/// them.
 fn may_weigh(catalog: &CatalogCopy, groups: &GroupsView, transport: &Transport) -> bool {
     catalog.catalog().uses_weights() || groups.all_members_have(Features::BALANCE, transport)
 }
@@ -96,7 +100,8 @@ impl Engine {
         )
     }
 
-    /// Returns the placed replica of a group whose data the directory contains, even if it does not run.
+    /// Returns the placed replica of a group whose data the directory contains, even if it does not
+    /// run.
     #[must_use]
     pub fn stored_replica(&self, group: u64) -> Option<u64> {
         read_replica_metadata(&self.storage.log(GroupId(group))).map(|it| it.replica.0)
@@ -131,7 +136,13 @@ impl Engine {
         let now = self.groups.now();
         let groups = &mut self.groups;
         let parts = &mut self.placement;
-        let PlacementParts { catalog, reconciler, collector, outbox, .. } = parts;
+        let PlacementParts {
+            catalog,
+            reconciler,
+            collector,
+            outbox,
+            ..
+        } = parts;
         match request {
             PlacementRequest::Enable(caller) => self.request_placement(caller),
             PlacementRequest::Read(reader) => {
@@ -141,7 +152,8 @@ impl Engine {
                 }
             }
             PlacementRequest::Watch(watcher) => catalog.watch(watcher, now, groups),
-            // Members with an earlier release do not know the field `kept`, so the result of the recovery omits it.
+            // Members with an earlier release do not know the field `kept`, so the result of the
+            // recovery omits it.
             PlacementRequest::Order(Order::AmendUnfenced(mut amendment), caller)
                 if !groups.all_members_have(Features::KEPT_ENTRY, &self.transport) =>
             {
@@ -155,7 +167,8 @@ impl Engine {
             }
             PlacementRequest::Order(order, caller) => catalog.order(order, caller),
             PlacementRequest::Restore(order, backup, restorer, caller) => {
-                // The backup stays on this host. The catalog records only the token, by which the new replica finds it.
+                // The backup stays on this host. The catalog records only the token, by which the
+                // new replica finds it.
                 let token = BackupToken(self.random.id());
                 reconciler.keep_backup(token, backup, restorer);
                 catalog.order(order(self.storage.me(), token), caller);
@@ -175,7 +188,10 @@ impl Engine {
             }
             PlacementRequest::Report(status, caller) => collector.report(status, caller, catalog),
             PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
-            PlacementRequest::Retire(id, hosts, caller) => parts.retirements.begin(id, hosts, caller,
+            PlacementRequest::Retire(id, hosts, caller) => parts.retirements.begin(
+                id,
+                hosts,
+                caller,
                 catalog,
                 &self.neighbors.hosts,
                 &self.storage,
@@ -184,27 +200,37 @@ impl Engine {
             PlacementRequest::Cancel(id) => parts.router.cancel(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
-            PlacementRequest::Ask(id, request, caller) => { parts.router.ask(id, request, caller, catalog, now)
+            PlacementRequest::Ask(id, request, caller) => {
+                parts.router.ask(id, request, caller, catalog, now)
             }
         }
     }
 
-    /// Asks the first group to enable placement, unless it has done so, or a member does not support it.
+    /// Asks the first group to enable placement, unless it has done so, or a member does not
+    /// support it.
     fn request_placement(&mut self, caller: Sender<Result<(), PlacementError>>) {
         if self.groups.wanted().roles().has_placement {
             return reply(caller, Ok(()));
         }
-        if !self.groups.all_members_have(Features::PLACEMENT, &self.transport) {
+        if !self
+            .groups
+            .all_members_have(Features::PLACEMENT, &self.transport)
+        {
             return reply(caller, Err(PlacementError::NeedsUpgrade));
         }
         let answer = |is_done: bool| {
-            let result = if is_done { Ok(()) } else { Err(PlacementError::IdsInUse) };
+            let result = if is_done {
+                Ok(())
+            } else {
+                Err(PlacementError::IdsInUse)
+            };
             reply(caller, result);
         };
         self.members.request(OwnRequest::Enable(Box::new(answer)));
     }
 
-    /// Begins a read of the replica of a placed group on this host, without routing it to another host.
+    /// Begins a read of the replica of a placed group on this host, without routing it to another
+    /// host.
     pub(super) fn read_local(&mut self, read: LocalRead) {
         let parts = &mut self.placement;
         let groups = &mut self.groups;
@@ -231,8 +257,8 @@ impl Engine {
         }
     }
 
-    /// Handles a message about the placed group `id`, such as routed calls, their results or a status request. `from` can be this host
-    /// itself.
+    /// Handles a message about the placed group `id`, such as routed calls, their results or a
+    /// status request. `from` can be this host itself.
     fn handle_relay(&mut self, from: HostId, id: GroupId, relay: Relay) {
         let groups = &mut self.groups;
         let hosts = &self.neighbors.hosts;
@@ -245,7 +271,8 @@ impl Engine {
             let found = reconciler.stalled(id, rpc_id, &parts.catalog, groups, &self.life_cycle);
             outbox.extend(found.map(|it| (from, id, it)));
         }
-        // The answered callers will probably write again, and a round can pause for them. That would delay any other busy group.
+        // The answered callers will probably write again, and a round can pause for them. That
+        // would delay any other busy group.
         if let Relay::Results(results) = &relay {
             if groups.only_busy().is_some() {
                 self.linger.answered(results.len(), groups.instant);
@@ -253,7 +280,11 @@ impl Engine {
         }
         match relay {
             Relay::Calls(replica, commands, requests) => {
-                let address = CallAddress { from, group: id, replica };
+                let address = CallAddress {
+                    from,
+                    group: id,
+                    replica,
+                };
                 self.serve_calls(address, commands, requests);
             }
             Relay::Retire(rpc_id, index) => {
@@ -262,7 +293,8 @@ impl Engine {
                     .asked(from, rpc_id, id, index, groups.now())
             }
             Relay::Retired(rpc_id) => parts.retirements.answered(rpc_id),
-            // The leader keeps large results of writes of this host. The reply lets it drop those that have arrived.
+            // The leader keeps large results of writes of this host. The reply lets it drop those
+            // that have arrived.
             Relay::Keeps(replica) => {
                 outbox.push_back((from, id, parts.router.release_results(id, replica)))
             }
@@ -286,7 +318,8 @@ impl Engine {
                 None | Some(Relay::Via(..)) => report_undecodable("relay", origin.non_zero()),
                 Some(relay) => self.handle_relay(origin, id, relay),
             },
-            // This host is the third one between two that cannot reach each other. It forwards only what comes directly from its origin.
+            // This host is the third one between two that cannot reach each other. It forwards only
+            // what comes directly from its origin.
             Relay::Via(origin, to, _) => {
                 if origin != from {
                     return;
@@ -305,26 +338,37 @@ impl Engine {
         }
     }
 
-    /// Passes routed calls to the local replica, unless it is a recovered one that must not serve yet.
-    fn serve_calls(&mut self, address: CallAddress, commands: Vec<Bytes>, requests: Vec<(RpcId, ReadRequest)>) {
+    /// Passes routed calls to the local replica, unless it is a recovered one that must not serve
+    /// yet.
+    fn serve_calls(
+        &mut self,
+        address: CallAddress,
+        commands: Vec<Bytes>,
+        requests: Vec<(RpcId, ReadRequest)>,
+    ) {
         let id = address.group;
         let groups = &mut self.groups;
         let parts = &mut self.placement;
         let reconciler = &parts.reconciler;
-        if parts.retirements.delays_calls(id, &parts.catalog) && parts.server.delay(address, reconciler, groups) {
+        if parts.retirements.delays_calls(id, &parts.catalog)
+            && parts.server.delay(address, reconciler, groups)
+        {
             return;
         }
         let queries = requests.iter().filter(|(_, request)| request.is_query());
         parts.meter.count_reads(id, queries.count(), groups);
         let outbox = &mut parts.outbox;
-        let transactions = parts.server.serve(address, commands, requests, reconciler, groups, outbox);
+        let transactions = parts
+            .server
+            .serve(address, commands, requests, reconciler, groups, outbox);
         if let Some(transactions) = transactions {
             parts.transactions.add(id, transactions, reconciler, groups);
         }
     }
 
-    /// Passes the changed records of the catalog to the parts that depend on them, and sends the queued messages. A message for an
-    /// unreachable host also goes through a third host, in case of a partial partition.
+    /// Passes the changed records of the catalog to the parts that depend on them, and sends the
+    /// queued messages. A message for an unreachable host also goes through a third host, in case
+    /// of a partial partition.
     pub(super) fn follow_up_placement(&mut self) {
         let placement = &mut self.placement;
         placement.router.deliver_results();
@@ -358,8 +402,9 @@ impl Engine {
         }
     }
 
-    /// Matches the local replicas to the catalog, sends routed calls, and delivers the messages of this host to itself. Runs in each
-    /// round before the groups work, so that they see the new requests.
+    /// Matches the local replicas to the catalog, sends routed calls, and delivers the messages of
+    /// this host to itself. Runs in each round before the groups work, so that they see the new
+    /// requests.
     pub(super) fn placement_round(&mut self) {
         let parts = &mut self.placement;
         let catalog = &mut parts.catalog;
@@ -376,7 +421,8 @@ impl Engine {
         parts
             .retirements
             .advance(local, reconciler, &self.transport, &mut parts.outbox);
-        // These groups may run effects from now on, so the runners of effects have to learn of them.
+        // These groups may run effects from now on, so the runners of effects have to learn of
+        // them.
         for id in mem::take(&mut reconciler.activated) {
             parts.announcer.applied(id, reconciler, groups);
         }
@@ -384,18 +430,22 @@ impl Engine {
             self.members.request_once(change);
         }
         catalog.send(groups);
-        parts.router.send(catalog, groups, &mut self.transport, &mut parts.outbox);
+        parts
+            .router
+            .send(catalog, groups, &mut self.transport, &mut parts.outbox);
         self.follow_up();
         for (id, relay) in mem::take(&mut self.placement.loopback) {
-            // These messages about dropped replicas can give `retirements.advance` above further work.
+            // These messages about dropped replicas can give `retirements.advance` above further
+            // work.
             self.needs_round |= matches!(relay, Relay::Retire(..) | Relay::Retired(_));
             self.handle_relay(self.storage.me(), id, relay);
         }
         self.placement.router.deliver_results();
     }
 
-    /// Runs the periodic work of the parts for placed groups, and opens the replica of the catalog if that is due. The watchers are calls
-    /// that wait for a condition of the catalog. They run even without placement.
+    /// Runs the periodic work of the parts for placed groups, and opens the replica of the catalog
+    /// if that is due. The watchers are calls that wait for a condition of the catalog. They run
+    /// even without placement.
     pub(super) fn tick_placement(&mut self) {
         let parts = &mut self.placement;
         let groups = &mut self.groups;

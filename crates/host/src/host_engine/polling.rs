@@ -1,7 +1,8 @@
 //! When the engine looks for its next event again and again, instead of sleeping.
 //!
-//! A write wakes several threads one after the other. With a fast disk and network, that is a large part of its latency. Polling avoids
-//! this, but takes processor time. So the engine polls only while most of its waits are brief, and no other thread needs the processor.
+//! A write wakes several threads one after the other. With a fast disk and network, that is a large
+//! part of its latency. Polling avoids this, but takes processor time. So the engine polls only
+//! while most of its waits are brief, and no other thread needs the processor.
 
 use std::time::{Duration, Instant};
 
@@ -34,8 +35,8 @@ impl Polling {
         self.is_allowed && self.not_before <= Some(now)
     }
 
-    /// Records that the engine has nothing to do. With enough credit from earlier brief waits, it polls until `BRIEF_WAIT` after the
-    /// beginning of this wait.
+    /// Records that the engine has nothing to do. With enough credit from earlier brief waits, it
+    /// polls until `BRIEF_WAIT` after the beginning of this wait.
     pub(super) fn waits(&mut self, now: Instant) {
         let end = *self.waits_since.get_or_insert(now) + BRIEF_WAIT;
         let is_worthwhile = self.credit >= NEEDED_CREDIT && self.is_possible(now);
@@ -47,14 +48,17 @@ impl Polling {
         self.until = self.is_possible(now).then(|| now + time);
     }
 
-    /// Ends the polling, because the engine runs again. If it runs much later than planned, other threads need the processor, so polling
-    /// backs off. The backoff grows fourfold if this happens again soon.
+    /// Ends the polling, because the engine runs again. If it runs much later than planned, other
+    /// threads need the processor, so polling backs off. The backoff grows fourfold if this happens
+    /// again soon.
     pub(super) fn end(&mut self, now: Instant) {
         let Some(end) = self.until.take() else {
             return;
         };
         if end < now && now - end >= POLLING_LATE {
-            let is_repeated = self.not_before.is_some_and(|backoff_end| end < backoff_end + POLLING_PROBATION);
+            let is_repeated = self
+                .not_before
+                .is_some_and(|backoff_end| end < backoff_end + POLLING_PROBATION);
             self.last_backoff = if is_repeated {
                 MAX_POLLING_BREAK.min(4 * self.last_backoff)
             } else {
@@ -64,8 +68,8 @@ impl Polling {
         }
     }
 
-    /// Rates the wait that has just ended. A brief wait earns one credit for polling, and a longer one costs credit in proportion to its
-    /// length.
+    /// Rates the wait that has just ended. A brief wait earns one credit for polling, and a longer
+    /// one costs credit in proportion to its length.
     pub(super) fn event_arrived(&mut self, now: Instant) {
         self.end(now);
         if let Some(since) = self.waits_since.take() {
@@ -81,8 +85,8 @@ impl Polling {
 mod tests {
     use super::*;
 
-    /// Repeats waits of these microseconds, and returns the share of the time in which the engine polls. If it has a rival, it loses
-    /// the processor for 4 ms whenever it does.
+    /// Repeats waits of these microseconds, and returns the share of the time in which the engine
+    /// polls. If it has a rival, it loses the processor for 4 ms whenever it does.
     fn share(polling: &mut Polling, now: &mut Instant, waits: &[u64], has_rival: bool) -> f64 {
         let (start, mut polled) = (*now, Duration::ZERO);
         for &wait in waits.iter().cycle().take(100_000) {

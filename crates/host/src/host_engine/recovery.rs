@@ -5,7 +5,8 @@ use crate::recovery::{Agent, DelegatedRequest, LocalReplicas, RecoveryCall, desc
 use crate::transport::Transport;
 
 impl Engine {
-    /// Passes the call of an operator for an unsafe recovery or a backup to the agent, which is the part that serves both.
+    /// Passes the call of an operator for an unsafe recovery or a backup to the agent, which is the
+    /// part that serves both.
     pub(super) fn recover(&mut self, call: RecoveryCall) {
         self.with_agent(|agent, host, transport| {
             agent.call(call, host.groups.now(), host.storage, transport)
@@ -14,8 +15,9 @@ impl Engine {
         self.handle_transport_events();
     }
 
-    /// Runs `event` on the agent, which serves unsafe recoveries and backups. Then carries out its pending requests, and sends its
-    /// replies. Also applies the pauses of writes and splits that a backup needs.
+    /// Runs `event` on the agent, which serves unsafe recoveries and backups. Then carries out its
+    /// pending requests, and sends its replies. Also applies the pauses of writes and splits that a
+    /// backup needs.
     pub(super) fn with_agent(
         &mut self,
         event: impl FnOnce(&mut Agent, &mut LocalReplicas<'_>, &mut Transport),
@@ -54,7 +56,8 @@ impl Engine {
         agent.send_replies(transport);
         self.compaction.pause_writes(agent.backups.stops_writes());
         catalog.delays_splits = agent.backups.delays_splits(self.groups.now());
-        // A recovery has emptied the damaged copy of the catalog. This host acts on it again from this index on.
+        // A recovery has emptied the damaged copy of the catalog. This host acts on it again from
+        // this index on.
         if let Some(usable_from) = agent.emptied_catalog.take() {
             catalog.begin_again(usable_from);
         }

@@ -46,7 +46,8 @@ impl Engine {
         }
     }
 
-    /// Handles the end of a job of the WAL: a write, a cleanup of old files, or a failure that stops all groups.
+    /// Handles the end of a job of the WAL: a write, a cleanup of old files, or a failure that
+    /// stops all groups.
     fn log_done(&mut self, (report, took): (LogReport, Duration)) {
         let was_full = self.storage.is_disk_full();
         let event = self.storage.finished(report, took);
@@ -74,7 +75,8 @@ impl Engine {
         match report {
             Written::Ready(key, number) => {
                 groups.written(key, number);
-                // A group with a continuous flow of writes has little to batch, so its output is processed before the next round.
+                // A group with a continuous flow of writes has little to batch, so its output is
+                // processed before the next round.
                 if groups.take_if_coalescing(key.group) {
                     self.process_group(key.group);
                 }
@@ -102,7 +104,8 @@ impl Engine {
             Written::Recovery(number) => {
                 self.with_agent(|agent, host, _| agent.written(number, host))
             }
-            // Each `store` call has its own report, and they arrive in order. So this one answers the oldest caller.
+            // Each `store` call has its own report, and they arrive in order. So this one answers
+            // the oldest caller.
             Written::HostMetadata => self
                 .metadata_waiters
                 .drain(..1)
@@ -111,8 +114,9 @@ impl Engine {
         }
     }
 
-    /// Handles the end of a job of a group, usually the application of entries. Passes the results of writes to the parts that wait for
-    /// them. The results of the first group and of the catalog also update what this host knows about the cluster.
+    /// Handles the end of a job of a group, usually the application of entries. Passes the results
+    /// of writes to the parts that wait for them. The results of the first group and of the catalog
+    /// also update what this host knows about the cluster.
     fn group_done(&mut self, done: GroupDone) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, placement) = (&mut self.transport, &mut self.placement);
@@ -129,11 +133,13 @@ impl Engine {
         };
         let id = finished.id;
         let results = finished.results;
-        // An overloaded state machine that still applies entries counts as serving in the health probes.
+        // An overloaded state machine that still applies entries counts as serving in the health
+        // probes.
         if groups.has_late_machine && groups.get(id).is_some_and(|it| it.leader().is_some()) {
             self.health.sampler.last_write = Some((id, groups.now()));
         }
-        // A group stores results for duplicates. The senders of writes with large results are asked to release them.
+        // A group stores results for duplicates. The senders of writes with large results are asked
+        // to release them.
         let origins = &finished.summary.large_origins;
         if let Some(group) = origins.first().and_then(|_| groups.touch(id)) {
             let hosts = group.release_results(origins, transport).into_iter();
@@ -154,7 +160,11 @@ impl Engine {
         // These callers will probably write again, and the next round can wait briefly for them.
         self.linger.answered(results.len(), groups.instant);
         if !results.is_empty() {
-            let target = if id == FIRST_GROUP { None } else { groups.get(id).map(|it| it.key()) };
+            let target = if id == FIRST_GROUP {
+                None
+            } else {
+                groups.get(id).map(|it| it.key())
+            };
             self.writes_finished(Destination::Local(target));
         }
         if id == FIRST_GROUP {
@@ -191,14 +201,16 @@ impl Engine {
             self.publish_hosts();
         }
         if let Some(news) = summary.groups {
-            // These groups on all hosts become placed groups, so the reconciler has to take their replicas over.
+            // These groups on all hosts become placed groups, so the reconciler has to take their
+            // replicas over.
             let adopted = news.adopted.iter().copied();
             self.placement.reconciler.due.extend(adopted);
             self.life_cycle.learn(*news);
         }
     }
 
-    /// Handles the failures of groups and the events of their life cycle, until none is left. Then passes on the changes of the catalog.
+    /// Handles the failures of groups and the events of their life cycle, until none is left. Then
+    /// passes on the changes of the catalog.
     pub(super) fn follow_up(&mut self) {
         while !self.is_stopped {
             let (groups, life_cycle) = (&mut self.groups, &mut self.life_cycle);
@@ -223,12 +235,15 @@ impl Engine {
         }
     }
 
-    /// Informs the other parts that a group has opened, needs its first voters, has ended, or has lost its files.
+    /// Informs the other parts that a group has opened, needs its first voters, has ended, or has
+    /// lost its files.
     fn life_event(&mut self, event: LifeEvent) {
         let (parts, groups, storage) = (&mut self.placement, &self.groups, &mut self.storage);
         match event {
             LifeEvent::FirstOpened(summary) => {
-                summary.into_iter().for_each(|it| self.follow_first_group(it));
+                summary
+                    .into_iter()
+                    .for_each(|it| self.follow_first_group(it));
                 self.allow_kept_files();
                 // The openings of other groups have waited for the first one.
                 self.life_cycle.begin();
@@ -260,7 +275,8 @@ impl Engine {
         }
     }
 
-    /// Proposes the entry that enables the new storage formats, if this host leads the first group and all members allow them.
+    /// Proposes the entry that enables the new storage formats, if this host leads the first group
+    /// and all members allow them.
     pub(super) fn end_upgrade(&mut self) {
         self.upgrade.propose(
             &mut self.groups,
@@ -270,12 +286,13 @@ impl Engine {
         );
     }
 
-    /// Lets compaction move entries out of the shared WAL into kept files, once no member can need a release without them.
-    /// This is never revoked. Otherwise a new member with unknown features, or a failure of the first group, would lift the size limit of
-    /// the WAL.
+    /// Lets compaction move entries out of the shared WAL into kept files, once no member can need
+    /// a release without them. This is never revoked. Otherwise a new member with unknown features,
+    /// or a failure of the first group, would lift the size limit of the WAL.
     pub(super) fn allow_kept_files(&mut self) {
         let (groups, transport) = (&self.groups, &self.transport);
-        // After a recovery, and with placement, no host can go back. Lost members never announce their features.
+        // After a recovery, and with placement, no host can go back. Lost members never announce
+        // their features.
         let are_known = || {
             transport.fence().is_some()
                 || self.placement.catalog.is_enabled()

@@ -7,11 +7,12 @@ use crate::jobs::Jobs;
 use crate::log::GroupId;
 
 impl Engine {
-    /// Lets every group with pending work produce its output, and queues the resulting messages and jobs as actions. All groups share one
-    /// write of the WAL.
+    /// Lets every group with pending work produce its output, and queues the resulting messages and
+    /// jobs as actions. All groups share one write of the WAL.
     pub(super) fn round(&mut self) {
         self.linger.round_begins();
-        // Receipts let the peers send further data. They are held back while the queue of the disk is full.
+        // Receipts let the peers send further data. They are held back while the queue of the disk
+        // is full.
         self.transport
             .send_receipts(self.storage.window_room() == 0);
         if self.placement.catalog.is_enabled() {
@@ -46,8 +47,9 @@ impl Engine {
         self.flush_event_log();
     }
 
-    /// Processes the pending Raft output of one group: entries to persist, messages to send and entries to apply. Then informs the parts
-    /// that wait for its reads or for a change of its role.
+    /// Processes the pending Raft output of one group: entries to persist, messages to send and
+    /// entries to apply. Then informs the parts that wait for its reads or for a change of its
+    /// role.
     pub(super) fn process_group(&mut self, id: GroupId) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, compaction) = (&mut self.transport, &mut self.compaction);
@@ -58,7 +60,8 @@ impl Engine {
         {
             if output.has_reads || output.has_new_role {
                 let server = &mut placement.server;
-                // The server answers the reads that other hosts have routed here, or lets them retry after a change of the leader.
+                // The server answers the reads that other hosts have routed here, or lets them
+                // retry after a change of the leader.
                 server.handle_output(id, output.has_reads, groups, &mut placement.outbox);
             }
             if output.has_new_role {
@@ -72,9 +75,10 @@ impl Engine {
         }
     }
 
-    /// Returns whether the thread of the engine may write the WAL itself, because it would have nothing else to do meanwhile. Only one
-    /// group may be busy, and no job may write a snapshot. That group must be a follower without waiting callers, or have all expected
-    /// writes in this one batch.
+    /// Returns whether the thread of the engine may write the WAL itself, because it would have
+    /// nothing else to do meanwhile. Only one group may be busy, and no job may write a snapshot.
+    /// That group must be a follower without waiting callers, or have all expected writes in this
+    /// one batch.
     fn can_wait_for_disk(&self) -> bool {
         let has_all = self.linger.has_all();
         let has_time =
@@ -83,12 +87,12 @@ impl Engine {
         self.groups.only_busy().is_some_and(has_time) && !self.storage.snapshots.is_writing()
     }
 
-    /// Queues the network actions, and then the jobs of all parts. At most one job may run inline on the thread of the engine, and it
-    /// comes last.
+    /// Queues the network actions, and then the jobs of all parts. At most one job may run inline
+    /// on the thread of the engine, and it comes last.
     fn collect_actions(&mut self) {
         let is_inline = self.can_wait_for_disk() && self.storage.has_inline_write();
-        // The entries of groups whose snapshots are stuck move from the WAL to separate files. That can wait while no other group needs
-        // the room.
+        // The entries of groups whose snapshots are stuck move from the WAL to separate files. That
+        // can wait while no other group needs the room.
         let can_wait = self.groups.len() == 1 || self.storage.has_spare_room(0);
         let stuck = || self.compaction.stuck(self.groups.now(), can_wait);
         let log_jobs = self.storage.jobs(stuck).into_iter();
@@ -110,7 +114,8 @@ impl Engine {
         }
     }
 
-    /// Takes the jobs of all parts, except those of the log. Those that drop a state machine follow those that use it.
+    /// Takes the jobs of all parts, except those of the log. Those that drop a state machine follow
+    /// those that use it.
     pub(super) fn take_jobs(&mut self, jobs: &mut Vec<Job>) {
         fn take<R: 'static>(
             from: &mut Jobs<R>,

@@ -35,7 +35,8 @@ impl Engine {
         name.or(metadata.map(|it| &it.name)).cloned()
     }
 
-    /// Passes the recorded log lines to `tracing`, with the names of their groups and hosts. A stopped engine also flushes the summaries.
+    /// Passes the recorded log lines to `tracing`, with the names of their groups and hosts. A
+    /// stopped engine also flushes the summaries.
     pub(super) fn flush_event_log(&self) {
         let now = (!self.is_stopped).then_some(self.groups.instant);
         let host_name = |id| self.reporter.published.hosts.lock().name(id);
@@ -44,7 +45,8 @@ impl Engine {
             .flush(now, &|id| self.group_name(id), &host_name);
     }
 
-    /// Updates the metrics of each other member. The labels are the names of the members, so a replaced host continues its series.
+    /// Updates the metrics of each other member. The labels are the names of the members, so a
+    /// replaced host continues its series.
     fn record_peers(&mut self) {
         let groups = &self.groups;
         let me = self.storage.me();
@@ -65,13 +67,18 @@ impl Engine {
         self.reporter.keep_peers(peers);
     }
 
-    /// Collects the problems of all parts for the status, and adds the names of their groups and members.
+    /// Collects the problems of all parts for the status, and adds the names of their groups and
+    /// members.
     fn problems(&self) -> Vec<Problem> {
         let placement = &self.placement;
         let now = self.groups.now();
         // A paused first group opens no catalog. Only its own problem has the right remedy.
         let is_paused = self.groups.first().is_some_and(RunningGroup::is_paused);
-        let of_catalog = if is_paused { None } else { placement.catalog.problem() };
+        let of_catalog = if is_paused {
+            None
+        } else {
+            placement.catalog.problem()
+        };
         let of_groups = (self.life_cycle.problems(now))
             .chain(of_catalog)
             .chain(placement.coordinator.problems())
@@ -110,7 +117,8 @@ impl Engine {
         all
     }
 
-    /// Returns the notices that name the members that delay the end of an upgrade, and those whose settings prevent leases.
+    /// Returns the notices that name the members that delay the end of an upgrade, and those whose
+    /// settings prevent leases.
     fn notices_about_members(&self) -> impl Iterator<Item = Notice> {
         // After a start, the others need time to connect.
         let first = self.groups.first().filter(|it| it.is_current());
@@ -130,9 +138,11 @@ impl Engine {
         upgrade.into_iter().chain(leases)
     }
 
-    /// Builds the status of this host from all parts, publishes it for the handles, and updates the metrics.
+    /// Builds the status of this host from all parts, publishes it for the handles, and updates the
+    /// metrics.
     pub(super) fn publish_host(&mut self) {
-        // The periodic call comes one tick after each multiple of its period, so the remainder is 1.
+        // The periodic call comes one tick after each multiple of its period, so the remainder
+        // is 1.
         if self.groups.now() % (2 * ELECTION_TICKS) == 1 {
             self.record_peers();
         }
@@ -143,7 +153,8 @@ impl Engine {
         let wanted = groups.wanted();
         let catalog = &self.placement.catalog;
         let mut transfers: Vec<_> = self.transport.transfers().collect();
-        // The id of a placed replica also contains its incarnation, but the status names only hosts.
+        // The id of a placed replica also contains its incarnation, but the status names only
+        // hosts.
         if catalog.is_enabled() {
             transfers
                 .iter_mut()

@@ -14,8 +14,9 @@ use crate::status::State;
 use crate::tuning::{DETAILS_TICKS, LOGGED_PAUSE};
 
 impl Engine {
-    /// Lets the time pass. The lease of another host begins when that host sends a message, so this comes before each event. It
-    /// also comes before each round, so that reads use only a lease that is valid now.
+    /// Lets the time pass. The lease of another host begins when that host sends a message, so this
+    /// comes before each event. It also comes before each round, so that reads use only a lease
+    /// that is valid now.
     pub(super) fn advance_time(&mut self, now: Instant) {
         if self.is_stopped {
             return;
@@ -44,8 +45,9 @@ impl Engine {
         }
     }
 
-    /// Logs a warning if the tick comes very late. Without this message, a frozen machine would look like a broken network. Also counts
-    /// the pause in a metric. The first tick after the start is exempt.
+    /// Logs a warning if the tick comes very late. Without this message, a frozen machine would
+    /// look like a broken network. Also counts the pause in a metric. The first tick after the
+    /// start is exempt.
     fn note_pause(&self, now: Instant) {
         let late = now - self.clock.next;
         if late >= LOGGED_PAUSE && self.groups.now() > Tick::START {
@@ -58,7 +60,8 @@ impl Engine {
         }
     }
 
-    /// Runs the periodic work of all parts, and publishes the status. `ticks` is the number of ticks that have elapsed.
+    /// Runs the periodic work of all parts, and publishes the status. `ticks` is the number of
+    /// ticks that have elapsed.
     fn tick(&mut self, ticks: u32) {
         // The storage probes its log only while other hosts rely on it.
         let takes_part = |it: &RunningGroup| it.takes_part(it.replica());
@@ -84,7 +87,8 @@ impl Engine {
         self.scrubber.tick(groups, storage);
         self.inherited_lease
             .tick(&self.settings, storage, groups.instant);
-        // The neighbors send the keepalives, which mark this host as ineligible to lead if its catalog has failed.
+        // The neighbors send the keepalives, which mark this host as ineligible to lead if its
+        // catalog has failed.
         let stage = (self.bootstrap.is_some(), self.life_cycle.has_placement());
         self.neighbors.lacks_catalog = self.placement.catalog.has_failed(groups);
         self.neighbors.tick(stage, groups, storage, transport);
@@ -108,8 +112,8 @@ impl Engine {
         }
     }
 
-    /// Decides whether this host is healthy enough to lead, and ticks the groups that are due. Then reacts to hosts that have fallen
-    /// silent or come back.
+    /// Decides whether this host is healthy enough to lead, and ticks the groups that are due. Then
+    /// reacts to hosts that have fallen silent or come back.
     fn tick_groups(&mut self, ticks: u32) {
         self.neighbors.hosts.tick();
         let first = self.groups.get(FIRST_GROUP);
@@ -117,7 +121,8 @@ impl Engine {
             // A removed host gets no keepalives, but must still pass its groups to the others.
             self.neighbors.hosts.forget_conditions();
         }
-        // Without the first group and the catalog, this host learns of no changes of the members. As a leader, it could not carry them out.
+        // Without the first group and the catalog, this host learns of no changes of the members.
+        // As a leader, it could not carry them out.
         let catalog = &self.placement.catalog;
         let knows_members = first.is_some_and(|it| !it.is_removed() && it.makes_progress())
             && !catalog.has_failed(&self.groups);
@@ -141,12 +146,13 @@ impl Engine {
         }
     }
 
-    /// Ticks one group, and starts the snapshot or the sleep that it asks for. `knows_members` is false if this host no longer learns of
-    /// membership changes, and so must not lead.
+    /// Ticks one group, and starts the snapshot or the sleep that it asks for. `knows_members` is
+    /// false if this host no longer learns of membership changes, and so must not lead.
     fn tick_group(&mut self, id: GroupId, ticks: u32, knows_members: bool) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, compaction) = (&mut self.transport, &mut self.compaction);
-        // A group notices a full disk by itself, and a hanging one if it writes. Only the catalog goes on writing to a full one.
+        // A group notices a full disk by itself, and a hanging one if it writes. Only the catalog
+        // goes on writing to a full one.
         let is_blocked = storage.is_blocked() || id == CATALOG && storage.is_disk_full();
         let may_lead = knows_members && !is_blocked && !compaction.is_hanging(id, groups.now());
         let hosts = &self.neighbors.hosts;
@@ -156,7 +162,8 @@ impl Engine {
         if let Some((purpose, group)) = ticked.unsaved.and_then(|it| Some((it, groups.get(id)?))) {
             compaction.request_save(group, purpose);
         }
-        // The leader of an idle group has fallen asleep. Its last messages must precede the announcement.
+        // The leader of an idle group has fallen asleep. Its last messages must precede the
+        // announcement.
         if let Some(sleep_point) = ticked.sleep_point {
             self.process_group(id);
             self.groups
@@ -168,7 +175,8 @@ impl Engine {
         }
     }
 
-    /// Answers the calls whose membership changes have ended. Fails all groups if the configured name conflicts with the recorded one.
+    /// Answers the calls whose membership changes have ended. Fails all groups if the configured
+    /// name conflicts with the recorded one.
     fn tick_members(&mut self) {
         let (groups, catalog) = (&mut self.groups, &self.placement.catalog);
         let results = self.members.tick(groups, &self.life_cycle, catalog);

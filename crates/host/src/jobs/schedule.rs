@@ -1,6 +1,8 @@
-//! The order in which a few threads serve many queues. The jobs of one queue run in their order, and the queues take turns.
+//! The order in which a few threads serve many queues. The jobs of one queue run in their order,
+//! and the queues take turns.
 //!
-//! A job that hangs blocks only its own queue: its thread stops counting, so another one takes its place.
+//! A job that hangs blocks only its own queue: its thread stops counting, so another one takes its
+//! place.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,7 +16,8 @@ pub(crate) struct JobSchedule<T> {
     ready: VecDeque<(u64, T)>,
     /// The further jobs of each queue that has a ready or a running job.
     later: BTreeMap<u64, VecDeque<T>>,
-    /// The number of calls of [`age`](Self::age), and the numbers of running jobs that have seen none, one, and more of them.
+    /// The number of calls of [`age`](Self::age), and the numbers of running jobs that have seen
+    /// none, one, and more of them.
     period: u64,
     by_age: [usize; 3],
 }
@@ -37,7 +40,8 @@ impl<T> JobSchedule<T> {
         }
     }
 
-    /// Returns the number of jobs that can begin now, up to the number of threads that work at the same time.
+    /// Returns the number of jobs that can begin now, up to the number of threads that work at the
+    /// same time.
     pub(crate) fn ready_jobs(&self) -> usize {
         self.ready.len().min(self.threads)
     }
@@ -54,7 +58,8 @@ impl<T> JobSchedule<T> {
         self.by_age = [0, new, old + long];
     }
 
-    /// Adds a job. It is ready at once if its queue is idle, and otherwise waits for the earlier jobs of that queue.
+    /// Adds a job. It is ready at once if its queue is idle, and otherwise waits for the earlier
+    /// jobs of that queue.
     pub(crate) fn add(&mut self, queue: u64, job: T) {
         match self.later.entry(queue) {
             Entry::Occupied(later) => later.into_mut().push_back(job),
@@ -65,8 +70,9 @@ impl<T> JobSchedule<T> {
         }
     }
 
-    /// Reserves an idle queue, so that the caller can run a job itself. Later jobs of the queue wait until `release`. Returns false if
-    /// the queue is in use, or if other jobs wait for a thread.
+    /// Reserves an idle queue, so that the caller can run a job itself. Later jobs of the queue
+    /// wait until `release`. Returns false if the queue is in use, or if other jobs wait for a
+    /// thread.
     pub(crate) fn claim(&mut self, queue: u64) -> bool {
         let is_free = self.ready.is_empty() && !self.later.contains_key(&queue);
         if is_free {
@@ -91,8 +97,8 @@ impl<T> JobSchedule<T> {
         Some((RunningJob { queue, since }, job))
     }
 
-    /// Records the end of a job, and lets its queue continue. After a panic, the queue stays blocked, because later jobs rely on earlier
-    /// ones.
+    /// Records the end of a job, and lets its queue continue. After a panic, the queue stays
+    /// blocked, because later jobs rely on earlier ones.
     pub(crate) fn end(&mut self, job: &RunningJob, has_panicked: bool) {
         self.by_age[(self.period - job.since).min(2) as usize] -= 1;
         if !has_panicked {

@@ -1,7 +1,8 @@
 //! Reading the files of an open log again, to find the damage that would prevent the next start.
 //!
-//! A check opens its file by name, as a start does. It needs no access to the log meanwhile, so the file can be removed, reused or
-//! written again. A difference counts as damage only if the log [still has](super::GroupLog::has_file) the file afterwards.
+//! A check opens its file by name, as a start does. It needs no access to the log meanwhile, so the
+//! file can be removed, reused or written again. A difference counts as damage only if the log
+//! [still has](super::GroupLog::has_file) the file afterwards.
 
 use std::io;
 
@@ -37,13 +38,14 @@ pub(crate) struct FileCheck {
     pub(crate) id: FileId,
     /// `None` before the header was read.
     next: Option<FrameCursor>,
-    /// The sequence number after the last durable frame. A kept file ends with an empty frame instead.
+    /// The sequence number after the last durable frame. A kept file ends with an empty frame
+    /// instead.
     end: Option<u64>,
 }
 
 impl FileCheck {
-    /// Reads about `max_bytes` further bytes, and adds their number to `read_bytes`. Returns whether the file has ended. A frame that is
-    /// invalid or out of sequence causes an error.
+    /// Reads about `max_bytes` further bytes, and adds their number to `read_bytes`. Returns
+    /// whether the file has ended. A frame that is invalid or out of sequence causes an error.
     pub(crate) fn step(
         &mut self,
         files: &impl Files,
@@ -51,16 +53,25 @@ impl FileCheck {
         read_bytes: &mut u64,
     ) -> io::Result<bool> {
         let file = files.open(&self.id.name())?;
-        let FrameCursor { header, offset: start, mut sequence } = match self.next {
+        let FrameCursor {
+            header,
+            offset: start,
+            mut sequence,
+        } = match self.next {
             Some(next) => next,
             None => self.begin(&file)?,
         };
         let mut frames = FrameReader::new(header, &file)?;
-        // The second argument limits the read-ahead, so that a step reads little more than `max_bytes`.
+        // The second argument limits the read-ahead, so that a step reads little more than
+        // `max_bytes`.
         frames.continue_at(start, max_bytes / 16);
         while self.end != Some(sequence) {
             let offset = frames.end;
-            self.next = Some(FrameCursor { header, offset, sequence });
+            self.next = Some(FrameCursor {
+                header,
+                offset,
+                sequence,
+            });
             if offset - start >= max_bytes {
                 return Ok(false);
             }
@@ -74,7 +85,8 @@ impl FileCheck {
         Ok(true)
     }
 
-    /// Drops the file from the system's cache, and validates its header. Returns the position of the first frame.
+    /// Drops the file from the system's cache, and validates its header. Returns the position of
+    /// the first frame.
     fn begin(&self, file: &impl File) -> io::Result<FrameCursor> {
         let mut bytes = [0; HEADER_BYTES];
         file.drop_cache();
@@ -82,7 +94,11 @@ impl FileCheck {
         let header = SegmentHeader::read(&bytes).ok();
         let header = header.filter(|it| it.number == self.id.0 % (1 << NUMBER_BITS));
         let header = header.ok_or_else(|| damaged(0))?;
-        Ok(FrameCursor { header, offset: HEADER_BYTES as u64, sequence: header.first_sequence })
+        Ok(FrameCursor {
+            header,
+            offset: HEADER_BYTES as u64,
+            sequence: header.first_sequence,
+        })
     }
 }
 
@@ -92,7 +108,8 @@ fn damaged(offset: u64) -> io::Error {
 }
 
 impl<F: Files> Log<F> {
-    /// Begins the check of the first file after this one. It covers the writes that are durable now.
+    /// Begins the check of the first file after this one. It covers the writes that are durable
+    /// now.
     pub(crate) fn check_after(&self, after: FileId) -> Option<FileCheck> {
         let segments = self.shared.segments.read();
         let (&id, _) = segments.iter_from(&(after.0 + 1)).next()?;
@@ -105,7 +122,8 @@ impl<F: Files> Log<F> {
         })
     }
 
-    /// Returns the names of a few files that exist. If none of them can be read, the cause is not the damage of one file.
+    /// Returns the names of a few files that exist. If none of them can be read, the cause is not
+    /// the damage of one file.
     pub(crate) fn some_names(&self) -> [String; 3] {
         let oldest = self.first_number;
         let newest = self.next_number - 1;

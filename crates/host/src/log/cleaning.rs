@@ -1,11 +1,14 @@
 //! The removal of old log files.
 //!
-//! Decides which files are still needed, and which groups must be compacted before the oldest file can go.
+//! Decides which files are still needed, and which groups must be compacted before the oldest file
+//! can go.
 //!
-//! A damaged log file has to go even if the log is small, and so do all files before it. Each run of entries has its own checksum, so a
-//! copy succeeds unless needed entries are damaged. Then only the compaction of their group helps.
+//! A damaged log file has to go even if the log is small, and so do all files before it. Each run
+//! of entries has its own checksum, so a copy succeeds unless needed entries are damaged. Then only
+//! the compaction of their group helps.
 //!
-//! The entries of a group that is stuck, and so cannot be compacted now, move from an old log file into a kept file.
+//! The entries of a group that is stuck, and so cannot be compacted now, move from an old log file
+//! into a kept file.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,7 +19,8 @@ use super::{FileId, GroupId, KEPT, Log, LogError, NEW, NeededEntries, io_error, 
 use crate::files::Files;
 use crate::small::sort_by_key;
 
-/// One cleaning of the log. It is interrupted for each kept file, so that the writers need not wait for the copy.
+/// One cleaning of the log. It is interrupted for each kept file, so that the writers need not wait
+/// for the copy.
 pub(crate) struct Cleaning<F: Files> {
     /// Cleaning does not wait for these groups, but moves their entries into kept files.
     pub(crate) stuck: BTreeSet<GroupId>,
@@ -35,7 +39,8 @@ pub(crate) struct Cleaning<F: Files> {
 }
 
 impl<F: Files> Cleaning<F> {
-    /// Begins a cleaning that starts no further kept file after it has moved `max_kept_bytes` of the `stuck` groups.
+    /// Begins a cleaning that starts no further kept file after it has moved `max_kept_bytes` of
+    /// the `stuck` groups.
     pub(crate) const fn new(stuck: BTreeSet<GroupId>, max_kept_bytes: u64) -> Self {
         Self {
             stuck,
@@ -69,11 +74,13 @@ impl<F: Files> Cleaning<F> {
 impl<F: Files> Log<F> {
     /// Removes the log files that no group needs.
     ///
-    /// If the log is still larger than [`Options::max_bytes`](super::Options::max_bytes), this method also tries to remove the
-    /// oldest file. If only a few entries in this file are still needed, it copies them to the end of the log.
+    /// If the log is still larger than [`Options::max_bytes`](super::Options::max_bytes), this
+    /// method also tries to remove the oldest file. If only a few entries in this file are still
+    /// needed, it copies them to the end of the log.
     ///
-    /// Returns the groups that must be compacted, because they need too many old entries. The group with the most data comes
-    /// first. Create a snapshot of each of these groups, and then [cut](super::Batch::cut) its log.
+    /// Returns the groups that must be compacted, because they need too many old entries. The group
+    /// with the most data comes first. Create a snapshot of each of these groups, and then
+    /// [cut](super::Batch::cut) its log.
     ///
     /// # Errors
     ///
@@ -84,8 +91,8 @@ impl<F: Files> Log<F> {
         Ok(needs.into_iter().map(|need| need.group).collect())
     }
 
-    /// Like [`clean`](Self::clean), with another limit. If the cleaning is interrupted, call [`Cleaning::copy`], and then this
-    /// method again.
+    /// Like [`clean`](Self::clean), with another limit. If the cleaning is interrupted, call
+    /// [`Cleaning::copy`], and then this method again.
     pub(crate) fn clean_to(
         &mut self,
         max_bytes: u64,
@@ -104,7 +111,8 @@ impl<F: Files> Log<F> {
         Ok(blocking)
     }
 
-    /// Returns the groups that have to be compacted after a cleaning has failed. It may have been unable to copy their entries.
+    /// Returns the groups that have to be compacted after a cleaning has failed. It may have been
+    /// unable to copy their entries.
     pub(crate) fn blocking_after(
         &self,
         error: &LogError,
@@ -117,11 +125,12 @@ impl<F: Files> Log<F> {
         oldest.map(|&it| self.users_of(it)).unwrap_or_default()
     }
 
-    /// Removes the oldest log files until the log is within `max_bytes` and has no damaged file. Also removes old files that no group
-    /// needs.
+    /// Removes the oldest log files until the log is within `max_bytes` and has no damaged file.
+    /// Also removes old files that no group needs.
     ///
-    /// If a file has only a few needed entries, copies them to the end of the log. If stuck groups have more, leaves a draft of a kept
-    /// file in `cleaning`. Returns the groups whose entries prevent the next removal.
+    /// If a file has only a few needed entries, copies them to the end of the log. If stuck groups
+    /// have more, leaves a draft of a kept file in `cleaning`. Returns the groups whose entries
+    /// prevent the next removal.
     fn remove_oldest(
         &mut self,
         max_bytes: u64,
@@ -172,7 +181,8 @@ impl<F: Files> Log<F> {
         Ok(Vec::new())
     }
 
-    /// Returns the groups that have entries in a log file. The group with the most data comes first.
+    /// Returns the groups that have entries in a log file. The group with the most data comes
+    /// first.
     fn users_of(&self, number: u64) -> Vec<NeededEntries> {
         let mut users = Vec::new();
         for (&group, index) in self.shared.groups.read().iter() {
@@ -190,14 +200,16 @@ impl<F: Files> Log<F> {
         users
     }
 
-    /// Continues the log in a new file. After an error, the old file stays in use only if the new one has certainly not got its name.
+    /// Continues the log in a new file. After an error, the old file stays in use only if the new
+    /// one has certainly not got its name.
     pub(super) fn roll(&mut self) -> Result<(), LogError> {
         let old = self.open.take();
         match self.begin_segment(&[]) {
             Ok(open) => self.open = Some(open),
             Err(error) => {
                 drop(self.files.remove(NEW));
-                // If the new file has its name, further writes to the old file would be ignored at the next start.
+                // If the new file has its name, further writes to the old file would be ignored at
+                // the next start.
                 let new = self.files.open(&name_of(self.next_number));
                 let is_absent = new.is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
                 self.open = if is_absent { old } else { None };
@@ -207,22 +219,23 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
-    /// Removes the oldest log file. The files are removed one after another, so that a crash never leaves an older file without a
-    /// later one. After an error, the next call begins with the same file.
+    /// Removes the oldest log file. The files are removed one after another, so that a crash never
+    /// leaves an older file without a later one. After an error, the next call begins with the same
+    /// file.
     fn remove_segment(&mut self, number: u64, is_damaged: bool) -> Result<(), LogError> {
         self.prune_kept_files()?;
         if !self.kept.contains_key(&number) && self.files.open(&name_of(KEPT | number)).is_ok() {
             // An attempt to keep entries has failed after the file had its name.
             self.remove_file(KEPT | number)?;
         }
-        // The file `end` must not name the removed file, or the next start would report it as missing. If it cannot be updated, it is
-        // removed.
+        // The file `end` must not name the removed file, or the next start would report it as
+        // missing. If it cannot be updated, it is removed.
         self.first_number = number + 1;
         if self.record_end().is_err() {
             self.end.remove(&self.files).map_err(io_error(number))?;
         }
-        // A damaged file may have a bad sector, or its name may belong to another file than the open
-        // one.
+        // A damaged file may have a bad sector, or its name may belong to another file than the
+        // open one.
         if !is_damaged {
             self.retain_for_reuse(number);
         }

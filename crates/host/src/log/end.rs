@@ -1,11 +1,12 @@
 //! The file `end`, which records the part of the log that is known to be durable.
 //!
-//! The log files themselves do not show that the newest file is missing, or that their last block is damaged. Both look like a
-//! log that ends earlier. The record is a lower bound: the log can be longer, for example after a crash or after a run of a
-//! release that does not write this file.
+//! The log files themselves do not show that the newest file is missing, or that their last block
+//! is damaged. Both look like a log that ends earlier. The record is a lower bound: the log can be
+//! longer, for example after a crash or after a run of a release that does not write this file.
 //!
-//! The file has two slots, which are overwritten in turn. So an interrupted write leaves the other slot valid, and a full disk
-//! prevents no update. A slot contains four integers of 8 bytes and their CRC-32, all little-endian.
+//! The file has two slots, which are overwritten in turn. So an interrupted write leaves the other
+//! slot valid, and a full disk prevents no update. A slot contains four integers of 8 bytes and
+//! their CRC-32, all little-endian.
 
 use std::io;
 
@@ -44,14 +45,18 @@ impl<F: File> End<F> {
         }
     }
 
-    /// Reads the newer one of the valid records. A missing file is not an error: the range is then unknown.
+    /// Reads the newer one of the valid records. A missing file is not an error: the range is then
+    /// unknown.
     pub(super) fn open(files: &impl Files<File = F>) -> io::Result<Self> {
         let file = match files.open(NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::missing()),
             file => file?,
         };
         let records = [read_slot(&file, 0)?, read_slot(&file, 1)?];
-        let latest = records.into_iter().flatten().max_by_key(|&(count, _)| count);
+        let latest = records
+            .into_iter()
+            .flatten()
+            .max_by_key(|&(count, _)| count);
         Ok(Self {
             file: Some(file),
             count: latest.map_or(0, |(count, _)| count),
@@ -125,7 +130,8 @@ impl<F: File> End<F> {
     }
 }
 
-/// Returns the number of the record in a slot, and its range. Returns `None` if the file is too short or the checksum is wrong.
+/// Returns the number of the record in a slot, and its range. Returns `None` if the file is too
+/// short or the checksum is wrong.
 fn read_slot(file: &impl File, slot: u64) -> io::Result<Option<(u64, DurableRange)>> {
     let mut bytes = [0; CONTENT_BYTES + 4];
     if file.size_bytes()? < slot * SLOT_BYTES + bytes.len() as u64 {

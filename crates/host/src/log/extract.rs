@@ -22,7 +22,8 @@ pub(super) struct Extract<F: Files> {
 }
 
 impl<F: Files> Log<F> {
-    /// Captures the positions of the entries that these groups have in the file `from`, so that they can be copied later.
+    /// Captures the positions of the entries that these groups have in the file `from`, so that
+    /// they can be copied later.
     pub(super) fn extract(
         &self,
         from: u64,
@@ -73,8 +74,9 @@ impl<F: Files> Extract<F> {
         }
     }
 
-    /// Returns the reads that cover all entries of a group. Joins small adjacent runs, because each moved run shifts the earlier ones
-    /// in the index. The time would otherwise grow with the square of their number.
+    /// Returns the reads that cover all entries of a group. Joins small adjacent runs, because each
+    /// moved run shifts the earlier ones in the index. The time would otherwise grow with the
+    /// square of their number.
     fn requests(&self, id: GroupId) -> Vec<EntriesRequest> {
         let mut requests = Vec::<EntriesRequest>::new();
         let mut bytes = 0;
@@ -85,7 +87,8 @@ impl<F: Files> Extract<F> {
                 Some(previous) if bytes <= self.max_run_bytes => previous.last = run.last(),
                 Some(_) | None => {
                     bytes = run.length.into();
-                    let request = EntriesRequest::new(run.first, run.last(), u64::MAX, Purpose::Scan);
+                    let request =
+                        EntriesRequest::new(run.first, run.last(), u64::MAX, Purpose::Scan);
                     requests.push(request);
                 }
             }

@@ -1,6 +1,7 @@
 //! Read access to the log of one group.
 //!
-//! Finds the position of an entry in the index, and reads the entry from the log files. This code never writes.
+//! Finds the position of an entry in the index, and reads the entry from the log files. This code
+//! never writes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use super::record::decode_entry;
 use super::{Directory, FileId, GroupId, LogError, SharedLog, io_error};
 use crate::files::{File, Files};
 
-/// A reader for the log of one group. Clones are cheap. The reader sees a change as soon as the change is durable.
+/// A reader for the log of one group. Clones are cheap. The reader sees a change as soon as the
+/// change is durable.
 pub struct GroupLog<F: Files = Directory> {
     id: GroupId,
     shared: Arc<SharedLog<F::File>>,
@@ -86,27 +88,29 @@ impl<F: Files> GroupLog<F> {
         self.shared.groups()
     }
 
-    /// Returns the sequence number of the last durable write to the log, which all groups of the host share. The number
-    /// increases with each write of any group, also after a restart.
+    /// Returns the sequence number of the last durable write to the log, which all groups of the
+    /// host share. The number increases with each write of any group, also after a restart.
     #[must_use]
     pub fn last_write(&self) -> u64 {
         self.shared.last_write.load(Ordering::Relaxed)
     }
 
-    /// Returns the position directly before the first entry of the log. This is the last entry that was removed from the log, or
-    /// zero if none was removed.
+    /// Returns the position directly before the first entry of the log. This is the last entry that
+    /// was removed from the log, or zero if none was removed.
     #[must_use]
     pub fn begins_after(&self) -> LogId {
         self.index.read().begins_after
     }
 
-    /// Returns the index of the first entry in the log. If the log is empty, returns the index that the next entry will have.
+    /// Returns the index of the first entry in the log. If the log is empty, returns the index that
+    /// the next entry will have.
     #[must_use]
     pub fn first_index(&self) -> LogIndex {
         LogIndex(self.begins_after().index.0 + 1)
     }
 
-    /// Returns the index of the last entry. If the log is empty, returns the index before [`first_index`](Self::first_index).
+    /// Returns the index of the last entry. If the log is empty, returns the index before
+    /// [`first_index`](Self::first_index).
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
         self.index.read().last_index()
@@ -118,7 +122,8 @@ impl<F: Files> GroupLog<F> {
         self.index.read().hard_state
     }
 
-    /// Returns the value that [`Batch::put`](super::Batch::put) has stored under this key, if there is one.
+    /// Returns the value that [`Batch::put`](super::Batch::put) has stored under this key, if there
+    /// is one.
     #[must_use]
     pub fn value(&self, key: u8) -> Option<Bytes> {
         self.index.read().values.get(&key).cloned()
@@ -131,7 +136,8 @@ impl<F: Files> GroupLog<F> {
         index.runs.iter().map(|run| u64::from(run.length)).sum()
     }
 
-    /// Returns the index of an entry that is about `bytes` bytes after the entry `first`. Returns `None` if the log ends earlier.
+    /// Returns the index of an entry that is about `bytes` bytes after the entry `first`. Returns
+    /// `None` if the log ends earlier.
     pub(crate) fn index_after(&self, first: LogIndex, bytes: u64) -> Option<LogIndex> {
         let group = self.index.read();
         let mut sum = 0;
@@ -143,8 +149,9 @@ impl<F: Files> GroupLog<F> {
         last.map(|run| run.last().next())
     }
 
-    /// Returns about the size of the entries that a request reads, without reading them. Ignores `request.last`. At the size limit,
-    /// returns at least the average size of an entry in the last run, because a read returns at least one entry.
+    /// Returns about the size of the entries that a request reads, without reading them. Ignores
+    /// `request.last`. At the size limit, returns at least the average size of an entry in the last
+    /// run, because a read returns at least one entry.
     pub(crate) fn size_of(&self, request: &EntriesRequest) -> u64 {
         let group = self.index.read();
         let mut sum = 0;
@@ -162,11 +169,13 @@ impl<F: Files> GroupLog<F> {
         sum
     }
 
-    /// Returns the term of the entry at `index`, as [`Storage::term`](almadia::Storage::term) requires it.
+    /// Returns the term of the entry at `index`, as [`Storage::term`](almadia::Storage::term)
+    /// requires it.
     ///
     /// # Errors
     ///
-    /// [`StorageError::Compacted`] if the entry was removed, or [`StorageError::Unavailable`] if the log ends before it.
+    /// [`StorageError::Compacted`] if the entry was removed, or [`StorageError::Unavailable`] if
+    /// the log ends before it.
     pub fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
         let group = self.index.read();
         if index == group.begins_after.index {
@@ -179,7 +188,8 @@ impl<F: Files> GroupLog<F> {
         run.map(|run| run.term).ok_or(StorageError::Unavailable)
     }
 
-    /// Returns the requested entries, as [`Storage::entries`](almadia::Storage::entries) requires them.
+    /// Returns the requested entries, as [`Storage::entries`](almadia::Storage::entries) requires
+    /// them.
     ///
     /// # Errors
     ///
@@ -200,8 +210,8 @@ impl<F: Files> GroupLog<F> {
         Ok(entries)
     }
 
-    /// Reads the requested entries up to the size limit, but at least one. Stops without an error at the first entry that the log
-    /// lacks.
+    /// Reads the requested entries up to the size limit, but at least one. Stops without an error
+    /// at the first entry that the log lacks.
     pub(super) fn read(&self, request: &EntriesRequest) -> Result<Entries, LogError> {
         let mut entries = Vec::new();
         let mut next = request.first;
@@ -211,7 +221,8 @@ impl<F: Files> GroupLog<F> {
                 break;
             };
             let mut bytes = read_run(&run, &*file)?;
-            // Entries have no fixed size, so decoding begins with the first stored one, even if that was compacted.
+            // Entries have no fixed size, so decoding begins with the first stored one, even if
+            // that was compacted.
             let first = run.first.0 - run.skipped;
             for number in 0..run.skipped + run.count {
                 let id = LogId::new(run.term.0, first + number);
@@ -232,7 +243,8 @@ impl<F: Files> GroupLog<F> {
         Ok(entries.into())
     }
 
-    /// Returns the run of entries that contains the entry at `index`, and the log file with this run.
+    /// Returns the run of entries that contains the entry at `index`, and the log file with this
+    /// run.
     fn run_with(&self, index: LogIndex) -> Option<(EntryRun, Arc<F::File>)> {
         loop {
             let group = self.index.read();

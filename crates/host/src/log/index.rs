@@ -1,6 +1,7 @@
 //! The index of the log in memory. It contains the position of each entry in the log files.
 //!
-//! Each group has its own index, which also contains its hard state and its other small values. This code does not read files.
+//! Each group has its own index, which also contains its hard state and its other small values.
+//! This code does not read files.
 
 use std::collections::VecDeque;
 
@@ -25,14 +26,16 @@ impl Place {
     }
 }
 
-/// A run of entries: entries of the same term with consecutive indexes, which were written together.
+/// A run of entries: entries of the same term with consecutive indexes, which were written
+/// together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EntryRun {
     /// The index of the first entry of this run that the log still contains.
     pub(super) first: LogIndex,
     /// The number of entries of this run that the log still contains.
     pub(super) count: u64,
-    /// The number of entries at the start of the run that were removed from the log. The log file still contains their bytes.
+    /// The number of entries at the start of the run that were removed from the log. The log file
+    /// still contains their bytes.
     pub(super) skipped: u64,
     pub(super) term: Term,
     pub(super) place: Place,
@@ -63,7 +66,8 @@ impl EntryRun {
         (self.count > 0).then_some(self)
     }
 
-    /// Returns this run without the entries up to and including `index`. Returns `None` if no entries remain.
+    /// Returns this run without the entries up to and including `index`. Returns `None` if no
+    /// entries remain.
     fn after(mut self, index: LogIndex) -> Option<Self> {
         let removed = (index.0 + 1).saturating_sub(self.first.0).min(self.count);
         self.first.0 += removed;
@@ -80,7 +84,8 @@ pub(super) struct GroupIndex {
     pub(super) begins_after: LogId,
     pub(super) hard_state: HardState,
     pub(super) values: LiteMap<u8, Bytes>,
-    /// The runs of entries, in the order of their indexes. There can be gaps between them only while the log is being opened.
+    /// The runs of entries, in the order of their indexes. There can be gaps between them only
+    /// while the log is being opened.
     pub(super) runs: VecDeque<EntryRun>,
 }
 
@@ -90,7 +95,8 @@ impl GroupIndex {
         *self == Self::default()
     }
 
-    /// Updates the index with one change. `place` is the position of the batch that contains the change.
+    /// Updates the index with one change. `place` is the position of the batch that contains the
+    /// change.
     pub(super) fn apply(&mut self, record: LogRecord, place: Place) {
         let at = |offset: usize| Place::new(place.segment, place.offset + offset as u64);
         match record {
@@ -121,7 +127,8 @@ impl GroupIndex {
         }
     }
 
-    /// Removes all entries up to and including `last`. Ignores a position before the current start of the log.
+    /// Removes all entries up to and including `last`. Ignores a position before the current start
+    /// of the log.
     fn compact(&mut self, last: LogId) {
         if last.index < self.begins_after.index {
             return;
@@ -135,7 +142,8 @@ impl GroupIndex {
         }
     }
 
-    /// Records the new position of entries that were copied to a newer log file. Ignores entries that the log no longer contains.
+    /// Records the new position of entries that were copied to a newer log file. Ignores entries
+    /// that the log no longer contains.
     fn replace(&mut self, run: EntryRun) {
         let Some(run) = run.after(self.begins_after.index) else {
             return;
@@ -143,7 +151,8 @@ impl GroupIndex {
         let start = self.runs.partition_point(|it| it.last() < run.first);
         let end = self.runs.partition_point(|it| it.first <= run.last());
         let overlapping: Vec<EntryRun> = self.runs.drain(start..end.max(start)).collect();
-        // The copy can cover only a part of the first and of the last old run. Their other entries keep their positions.
+        // The copy can cover only a part of the first and of the last old run. Their other entries
+        // keep their positions.
         let left = overlapping.first().and_then(|it| it.before(run.first));
         let right = overlapping.last().and_then(|it| it.after(run.last()));
         for part in [right, Some(run), left].into_iter().flatten() {
@@ -157,9 +166,9 @@ impl GroupIndex {
         runs.filter(move |run| run.place.segment == segment)
     }
 
-    /// Returns whether a later write has overwritten entries that the group has in the file `segment`. `last` is its last entry in that
-    /// file. Checking this entry is enough, because Raft replaces only a suffix of the log. A compacted entry does not count as
-    /// replaced.
+    /// Returns whether a later write has overwritten entries that the group has in the file
+    /// `segment`. `last` is its last entry in that file. Checking this entry is enough, because
+    /// Raft replaces only a suffix of the log. A compacted entry does not count as replaced.
     pub(super) fn is_replaced(&self, last: LogIndex, segment: u64) -> bool {
         let run = self.position(last).and_then(|at| self.runs.get(at));
         last > self.begins_after.index && run.is_none_or(|run| run.place.segment != segment)
@@ -177,7 +186,8 @@ impl GroupIndex {
         None
     }
 
-    /// Returns the index of the last entry. For an empty log, returns the index after which it begins.
+    /// Returns the index of the last entry. For an empty log, returns the index after which it
+    /// begins.
     pub(super) fn last_index(&self) -> LogIndex {
         self.runs
             .back()

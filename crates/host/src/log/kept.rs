@@ -1,16 +1,20 @@
 //! Entries that were moved out of the shared log, because their group cannot be compacted.
 //!
-//! A closed or stuck group would keep the oldest log file, and with it all later files. So the log copies the entries that such
-//! groups have in the file `N.log` into the file `N.kept`, and removes `N.log`. Readers notice no difference.
+//! A closed or stuck group would keep the oldest log file, and with it all later files. So the log
+//! copies the entries that such groups have in the file `N.log` into the file `N.kept`, and removes
+//! `N.log`. Readers notice no difference.
 //!
-//! A kept file has the format of a log file. It contains only moved entries, and ends with an empty frame. When the log is
-//! opened, it reads the kept files first. Later records in the log files then cut or replace these entries as usual.
+//! A kept file has the format of a log file. It contains only moved entries, and ends with an empty
+//! frame. When the log is opened, it reads the kept files first. Later records in the log files
+//! then cut or replace these entries as usual.
 //!
 //! Three rules hold before any log file is removed:
 //!
-//! 1. No kept file contains entries that Raft has replaced. Otherwise they would return when the record that has replaced them is gone.
+//! 1. No kept file contains entries that Raft has replaced. Otherwise they would return when the
+//!    record that has replaced them is gone.
 //! 2. The log contains the list of the kept files, so that it notices a missing one.
-//! 3. The newest log file has the format version 2. So a release that does not know kept files refuses the directory.
+//! 3. The newest log file has the format version 2. So a release that does not know kept files
+//!    refuses the directory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,12 +33,15 @@ use crate::small::SortedMap;
 const LIST_GROUP: GroupId = GroupId(0);
 const LIST_KEY: u8 = 255;
 
-/// A kept file is synced after this number of frames. The writes of the log would wait behind one large fsync.
+/// A kept file is synced after this number of frames. The writes of the log would wait behind one
+/// large fsync.
 const SYNC_FRAMES: u64 = 4;
 
 /// A kept file.
 pub(super) struct KeptFile {
-    /// The number under which the index refers to this version of the file. It consists of the flag `KEPT`, a counter for the version, and the number of the file in the lowest `NUMBER_BITS` bits.
+    /// The number under which the index refers to this version of the file. It consists of the flag
+    /// `KEPT`, a counter for the version, and the number of the file in the lowest `NUMBER_BITS`
+    /// bits.
     id: u64,
     /// The last entry of each group in the file, and the size of the group's entries in bytes.
     groups: SortedMap<GroupId, (LogIndex, u64)>,
@@ -83,7 +90,8 @@ impl<F: Files> KeptFileDraft<F> {
 }
 
 impl<F: Files> Log<F> {
-    /// Begins to move the entries of these groups from the file `from` into the kept file with the same number.
+    /// Begins to move the entries of these groups from the file `from` into the kept file with the
+    /// same number.
     pub(super) fn draft(
         &self,
         from: u64,
@@ -102,8 +110,8 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Begins a new version of the first of these files that is a kept file. Cleaning passes the damaged files. The new version gets
-    /// only the entries that are still needed.
+    /// Begins a new version of the first of these files that is a kept file. Cleaning passes the
+    /// damaged files. The new version gets only the entries that are still needed.
     pub(super) fn draft_again(&self, files: &BTreeSet<FileId>) -> Option<KeptFileDraft<F>> {
         let kept = self
             .kept
@@ -113,9 +121,13 @@ impl<F: Files> Log<F> {
         Some(self.draft(kept.id, users.iter().map(|it| it.group)))
     }
 
-    /// Writes the draft unless `prepare` has done so, gives the file its final name durably, and makes the index refer to it. Copies
-    /// the entries again if some were replaced since the draft began.
-    pub(super) fn complete_kept_file(&mut self, mut draft: KeptFileDraft<F>) -> Result<(), LogError> {
+    /// Writes the draft unless `prepare` has done so, gives the file its final name durably, and
+    /// makes the index refer to it. Copies the entries again if some were replaced since the draft
+    /// began.
+    pub(super) fn complete_kept_file(
+        &mut self,
+        mut draft: KeptFileDraft<F>,
+    ) -> Result<(), LogError> {
         let from = draft.entries.from;
         let number = draft.header.number;
         let is_replaced = |(group, last)| self.shared.group(group).read().is_replaced(last, from);
@@ -136,7 +148,8 @@ impl<F: Files> Log<F> {
 
     /// Reads a kept file, and makes the index refer to it.
     pub(super) fn load_kept(&mut self, number: u64) -> Result<(), LogError> {
-        // A reader may still use the previous version of the file, in which the entries have other offsets.
+        // A reader may still use the previous version of the file, in which the entries have other
+        // offsets.
         self.kept_loads += 1;
         let id = KEPT | self.kept_loads << NUMBER_BITS | number;
         let (header, file) = self.open_file(id)?;
@@ -159,7 +172,8 @@ impl<F: Files> Log<F> {
         self.shared.segments.write().insert(id, Arc::new(file));
         for (group, record, place) in records {
             if let LogRecord::Moved { run, .. } = record {
-                // The runs of a group are in the order of their indexes, so the last one remains in `last`.
+                // The runs of a group are in the order of their indexes, so the last one remains in
+                // `last`.
                 let (last, bytes) = groups.entry(group).or_insert((LogIndex(0), 0));
                 *last = LogIndex(run.first.0 + u64::from(run.count) - 1);
                 *bytes += u64::from(run.length);
@@ -172,7 +186,8 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
-    /// Returns the groups that still have entries in a kept file, and whether the file contains replaced entries.
+    /// Returns the groups that still have entries in a kept file, and whether the file contains
+    /// replaced entries.
     fn users_of_kept(&self, kept: &KeptFile) -> (Vec<NeededEntries>, bool) {
         let mut users = Vec::new();
         let mut has_replaced = false;
@@ -198,7 +213,8 @@ impl<F: Files> Log<F> {
         all.flat_map(|(users, _)| users).collect()
     }
 
-    /// Removes the kept files that no group needs, and establishes the three rules in the documentation of this module.
+    /// Removes the kept files that no group needs, and establishes the three rules in the
+    /// documentation of this module.
     pub(super) fn prune_kept_files(&mut self) -> Result<(), LogError> {
         let mut unneeded = Vec::new();
         for number in self.kept.keys().copied().collect::<Vec<_>>() {
@@ -230,8 +246,8 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
-    /// Returns the numbers of the kept files that must exist. `oldest` is the number of the oldest log file. A kept file is not
-    /// needed while the log file with the same number exists.
+    /// Returns the numbers of the kept files that must exist. `oldest` is the number of the oldest
+    /// log file. A kept file is not needed while the log file with the same number exists.
     pub(super) fn listed_kept(&self, oldest: u64) -> impl Iterator<Item = u64> + use<F> {
         let mut list = self.group(LIST_GROUP).value(LIST_KEY).unwrap_or_default();
         let numbers = std::iter::from_fn(move || bytes::Buf::try_get_u64_le(&mut list).ok());

@@ -1,7 +1,7 @@
 //! The format in which changes are stored in the log.
 //!
-//! A [`Batch`] consists of encoded [`LogRecord`]s. Each record is one change of one group. All integers are little-endian. This code
-//! accesses neither the files nor the index.
+//! A [`Batch`] consists of encoded [`LogRecord`]s. Each record is one change of one group. All
+//! integers are little-endian. This code accesses neither the files nor the index.
 
 use almadia::{Entries, Entry, HardState, LogId, LogIndex, Payload, Term};
 use almadia_proto::{Decode, Encode};
@@ -9,8 +9,8 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::GroupId;
 
-/// The maximum size of a run of entries, in bytes. A run is always read as a whole, so longer runs are split. This makes it
-/// cheaper to read only a few entries.
+/// The maximum size of a run of entries, in bytes. A run is always read as a whole, so longer runs
+/// are split. This makes it cheaper to read only a few entries.
 pub(super) const RUN_BYTES: usize = 64 * 1024;
 
 const ENTRIES: u8 = 1;
@@ -23,10 +23,12 @@ const REMOVE: u8 = 7;
 
 /// The kind of an entry with a command. The log stores the bytes of the command unchanged.
 const DATA: u8 = 0;
-/// The kind of an entry with a membership change. The log stores such an entry in the format of the messages between nodes.
+/// The kind of an entry with a membership change. The log stores such an entry in the format of the
+/// messages between nodes.
 const ENCODED: u8 = 1;
 
-/// Changes that are written to the log together. After a crash, the log contains either all of them or none.
+/// Changes that are written to the log together. After a crash, the log contains either all of them
+/// or none.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     pub(super) bytes: Vec<u8>,
@@ -50,7 +52,8 @@ pub(super) enum LogRecord {
         run: RunHeader,
         offset: usize,
     },
-    /// Copies of entries that are already in the log. They are written so that the old log file can be removed.
+    /// Copies of entries that are already in the log. They are written so that the old log file can
+    /// be removed.
     Moved {
         run: RunHeader,
         offset: usize,
@@ -85,13 +88,14 @@ impl Batch {
         self.bytes.len()
     }
 
-    /// Removes all changes from the batch. Keeps its memory, so that it can be filled again without an allocation.
+    /// Removes all changes from the batch. Keeps its memory, so that it can be filled again without
+    /// an allocation.
     pub fn clear(&mut self) {
         self.bytes.clear();
     }
 
-    /// Removes and returns all changes. The next ones probably have a similar size, so there is memory for them. The memory that is
-    /// reserved for them is at most 1 MiB.
+    /// Removes and returns all changes. The next ones probably have a similar size, so there is
+    /// memory for them. The memory that is reserved for them is at most 1 MiB.
     pub(crate) fn take(&mut self) -> Self {
         let next = Vec::with_capacity(self.bytes.len().min(1 << 20).next_power_of_two());
         Self {
@@ -104,12 +108,14 @@ impl Batch {
         self.bytes.extend_from_slice(&other.bytes);
     }
 
-    /// Appends entries to the log of a group. They replace all existing entries from the index of the first new entry on.
+    /// Appends entries to the log of a group. They replace all existing entries from the index of
+    /// the first new entry on.
     pub fn append(&mut self, group: GroupId, entries: &Entries) {
         self.add_runs(ENTRIES, group, entries);
     }
 
-    /// Adds copies of entries that the log already contains. Unlike `append`, this does not truncate the entries after them.
+    /// Adds copies of entries that the log already contains. Unlike `append`, this does not
+    /// truncate the entries after them.
     pub(super) fn move_entries(&mut self, group: GroupId, entries: &Entries) {
         self.add_runs(MOVED, group, entries);
     }
@@ -128,8 +134,8 @@ impl Batch {
         self.log_id(last);
     }
 
-    /// Removes all entries of a group, and makes its log continue after the entry `last`. A snapshot or the state machine already
-    /// contains the state up to `last`.
+    /// Removes all entries of a group, and makes its log continue after the entry `last`. A
+    /// snapshot or the state machine already contains the state up to `last`.
     pub fn begin_after(&mut self, group: GroupId, last: LogId) {
         self.header(BEGIN, group);
         self.log_id(last);
@@ -137,7 +143,8 @@ impl Batch {
 
     /// Stores a value of a group under this key. An empty value removes the key.
     ///
-    /// Store only small values, because the log keeps them in memory and copies them into each new file.
+    /// Store only small values, because the log keeps them in memory and copies them into each new
+    /// file.
     pub fn put(&mut self, group: GroupId, key: u8, value: &[u8]) {
         self.header(PUT, group);
         self.bytes.push(key);
@@ -166,7 +173,8 @@ impl Batch {
         self.bytes.extend(id.index.0.to_le_bytes());
     }
 
-    /// Splits entries into runs of one term and of at most `RUN_BYTES`, and adds a record for each. A larger entry gets its own run.
+    /// Splits entries into runs of one term and of at most `RUN_BYTES`, and adds a record for each.
+    /// A larger entry gets its own run.
     fn add_runs(&mut self, kind: u8, group: GroupId, entries: &Entries) {
         let mut rest = &entries[..];
         while let Some(first) = rest.first() {
@@ -183,8 +191,8 @@ impl Batch {
         }
     }
 
-    /// Adds one record of the kind `ENTRIES` or `MOVED`. The header of the run is filled in last, because it contains the length and
-    /// the checksum of the encoded entries.
+    /// Adds one record of the kind `ENTRIES` or `MOVED`. The header of the run is filled in last,
+    /// because it contains the length and the checksum of the encoded entries.
     fn add_run(&mut self, kind: u8, group: GroupId, first: LogId, run: &[Entry]) {
         self.header(kind, group);
         let at = self.bytes.len();
@@ -205,8 +213,8 @@ impl Batch {
     }
 }
 
-/// Returns the length as a `u32`. Batches of 4 GiB or more have no valid length, so [`Log::write`](super::Log::write) rejects
-/// them.
+/// Returns the length as a `u32`. Batches of 4 GiB or more have no valid length, so
+/// [`Log::write`](super::Log::write) rejects them.
 fn length_of(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).unwrap_or(u32::MAX)
 }
@@ -233,7 +241,8 @@ impl RunHeader {
     }
 }
 
-/// Appends an entry to the body of a run. A command is stored without its term and its index, which follow from the header of the run.
+/// Appends an entry to the body of a run. A command is stored without its term and its index, which
+/// follow from the header of the run.
 fn encode_entry(entry: &Entry, to: &mut Vec<u8>) {
     match &entry.payload {
         Payload::Data(data) => {
@@ -252,8 +261,9 @@ fn encode_entry(entry: &Entry, to: &mut Vec<u8>) {
     }
 }
 
-/// Decodes the entry at the start of `bytes`, and removes its bytes from there. `id` is the term and the index of this entry. The
-/// caller calculates both from the header of the run that contains the entry.
+/// Decodes the entry at the start of `bytes`, and removes its bytes from there. `id` is the term
+/// and the index of this entry. The caller calculates both from the header of the run that contains
+/// the entry.
 pub(super) fn decode_entry(bytes: &mut Bytes, id: LogId) -> Option<Entry> {
     match bytes.try_get_u8().ok()? {
         DATA => {
@@ -288,7 +298,8 @@ fn read_log_id(from: &mut &[u8]) -> Option<LogId> {
     Some(LogId::new(term, index))
 }
 
-/// Decodes a batch, and calls `f` with each change. Returns `None` if the bytes are not a valid batch.
+/// Decodes a batch, and calls `f` with each change. Returns `None` if the bytes are not a valid
+/// batch.
 pub(super) fn read_batch(bytes: &[u8], mut f: impl FnMut(GroupId, LogRecord)) -> Option<()> {
     let mut rest = bytes;
     while !rest.is_empty() {

@@ -2,7 +2,8 @@
 //!
 //! Decides which batches are valid after a crash, and whether data is missing.
 //!
-//! Each batch is stored in one frame, and the frames of all files have consecutive sequence numbers. The file `end` records the files and the last write that are known to be durable.
+//! Each batch is stored in one frame, and the frames of all files have consecutive sequence
+//! numbers. The file `end` records the files and the last write that are known to be durable.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -34,8 +35,8 @@ impl<F: Files> Log<F> {
     ///
     /// # Errors
     ///
-    /// If a file is missing, damaged or unreadable, or if a later release has written it. In all these cases, the log files stay
-    /// unchanged.
+    /// If a file is missing, damaged or unreadable, or if a later release has written it. In all
+    /// these cases, the log files stay unchanged.
     pub fn open(files: F, options: Options) -> Result<Self, LogError> {
         let mut log = Self {
             files,
@@ -66,7 +67,8 @@ impl<F: Files> Log<F> {
         }
         log.check_end(last.as_ref())?;
         log.check_for_gaps()?;
-        // The reserve is a file that keeps space for a full disk. If it is missing and cannot be created, the disk counts as full.
+        // The reserve is a file that keeps space for a full disk. If it is missing and cannot be
+        // created, the disk counts as full.
         log.find_reserve().map_err(io_error_of("."))?;
         log.reserve();
         let durable_range = log.end.durable_range;
@@ -81,8 +83,9 @@ impl<F: Files> Log<F> {
         Ok(log)
     }
 
-    /// Opens all log files and reads their headers. Returns the headers in the order of the file numbers. Also removes temporary files
-    /// and those that waited for reuse, and loads the kept files into the index.
+    /// Opens all log files and reads their headers. Returns the headers in the order of the file
+    /// numbers. Also removes temporary files and those that waited for reuse, and loads the kept
+    /// files into the index.
     fn find_segments(&mut self) -> Result<Vec<SegmentHeader>, LogError> {
         let names = self.files.names().map_err(io_error_of("."))?;
         // The process may have stopped while it created a file.
@@ -124,7 +127,8 @@ impl<F: Files> Log<F> {
         numbers.into_iter().map(open).collect()
     }
 
-    /// Checks that no log file is missing. `numbers` contains the numbers of the existing files in their order.
+    /// Checks that no log file is missing. `numbers` contains the numbers of the existing files in
+    /// their order.
     fn check_numbers(&self, numbers: &[u64]) -> Result<(), LogError> {
         if let Some(pair) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
             return Err(LogError::missing(pair[0] + 1));
@@ -135,7 +139,8 @@ impl<F: Files> Log<F> {
         match numbers.first().zip(numbers.last()) {
             None => Err(LogError::missing(durable_range.last_file)),
             Some((_, &last)) if last < durable_range.last_file => Err(LogError::missing(last + 1)),
-            // If there are newer files, a release that does not update the record may have removed old ones.
+            // If there are newer files, a release that does not update the record may have removed
+            // old ones.
             Some((&first, &last))
                 if last == durable_range.last_file && first > durable_range.first_file =>
             {
@@ -145,8 +150,8 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Checks that the log contains all writes and all kept files that were durable. `last` is the last valid frame of the newest log
-    /// file.
+    /// Checks that the log contains all writes and all kept files that were durable. `last` is the
+    /// last valid frame of the newest log file.
     fn check_end(&self, last: Option<&LastFrame>) -> Result<(), LogError> {
         let durable_range = self.end.durable_range;
         let is_short = durable_range.is_some_and(|it| it.last_write >= self.next_sequence);
@@ -187,11 +192,13 @@ impl<F: Files> Log<F> {
         Ok((header, file))
     }
 
-    /// Reads all batches of a log file, and updates the index. Returns the last batch, if there is no newer log file.
+    /// Reads all batches of a log file, and updates the index. Returns the last batch, if there is
+    /// no newer log file.
     ///
-    /// If there is a newer log file, `next` is the sequence number of the first batch in the newer file. This method stops before
-    /// the batch with this number, even if the older file contains further batches. These batches are not needed: either their
-    /// write has failed, or the newer file contains them too.
+    /// If there is a newer log file, `next` is the sequence number of the first batch in the newer
+    /// file. This method stops before the batch with this number, even if the older file contains
+    /// further batches. These batches are not needed: either their write has failed, or the newer
+    /// file contains them too.
     fn replay(
         &mut self,
         header: SegmentHeader,
@@ -245,25 +252,30 @@ impl<F: Files> Log<F> {
         last.map(read).transpose()
     }
 
-    /// Writes the last batch again, as the first batch of a new file, because it may not be durable.
+    /// Writes the last batch again, as the first batch of a new file, because it may not be
+    /// durable.
     ///
-    /// This is the case if the process ended before the fsync of the batch, or after this fsync had failed. After a failed fsync,
-    /// another fsync of the same data is not enough: a system can report success without writing anything.
+    /// This is the case if the process ended before the fsync of the batch, or after this fsync had
+    /// failed. After a failed fsync, another fsync of the same data is not enough: a system can
+    /// report success without writing anything.
     ///
-    /// The old copy of the batch stays unchanged, because a crash during another write could destroy it. But if the disk is full,
-    /// there is no space for a new file. In this case, the batch is written to the same place again.
+    /// The old copy of the batch stays unchanged, because a crash during another write could
+    /// destroy it. But if the disk is full, there is no space for a new file. In this case, the
+    /// batch is written to the same place again.
     fn repeat(&mut self, last: &LastFrame) -> Result<(), LogError> {
         if self.is_disk_full() {
             return self.rewrite(last);
         }
-        // The new file begins at the sequence number of the old copy, so the next start ignores that copy.
+        // The new file begins at the sequence number of the old copy, so the next start ignores
+        // that copy.
         self.next_sequence -= 1;
         let batch = last.frame.get(last.batch.clone()).unwrap_or_default();
         self.open = Some(self.begin_segment(batch)?);
         Ok(())
     }
 
-    /// Writes the last frame again, at its old position in its file. Later writes to the log continue after this frame.
+    /// Writes the last frame again, at its old position in its file. Later writes to the log
+    /// continue after this frame.
     fn rewrite(&mut self, last: &LastFrame) -> Result<(), LogError> {
         let number = last.header.number;
         let Some(file) = self.shared.file(number) else {

@@ -1,7 +1,8 @@
 //! The reuse of log files that are no longer needed.
 //!
-//! A new file is filled with zeros first, so each of its bytes is written twice. A reused file still contains its old frames. They have
-//! lower sequence numbers than all new ones, so the log ends at them as it does at zeros.
+//! A new file is filled with zeros first, so each of its bytes is written twice. A reused file
+//! still contains its old frames. They have lower sequence numbers than all new ones, so the log
+//! ends at them as it does at zeros.
 
 use std::sync::Arc;
 
@@ -10,9 +11,11 @@ use crate::files::Files;
 
 /// The file extension of a file that waits for its reuse.
 const UNUSED: &str = ".unused";
-/// The disk must have room for this number of further logs, so that unused files take no space from snapshots.
+/// The disk must have room for this number of further logs, so that unused files take no space from
+/// snapshots.
 const FREE_LOGS: u64 = 16;
-/// The unused files are removed after this number of calls of `review_reuse` with few writes between them.
+/// The unused files are removed after this number of calls of `review_reuse` with few writes
+/// between them.
 const QUIET_REVIEWS: u8 = 3;
 
 pub(super) struct Reuse<F> {
@@ -47,7 +50,8 @@ pub(super) fn is_unused(name: &str) -> bool {
 }
 
 impl<F: Files> Log<F> {
-    /// Lets cleaning leave files for their reuse if the log is busy and the disk has much space. Otherwise removes them.
+    /// Lets cleaning leave files for their reuse if the log is busy and the disk has much space.
+    /// Otherwise removes them.
     pub(crate) fn plan_reuse(&mut self) {
         let has_space = |(free_bytes, _total_bytes)| free_bytes / FREE_LOGS >= self.max_bytes();
         self.reuse.is_allowed = self.reuse.quiet_reviews < QUIET_REVIEWS
@@ -58,8 +62,8 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Counts the consecutive calls between which the log has written less than 1/64 of a file. Then decides again whether files are
-    /// reused. Call this regularly.
+    /// Counts the consecutive calls between which the log has written less than 1/64 of a file.
+    /// Then decides again whether files are reused. Call this regularly.
     pub(crate) fn review_reuse(&mut self) {
         let is_quiet =
             std::mem::take(&mut self.reuse.written_bytes) < self.options.segment_bytes / 64;
@@ -85,8 +89,9 @@ impl<F: Files> Log<F> {
         self.size_bytes() + unused <= self.max_bytes().saturating_add(self.options.segment_bytes)
     }
 
-    /// Renames a log file that is about to be removed, so that a later log file can reuse its space. Does nothing if reuse is not
-    /// allowed, or if the file is smaller than half a segment or larger than a whole one.
+    /// Renames a log file that is about to be removed, so that a later log file can reuse its
+    /// space. Does nothing if reuse is not allowed, or if the file is smaller than half a segment
+    /// or larger than a whole one.
     pub(super) fn retain_for_reuse(&mut self, number: u64) {
         let full = self.options.segment_bytes;
         let size = self.sizes.get(&number).copied();
@@ -106,13 +111,15 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Makes an unused file the next log file. Returns it with its size. The file gets the temporary name `NEW`. Removes each file that
-    /// is still in use, exceeds the size limit, or cannot be renamed.
+    /// Makes an unused file the next log file. Returns it with its size. The file gets the
+    /// temporary name `NEW`. Removes each file that is still in use, exceeds the size limit, or
+    /// cannot be renamed.
     pub(super) fn take_unused(&mut self) -> Option<(F::File, u64)> {
         loop {
             let has_room = self.has_room_for_unused();
             let unused = self.reuse.files.pop()?;
-            // A reader may still use the file. So does the log, until the removal of the old name is durable.
+            // A reader may still use the file. So does the log, until the removal of the old name
+            // is durable.
             match Arc::into_inner(unused.file) {
                 Some(file) if has_room && self.files.rename(&unused.name, NEW).is_ok() => {
                     return Some((file, unused.size_bytes));

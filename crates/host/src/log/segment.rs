@@ -2,8 +2,9 @@
 //!
 //! A log file consists of a header and frames. Each frame contains one batch.
 //!
-//! This code decides which frames are valid. If a frame is invalid, its write was interrupted, or the file is damaged. This code
-//! finds out which of these has happened. It does not decode the batches.
+//! This code decides which frames are valid. If a frame is invalid, its write was interrupted, or
+//! the file is damaged. This code finds out which of these has happened. It does not decode the
+//! batches.
 
 use std::io;
 
@@ -11,7 +12,8 @@ use crate::files::File;
 
 /// The format version in the header.
 pub(super) const VERSION: u32 = 1;
-/// The format version of kept files, and of log files that were begun while kept files existed. The layout is the same.
+/// The format version of kept files, and of log files that were begun while kept files existed. The
+/// layout is the same.
 pub(super) const VERSION_WITH_KEPT: u32 = 2;
 const MAGIC: [u8; 8] = *b"almadlog";
 
@@ -21,8 +23,8 @@ pub(super) const HEADER_BYTES: usize = 64;
 /// Frames begin at multiples of this number of bytes.
 const ALIGNMENT: u64 = 8;
 
-/// The size of the fields before the batch in a frame, in bytes. These fields are the checksum, the length and the sequence
-/// number.
+/// The size of the fields before the batch in a frame, in bytes. These fields are the checksum, the
+/// length and the sequence number.
 pub(super) const FRAME_HEADER_BYTES: usize = 16;
 
 /// The header of a log file.
@@ -31,12 +33,13 @@ pub(super) struct SegmentHeader {
     pub(super) version: u32,
     /// The number of the log file, which is also its name.
     pub(super) number: u64,
-    /// The sequence number of the first frame in this file. If the previous file has frames with this number or a higher one,
-    /// the log ignores them. Either the write of such a frame has failed, or this file contains the same batch. Both files
-    /// contain a batch if it was possibly not durable at a restart. The log then wrote it again, into this file.
+    /// The sequence number of the first frame in this file. If the previous file has frames with
+    /// this number or a higher one, the log ignores them. Either the write of such a frame has
+    /// failed, or this file contains the same batch. Both files contain a batch if it was possibly
+    /// not durable at a restart. The log then wrote it again, into this file.
     pub(super) first_sequence: u64,
-    /// A random number that is part of each frame. So user data never looks like a frame, even if it contains a copy of a log
-    /// file.
+    /// A random number that is part of each frame. So user data never looks like a frame, even if
+    /// it contains a copy of a log file.
     pub(super) salt: u64,
 }
 
@@ -47,13 +50,14 @@ pub(super) enum NextFrame<'a> {
     Frame { batch: &'a [u8], offset: u64 },
     /// The end of the log. Nothing was written here, or a write was interrupted.
     End,
-    /// Invalid bytes, followed by a valid frame. Each frame is durable before the next one is written. So the invalid bytes are
-    /// a damaged frame, and not an interrupted write.
+    /// Invalid bytes, followed by a valid frame. Each frame is durable before the next one is
+    /// written. So the invalid bytes are a damaged frame, and not an interrupted write.
     Damage,
 }
 
 impl SegmentHeader {
-    /// Encodes the magic bytes, a CRC-32 of the fields, and the fields in their order, all little-endian. The rest is zeros.
+    /// Encodes the magic bytes, a CRC-32 of the fields, and the fields in their order, all
+    /// little-endian. The rest is zeros.
     pub(super) fn to_bytes(self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         let fields = [self.number, self.first_sequence, self.salt].map(u64::to_le_bytes);
@@ -68,8 +72,8 @@ impl SegmentHeader {
 
     /// Decodes a file header.
     ///
-    /// Returns `Err(Some(version))` if this release does not know the format version. Returns `Err(None)` if the bytes are not a
-    /// valid header.
+    /// Returns `Err(Some(version))` if this release does not know the format version. Returns
+    /// `Err(None)` if the bytes are not a valid header.
     pub(super) fn read(bytes: &[u8; HEADER_BYTES]) -> Result<Self, Option<u32>> {
         let u32_at = |at| array_at(bytes, at).map(u32::from_le_bytes).ok_or(None);
         let u64_at = |at| array_at(bytes, at).map(u64::from_le_bytes).ok_or(None);
@@ -157,25 +161,28 @@ impl<'a, F: File> FrameReader<'a, F> {
         self.buffer_bytes = buffer_bytes.min(BUFFER_BYTES);
     }
 
-    /// Moves past the next frame, if it is valid and has this sequence number. Returns the length of its batch.
+    /// Moves past the next frame, if it is valid and has this sequence number. Returns the length
+    /// of its batch.
     pub(super) fn skip(&mut self, sequence: u64) -> io::Result<Option<usize>> {
         let length = self.find(self.end, |found| found == sequence)?;
         self.end += length.map_or(0, frame_bytes);
         Ok(length)
     }
 
-    /// Reads the next frame, which begins at the offset `end`. If the frame is valid and has this sequence number, sets `end` to
-    /// the offset after the frame. Otherwise searches the rest of the file for a later frame, to distinguish damage from the end of the
-    /// log.
+    /// Reads the next frame, which begins at the offset `end`. If the frame is valid and has this
+    /// sequence number, sets `end` to the offset after the frame. Otherwise searches the rest of
+    /// the file for a later frame, to distinguish damage from the end of the log.
     pub(super) fn next(&mut self, sequence: u64) -> io::Result<NextFrame<'_>> {
         let offset = self.end + FRAME_HEADER_BYTES as u64;
         if let Some(length) = self.skip(sequence)? {
             let batch = self.read(offset, length)?;
             return Ok(NextFrame::Frame { batch, offset });
         }
-        // Each frame is durable before the next one is written. So if there is a later frame, this one was durable.
+        // Each frame is durable before the next one is written. So if there is a later frame, this
+        // one was durable.
         let last = sequence + self.size_bytes / ALIGNMENT;
-        // `last` is an upper bound for the sequence numbers in a file of this size. It rules out most random bytes without a checksum.
+        // `last` is an upper bound for the sequence numbers in a file of this size. It rules out
+        // most random bytes without a checksum.
         let mut at = self.end + ALIGNMENT;
         while at < self.size_bytes {
             let is_later = |found| found > sequence && found <= last;
@@ -187,8 +194,8 @@ impl<'a, F: File> FrameReader<'a, F> {
         Ok(NextFrame::End)
     }
 
-    /// Returns the length of the batch in the frame at `offset`. Returns `None` if there is no valid frame, or if `is_wanted`
-    /// returns false for its sequence number.
+    /// Returns the length of the batch in the frame at `offset`. Returns `None` if there is no
+    /// valid frame, or if `is_wanted` returns false for its sequence number.
     fn find(&mut self, offset: u64, is_wanted: impl Fn(u64) -> bool) -> io::Result<Option<usize>> {
         let header = self.read(offset, FRAME_HEADER_BYTES)?;
         let u32_at = |at| array_at(header, at).map(u32::from_le_bytes);
@@ -206,7 +213,8 @@ impl<'a, F: File> FrameReader<'a, F> {
         Ok(is_sound.then_some(length as usize))
     }
 
-    /// Returns `length` bytes of the file from `offset` on. Returns fewer bytes if the file ends before that.
+    /// Returns `length` bytes of the file from `offset` on. Returns fewer bytes if the file ends
+    /// before that.
     fn read(&mut self, offset: u64, length: usize) -> io::Result<&[u8]> {
         let end = self.size_bytes.min(offset + length as u64);
         let offset = offset.min(end);

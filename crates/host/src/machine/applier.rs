@@ -1,7 +1,8 @@
 //! The jobs of a state machine: applying entries, restoring snapshots, and saving the state.
 //!
-//! The engine adds tasks to an [`Applier`], and starts a job for them. The job sends the results directly to the callers. If the
-//! disk of the state machine fails, the task stays in the queue until the engine starts another attempt.
+//! The engine adds tasks to an [`Applier`], and starts a job for them. The job sends the results
+//! directly to the callers. If the disk of the state machine fails, the task stays in the queue
+//! until the engine starts another attempt.
 
 use std::collections::VecDeque;
 use std::hash::Hasher;
@@ -77,9 +78,11 @@ pub(crate) struct Applier {
     is_stopped: AtomicBool,
     /// Whether the replica applies nothing any more. It can still save its state.
     is_paused: AtomicBool,
-    /// The number of further tasks that have to be fast, before jobs run inline on the thread of the engine again.
+    /// The number of further tasks that have to be fast, before jobs run inline on the thread of
+    /// the engine again.
     needed_fast_tasks: AtomicU8,
-    /// The children of the last split whose command had to wait, and of the last one whose command may be applied.
+    /// The children of the last split whose command had to wait, and of the last one whose command
+    /// may be applied.
     awaited_child: AtomicU64,
     released_child: AtomicU64,
     /// Whether the state has to be set aside before that command.
@@ -98,8 +101,9 @@ struct ApplyProgress {
 }
 
 impl Applier {
-    /// Creates an applier that does not count as fast yet. A state machine in memory begins with one entry in each call. One on a disk
-    /// gets all entries, because each transaction has a fixed cost.
+    /// Creates an applier that does not count as fast yet. A state machine in memory begins with
+    /// one entry in each call. One on a disk gets all entries, because each transaction has a fixed
+    /// cost.
     pub(crate) fn new(
         key: ReplicaKey,
         replica: Arc<dyn AnyReplica>,
@@ -129,7 +133,8 @@ impl Applier {
         }
     }
 
-    /// Queues tasks for the next job. Merges small adjacent batches of entries, so that they can share one transaction.
+    /// Queues tasks for the next job. Merges small adjacent batches of entries, so that they can
+    /// share one transaction.
     pub(crate) fn add(&self, tasks: Vec<Task>) {
         let mut waiting = self.tasks.lock();
         if waiting.is_empty() && tasks.len() == 1 {
@@ -145,7 +150,8 @@ impl Applier {
         }
     }
 
-    /// Returns whether the state machine is in memory, and has been fast recently. The engine then runs its jobs inline.
+    /// Returns whether the state machine is in memory, and has been fast recently. The engine then
+    /// runs its jobs inline.
     pub(crate) fn is_fast(&self) -> bool {
         self.needed_fast_tasks.load(Ordering::Relaxed) == 0
     }
@@ -155,20 +161,22 @@ impl Applier {
         self.is_stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Makes all jobs drop their tasks. This is permanent: the replica has diverged, or its program needs an upgrade. The state can
-    /// still be saved.
+    /// Makes all jobs drop their tasks. This is permanent: the replica has diverged, or its program
+    /// needs an upgrade. The state can still be saved.
     pub(crate) fn pause(&self) {
         self.is_paused.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the next entry completes the split with this child, and waits for [`release_child`](Self::release_child).
+    /// Returns whether the next entry completes the split with this child, and waits for
+    /// [`release_child`](Self::release_child).
     pub(crate) fn awaits_child(&self, child: GroupId) -> bool {
         self.awaited_child.load(Ordering::Relaxed) == child.0
             && self.released_child.load(Ordering::Acquire) < child.0
     }
 
-    /// Allows the command with which a parent drops the data of this child. Returns whether that is new. A job has to follow then.
-    /// Later children have higher ids, so only the highest id is stored.
+    /// Allows the command with which a parent drops the data of this child. Returns whether that is
+    /// new. A job has to follow then. Later children have higher ids, so only the highest id is
+    /// stored.
     pub(crate) fn release_child(&self, child: GroupId) -> bool {
         self.released_child.fetch_max(child.0, Ordering::Release) < child.0
     }
@@ -178,7 +186,8 @@ impl Applier {
         self.keeps_state.store(true, Ordering::Relaxed);
     }
 
-    /// Writes a backup of the whole state into the directory, if `set_state_aside_first` has requested one.
+    /// Writes a backup of the whole state into the directory, if `set_state_aside_first` has
+    /// requested one.
     fn set_state_aside(&self) -> io::Result<()> {
         if self.keeps_state.load(Ordering::Relaxed) {
             let group = self.key.group;
@@ -192,8 +201,9 @@ impl Applier {
         Ok(())
     }
 
-    /// Returns whether the next entry completes a split of this group, and `release_child` has not allowed it yet. That entry drops the
-    /// data of the new group from this one. Records the child, so that `awaits_child` reports the wait.
+    /// Returns whether the next entry completes a split of this group, and `release_child` has not
+    /// allowed it yet. That entry drops the data of the new group from this one. Records the child,
+    /// so that `awaits_child` reports the wait.
     fn stops_for_child(&self, tasks: &VecDeque<Task>) -> bool {
         let Some(Task::Apply(runs)) = tasks.front() else {
             return false;
@@ -222,8 +232,9 @@ impl Applier {
         *waiting = unfinished.into_iter().chain(waiting.drain(..)).collect();
     }
 
-    /// Carries out the tasks that are waiting now. While the state machine is stuck, only a job with `is_retry` does anything.
-    /// After each batch, a state machine in memory gets a new batch size, so that one call takes about `SLICE_TIME`.
+    /// Carries out the tasks that are waiting now. While the state machine is stuck, only a job
+    /// with `is_retry` does anything. After each batch, a state machine in memory gets a new batch
+    /// size, so that one call takes about `SLICE_TIME`.
     pub(crate) fn run(
         &self,
         is_retry: bool,
@@ -259,7 +270,8 @@ impl Applier {
                     progress.is_incomplete = false;
                 }
                 Err(ReplicaError::Disk(error)) => {
-                    // A restore is repeated as a whole. Failed commands stay in the replica, and `perform(None)` retries them.
+                    // A restore is repeated as a whole. Failed commands stay in the replica, and
+                    // `perform(None)` retries them.
                     let restore = task.filter(|task| matches!(task, Task::Restore(_)));
                     let operation = match restore {
                         Some(_) => Operation::Restore,
@@ -285,19 +297,26 @@ impl Applier {
         }
     }
 
-    /// Adapts the size of the next batch, and whether jobs run inline, to the time that `count` entries have taken.
+    /// Adapts the size of the next batch, and whether jobs run inline, to the time that `count`
+    /// entries have taken.
     fn adapt_to_speed(&self, progress: &mut ApplyProgress, count: usize, took: Duration) {
-        // Each `INLINE_APPLY_TIME` that this task took demands one fast task before the jobs run inline again.
+        // Each `INLINE_APPLY_TIME` that this task took demands one fast task before the jobs run
+        // inline again.
         let new = (took.div_duration_f64(INLINE_APPLY_TIME) as u8).min(MAX_NEEDED_FAST_TASKS);
-        let old = self.needed_fast_tasks.load(Ordering::Relaxed).saturating_sub(1);
-        self.needed_fast_tasks.store(old.max(new), Ordering::Relaxed);
-        // The next batch gets as many entries as fit into `SLICE_TIME`, but grows at most to twice the size of this one.
+        let old = self
+            .needed_fast_tasks
+            .load(Ordering::Relaxed)
+            .saturating_sub(1);
+        self.needed_fast_tasks
+            .store(old.max(new), Ordering::Relaxed);
+        // The next batch gets as many entries as fit into `SLICE_TIME`, but grows at most to twice
+        // the size of this one.
         let fitting = count as f64 * SLICE_TIME.div_duration_f64(took);
         progress.slice = (fitting as usize).clamp(1, progress.slice.max(2 * count));
     }
 
-    /// Like [`next_task`], but ends the task at an entry at which the replicas compare their states, and before one that
-    /// completes a split.
+    /// Like [`next_task`], but ends the task at an entry at which the replicas compare their
+    /// states, and before one that completes a split.
     fn next_task(&self, tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
         let length = match tasks.front()? {
             Task::Apply(runs) => {
@@ -313,8 +332,9 @@ impl Applier {
         next_task(tasks, length.unwrap_or(slice))
     }
 
-    /// Runs one task on the replica, reports its outcome to the engine, and answers the callers of its writes. `None` retries the
-    /// commands that a disk error has left unapplied. Pauses the replica at a command or a snapshot that the program does not know.
+    /// Runs one task on the replica, reports its outcome to the engine, and answers the callers of
+    /// its writes. `None` retries the commands that a disk error has left unapplied. Pauses the
+    /// replica at a command or a snapshot that the program does not know.
     fn perform(
         &self,
         task: Option<&Task>,
@@ -324,7 +344,8 @@ impl Applier {
         let snapshots = &*self.snapshots;
         let origin = self.callers.origin;
         let mut writes = Vec::new();
-        // `writes` receives the outcomes of the writes that this run of the host has sent, and of all writes routed from any host.
+        // `writes` receives the outcomes of the writes that this run of the host has sent, and of
+        // all writes routed from any host.
         let own = (origin, &mut writes);
         let summary = self
             .replica
@@ -339,7 +360,8 @@ impl Applier {
             Some(Task::Restore(_) | Task::Apply(_)) | None => None,
         };
         if let Some(snapshot) = restored {
-            // The snapshot may contain writes of this host. Retrying them would make the log grow, and so need the next snapshot.
+            // The snapshot may contain writes of this host. Retrying them would make the log grow,
+            // and so need the next snapshot.
             writes.extend(self.replica.results_of(origin));
             // An error does no harm, because the next snapshot also removes these files.
             drop(snapshots.remove_replaced(group, snapshot.last_included));
@@ -352,9 +374,10 @@ impl Applier {
         Ok(())
     }
 
-    /// Begins to save the state. For [`SaveReason::Log`], a state machine with its own disk only makes its data durable. Otherwise
-    /// takes a copy of the state, which `write` then stores in steps. `reasons` contains the reasons for which a service may replace its
-    /// old snapshot during an upgrade. `monitor` receives the progress and the errors of the encoding.
+    /// Begins to save the state. For [`SaveReason::Log`], a state machine with its own disk only
+    /// makes its data durable. Otherwise takes a copy of the state, which `write` then stores in
+    /// steps. `reasons` contains the reasons for which a service may replace its old snapshot
+    /// during an upgrade. `monitor` receives the progress and the errors of the encoding.
     pub(crate) fn save(
         &self,
         purpose: SaveReason,
@@ -369,16 +392,15 @@ impl Applier {
             }
         }
         match self.replica.capture(Arc::clone(&monitor)) {
-            Ok((copy, service)) => SaveReport::Saving(
-                Saving::new(copy, service, reasons, monitor),
-                Duration::ZERO,
-            ),
+            Ok((copy, service)) => {
+                SaveReport::Saving(Saving::new(copy, service, reasons, monitor), Duration::ZERO)
+            }
             Err(error) => SaveReport::Saved(Err((Operation::Snapshot, error))),
         }
     }
 
-    /// Encodes the state and discards the bytes, to find encoding errors before a snapshot is needed. Returns `None` if the group is
-    /// stopping, or if an earlier attempt still runs.
+    /// Encodes the state and discards the bytes, to find encoding errors before a snapshot is
+    /// needed. Returns `None` if the group is stopping, or if an earlier attempt still runs.
     pub(crate) fn try_to_encode(&self) -> Option<TrialEncoding> {
         if self.is_stopped.load(Ordering::Relaxed)
             || self.is_trial_running.swap(true, Ordering::Relaxed)
@@ -391,8 +413,9 @@ impl Applier {
             let Err(error) = io::copy(&mut content, &mut io::sink()) else {
                 return Ok(false);
             };
-            // For a state above `large_bytes`, the reader fails and leaves a stream, which only a real snapshot runs. Dropping the
-            // stream can run code of the user, so `guarded` catches a panic.
+            // For a state above `large_bytes`, the reader fails and leaves a stream, which only a
+            // real snapshot runs. Dropping the stream can run code of the user, so `guarded`
+            // catches a panic.
             let stream = monitor.take_stream().ok_or(error)?;
             guarded(|| {
                 drop(stream);
@@ -414,8 +437,9 @@ impl Applier {
         Ok(())
     }
 
-    /// Passes the copy of a state to `take`, chunk by chunk. Fails when the group stops. Counts each read in `steps`, so that another
-    /// thread can distinguish a slow copy from one that hangs.
+    /// Passes the copy of a state to `take`, chunk by chunk. Fails when the group stops. Counts
+    /// each read in `steps`, so that another thread can distinguish a slow copy from one that
+    /// hangs.
     pub(crate) fn read_copy(
         &self,
         mut copy: Box<dyn Read + Send>,
@@ -450,8 +474,9 @@ impl Applier {
         Ok((first.finalize(), second.finish()))
     }
 
-    /// Writes the next step of a copy, while further commands are applied. `pace` provides the clock and the pauses. An unfinished copy
-    /// is returned with the duration of this step, and a panic becomes an error.
+    /// Writes the next step of a copy, while further commands are applied. `pace` provides the
+    /// clock and the pauses. An unfinished copy is returned with the duration of this step, and a
+    /// panic becomes an error.
     pub(crate) fn write(&self, saving: Box<Saving>, pace: &SnapshotPacer<'_>) -> SaveReport {
         let clock = pace.now;
         let to = (self.key.group, &*self.snapshots);

@@ -1,7 +1,7 @@
 //! The callers on this host that wait for the results of their calls.
 //!
-//! Owns the mapping from writes to callers. The thread that applies a write also sends the result to the caller. So the
-//! result does not have to pass through another thread.
+//! Owns the mapping from writes to callers. The thread that applies a write also sends the result
+//! to the caller. So the result does not have to pass through another thread.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,10 +19,11 @@ use crate::jobs::reply;
 use crate::membership::HostId;
 use crate::small::grow_queue;
 
-/// The memory that the host counts for an unfinished write in addition to its command, in bytes. So the number of unfinished
-/// writes is limited, even if the commands are empty.
+/// The memory that the host counts for an unfinished write in addition to its command, in bytes. So
+/// the number of unfinished writes is limited, even if the commands are empty.
 pub(crate) const WRITE_BYTES: usize = 1024;
-/// The maximum memory for all unfinished writes of a group on this host, in bytes. Further writes have to wait.
+/// The maximum memory for all unfinished writes of a group on this host, in bytes. Further writes
+/// have to wait.
 pub(crate) const QUEUE_BYTES: usize = MAX_UNFINISHED as usize * WRITE_BYTES;
 
 /// A caller that waits until a change is complete.
@@ -31,7 +32,8 @@ pub(crate) type Waiter = oneshot::Sender<Result<(), WriteError>>;
 /// A caller that waits for the result of a request.
 pub(crate) struct Caller {
     pub(crate) result: oneshot::Sender<Result<Delivery, WriteError>>,
-    /// The memory that is reserved for this request. When the permit is dropped, other writes can use that memory.
+    /// The memory that is reserved for this request. When the permit is dropped, other writes can
+    /// use that memory.
     pub(crate) _permit: OwnedSemaphorePermit,
     pub(crate) guard: Option<Box<Guard>>,
     pub(crate) deadline: Deadline,
@@ -43,8 +45,8 @@ impl Caller {
         reply(self.result, Ok(delivery));
     }
 
-    /// Like `deliver`, for a write that this host has routed to the leader of a placed group. Also names the host of the
-    /// leader that has answered.
+    /// Like `deliver`, for a write that this host has routed to the leader of a placed group. Also
+    /// names the host of the leader that has answered.
     pub(crate) fn deliver_from((caller, leader): (Self, HostId), delivery: Delivery) {
         caller.deliver(Delivery { leader, ..delivery });
     }
@@ -56,8 +58,9 @@ pub(crate) type Reader = oneshot::Sender<Result<Delivery, ReadError>>;
 /// The callers on this host that wait for one group.
 pub(crate) struct Callers {
     pub(crate) origin: Origin,
-    /// The memory that is left for unfinished writes. If the thread of a caller allocated it, it would lie between the short tasks of
-    /// that thread, and keep their memory from being used again.
+    /// The memory that is left for unfinished writes. If the thread of a caller allocated it, it
+    /// would lie between the short tasks of that thread, and keep their memory from being used
+    /// again.
     pub(crate) room: Arc<Semaphore>,
     waiting: Mutex<WaitingCallers>,
 }
@@ -66,7 +69,8 @@ pub(crate) struct Callers {
 struct WaitingCallers {
     /// The number of the write to which the first caller in the list belongs.
     first: u64,
-    /// The callers of the writes from number `first` on, in order. `None` for a caller that already has its result.
+    /// The callers of the writes from number `first` on, in order. `None` for a caller that already
+    /// has its result.
     callers: VecDeque<Option<Caller>>,
 }
 
@@ -90,7 +94,8 @@ impl Callers {
         }
     }
 
-    /// Registers the caller of the write with this number. The numbers must increase from call to call.
+    /// Registers the caller of the write with this number. The numbers must increase from call to
+    /// call.
     pub(crate) fn add(&self, number: u64, caller: Caller) {
         let mut waiting = self.waiting.lock();
         if waiting.callers.is_empty() {
@@ -106,8 +111,8 @@ impl Callers {
         self.waiting.lock().callers.shrink_to_fit();
     }
 
-    /// Asserts that each caller waits for a result that the replicas still keep. They keep results for at most `MAX_UNFINISHED`
-    /// consecutive write numbers of a host.
+    /// Asserts that each caller waits for a result that the replicas still keep. They keep results
+    /// for at most `MAX_UNFINISHED` consecutive write numbers of a host.
     pub(crate) fn check_invariants(&self) {
         let span = self.waiting.lock().callers.len() as u64;
         assert!(
@@ -121,7 +126,8 @@ impl Callers {
         self.waiting.lock().callers.iter().flatten().count()
     }
 
-    /// Returns whether no caller waits for the write with this number any more. Frees the slot of a caller that has given up.
+    /// Returns whether no caller waits for the write with this number any more. Frees the slot of a
+    /// caller that has given up.
     pub(crate) fn release_abandoned(&self, number: u64) -> bool {
         let mut waiting = self.waiting.lock();
         let position = number.checked_sub(waiting.first);
@@ -134,12 +140,13 @@ impl Callers {
         is_abandoned
     }
 
-    /// Removes the callers of these applied writes from `waiting`. Returns each removed caller with its result. Pass
-    /// these pairs to [`answer`].
+    /// Removes the callers of these applied writes from `waiting`. Returns each removed caller with
+    /// its result. Pass these pairs to [`answer`].
     pub(crate) fn take(&self, writes: &[Applied]) -> Vec<(Caller, Option<Bytes>)> {
         let mut waiting = self.waiting.lock();
         let mut taken = Vec::with_capacity(writes.len().min(waiting.callers.len()));
-        // The list also has the writes that any host has routed to this group, and their numbers are independent.
+        // The list also has the writes that any host has routed to this group, and their numbers
+        // are independent.
         let is_own = |write: &&Applied| {
             planted!(OtherOrigin => return true);
             planted!(RoutedResult => return true);
@@ -177,7 +184,8 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
-    /// Returns the result, or `None` if it is lost. First sends the results of the other callers of the same batch: see [`answer`].
+    /// Returns the result, or `None` if it is lost. First sends the results of the other callers of
+    /// the same batch: see [`answer`].
     pub(crate) fn accept(self) -> Option<Bytes> {
         if let Some(answer_others) = self.others {
             answer_others();
@@ -188,8 +196,9 @@ impl Delivery {
 
 /// Sends each result to its caller.
 ///
-/// A woken thread often takes the processor from the one that has woken it. With many callers on one thread, the two would take turns
-/// for each result. So the first caller sends the other results if it runs first. Nothing depends on that, because it may never be polled.
+/// A woken thread often takes the processor from the one that has woken it. With many callers on
+/// one thread, the two would take turns for each result. So the first caller sends the other
+/// results if it runs first. Nothing depends on that, because it may never be polled.
 pub(crate) fn answer<C: Send + 'static>(taken: Vec<(C, Option<Bytes>)>, deliver: fn(C, Delivery)) {
     let send = move |(caller, result), others| {
         deliver(

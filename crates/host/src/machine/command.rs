@@ -1,10 +1,12 @@
-//! The commands in the log entries of a group: writes of callers, changes of the members, and the creation of groups.
+//! The commands in the log entries of a group: writes of callers, changes of the members, and the
+//! creation of groups.
 //!
-//! Defines how commands are encoded. All integers are little-endian. `replica.rs` processes the commands.
+//! Defines how commands are encoded. All integers are little-endian. `replica.rs` processes the
+//! commands.
 //!
-//! The header of a command contains its kind (1 byte), its origin (8 and 4 bytes), its number (8 bytes), and its distance from `oldest`
-//! (4 bytes). The origin identifies the run of the host that has sent it. `oldest` is the number of the oldest request of that run without a
-//! result.
+//! The header of a command contains its kind (1 byte), its origin (8 and 4 bytes), its number (8
+//! bytes), and its distance from `oldest` (4 bytes). The origin identifies the run of the host that
+//! has sent it. `oldest` is the number of the oldest request of that run without a result.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -15,37 +17,43 @@ use crate::membership::{ClusterChange, Directive, Features, NamesChange, Replica
 
 /// The kind of a command that the state machine applies.
 const WRITE: u8 = 1;
-/// The kind of a command that changes the members of the cluster. Its content is a [`NamesChange`] as JSON.
+/// The kind of a command that changes the members of the cluster. Its content is a [`NamesChange`]
+/// as JSON.
 const CHANGE_NAMES: u8 = 2;
 /// The kind of a command that creates a group. Its content is the id of the group, in 8 bytes.
 const CREATE_GROUP: u8 = 3;
-/// The kind of a command that deletes a group. Its content is the id of the group, in 8 bytes. A host sends it only if all members
-/// know this kind.
+/// The kind of a command that deletes a group. Its content is the id of the group, in 8 bytes. A
+/// host sends it only if all members know this kind.
 const DELETE_GROUP: u8 = 4;
-/// The kind of a command at which all replicas compare their states. It has no content. A host sends it only if all members know this
-/// kind.
+/// The kind of a command at which all replicas compare their states. It has no content. A host
+/// sends it only if all members know this kind.
 const VERIFY: u8 = 5;
-/// The kind of a [`ClusterChange`], as JSON. A host sends it only if all members know this kind and the next two.
+/// The kind of a [`ClusterChange`], as JSON. A host sends it only if all members know this kind and
+/// the next two.
 const CHANGE_CLUSTER: u8 = 6;
 /// The kind of a [`Directive`], as JSON. It has no origin.
 const DIRECTIVE: u8 = 7;
-/// The kind of the write that completes a split. It has no origin, and its number is the id of the new group.
+/// The kind of the write that completes a split. It has no origin, and its number is the id of the
+/// new group.
 const COMPLETE_SPLIT: u8 = 8;
 
 /// The kind of a [`Reset`], as JSON. It has no origin. Only a recovery writes it.
 const RESET: u8 = 9;
-/// The kind of a write with a fence. Its content is a [`Period`], and then the data. A host sends it only if all members know this kind.
+/// The kind of a write with a fence. Its content is a [`Period`], and then the data. A host sends
+/// it only if all members know this kind.
 const FENCED_WRITE: u8 = 10;
 /// The kind of a transaction on its way to the leader. No log contains it.
 const TRANSACTION_REQUEST: u8 = 11;
-/// The kind of an evaluated transaction. Its content is a [`Period`], the size of the response in 4 bytes, the response, and the data.
+/// The kind of an evaluated transaction. Its content is a [`Period`], the size of the response in 4
+/// bytes, the response, and the data.
 const TRANSACTION: u8 = 12;
 /// Like [`TRANSACTION`], without data for the state machine.
 const RESPONSE: u8 = 13;
 /// The size of the fields before the content of a command, in bytes.
 const HEADER_BYTES: usize = 1 + 8 + 4 + 8 + 4;
 
-/// The size of a block of memory, in bytes. Several small commands share one block, which saves allocations.
+/// The size of a block of memory, in bytes. Several small commands share one block, which saves
+/// allocations.
 const BLOCK_BYTES: usize = 4096;
 
 /// The content of a log entry: a request of a caller, and the data that identifies it.
@@ -53,8 +61,8 @@ const BLOCK_BYTES: usize = 4096;
 pub struct LogCommand {
     /// The id of the request. It stays the same if the host has to send the request again.
     pub id: RequestId,
-    /// The number of the oldest request that had no result yet when the host encoded this command. The results of requests with
-    /// lower numbers are no longer needed.
+    /// The number of the oldest request that had no result yet when the host encoded this command.
+    /// The results of requests with lower numbers are no longer needed.
     pub oldest: u64,
     /// The request itself.
     pub request: Request,
@@ -67,8 +75,8 @@ pub enum Request {
     Write(Bytes),
     /// Add a member to the cluster, remove a member, or replace one.
     ChangeNames(NamesChange),
-    /// Create the group with this id. Its first voters are the current voters of the group that receives this request. If the
-    /// group exists already, its first voters stay the same.
+    /// Create the group with this id. Its first voters are the current voters of the group that
+    /// receives this request. If the group exists already, its first voters stay the same.
     CreateGroup(GroupId),
 }
 
@@ -96,7 +104,8 @@ pub(crate) enum Content {
     Reset(Box<Reset>),
 }
 
-/// Returns whether these bytes are the command of a user's write. Only such commands wait when the log or the disk is full.
+/// Returns whether these bytes are the command of a user's write. Only such commands wait when the
+/// log or the disk is full.
 pub(crate) fn is_write(command: &[u8]) -> bool {
     matches!(
         command.first(),
@@ -121,8 +130,9 @@ fn split_response(content: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(size as usize)
 }
 
-/// Returns the result of a valid write for which the state machine has returned this output. For a transaction, this is the response in
-/// its entry instead. `applied_result` adds a leading byte, because an empty result means that the fence has refused the write.
+/// Returns the result of a valid write for which the state machine has returned this output. For a
+/// transaction, this is the response in its entry instead. `applied_result` adds a leading byte,
+/// because an empty result means that the fence has refused the write.
 #[inline]
 pub(super) fn result_of(command: &[u8], output: Bytes) -> Bytes {
     match command[0] {
@@ -137,10 +147,15 @@ pub(super) fn result_of(command: &[u8], output: Bytes) -> Bytes {
 /// Returns the id of a user's write.
 #[must_use]
 pub fn write_id(command: &[u8]) -> Option<RequestId> {
-    if is_write(command) { id_of(command) } else { None }
+    if is_write(command) {
+        id_of(command)
+    } else {
+        None
+    }
 }
 
-/// Reads the id from the header of a command of any kind. Returns `None` if the header is incomplete.
+/// Reads the id from the header of a command of any kind. Returns `None` if the header is
+/// incomplete.
 fn id_of(command: &[u8]) -> Option<RequestId> {
     let mut header = command.get(1..HEADER_BYTES)?;
     let origin = Origin {
@@ -153,14 +168,15 @@ fn id_of(command: &[u8]) -> Option<RequestId> {
     })
 }
 
-/// Returns whether the router of a host has sent this command to a placed group, rather than a replica of that group. A
-/// router uses a reserved replica id in its origin.
+/// Returns whether the router of a host has sent this command to a placed group, rather than a
+/// replica of that group. A router uses a reserved replica id in its origin.
 pub(crate) fn is_routed(command: &[u8]) -> bool {
     let replica = command.get(1..9);
     replica.is_some_and(|mut it| ReplicaId(it.get_u64_le()).is_route())
 }
 
-/// Returns whether this command completes a split, and so lets the frozen parent group accept writes again.
+/// Returns whether this command completes a split, and so lets the frozen parent group accept
+/// writes again.
 pub(crate) fn is_split_completion(command: &[u8]) -> bool {
     command.first() == Some(&COMPLETE_SPLIT)
 }
@@ -173,8 +189,8 @@ pub(crate) fn child_in(command: &[u8]) -> Option<GroupId> {
     Some(GroupId(Decoded::of(command)?.id.number))
 }
 
-/// Returns the content of a command, if it is a reset. A reset is the entry with which an unsafe recovery replaces all members of a
-/// group.
+/// Returns the content of a command, if it is a reset. A reset is the entry with which an unsafe
+/// recovery replaces all members of a group.
 #[inline]
 pub(crate) fn reset_in(command: &[u8]) -> Option<Box<Reset>> {
     if command.first() != Some(&RESET) {
@@ -195,13 +211,15 @@ pub(crate) fn is_transaction_request(command: &[u8]) -> bool {
 #[derive(Clone)]
 pub(crate) struct TransactionRequest {
     pub(crate) id: RequestId,
-    /// The callers of the requests of this origin with lower numbers have their results, or have given up.
+    /// The callers of the requests of this origin with lower numbers have their results, or have
+    /// given up.
     pub(crate) oldest: u64,
     command: Bytes,
 }
 
 impl TransactionRequest {
-    /// Reads the header of a transaction request. Returns `None` if it is incomplete or invalid. The caller has to check the kind.
+    /// Reads the header of a transaction request. Returns `None` if it is incomplete or invalid.
+    /// The caller has to check the kind.
     pub(crate) fn decode(command: Bytes) -> Option<Self> {
         let id = id_of(&command)?;
         let unfinished = (&command[HEADER_BYTES - 4..]).get_u32_le();
@@ -218,8 +236,9 @@ impl TransactionRequest {
         &self.command[HEADER_BYTES..]
     }
 
-    /// Encodes the log entry for this transaction after the leader has evaluated it. Replicas apply the entry only in `period`.
-    /// `response` is the result for the caller, and `data` is the command for the state machine, if there is one.
+    /// Encodes the log entry for this transaction after the leader has evaluated it. Replicas apply
+    /// the entry only in `period`. `response` is the result for the caller, and `data` is the
+    /// command for the state machine, if there is one.
     pub(crate) fn to_entry(&self, period: Period, response: &[u8], data: Option<&[u8]>) -> Bytes {
         let kind = if data.is_some() {
             TRANSACTION
@@ -243,8 +262,9 @@ impl TransactionRequest {
 impl LogCommand {
     /// Encodes a write.
     ///
-    /// `oldest` is the number of the oldest unfinished request of this host. This can be the write itself, so `oldest` is at
-    /// most `id.number`. `chunk` is a block of memory that several small commands share.
+    /// `oldest` is the number of the oldest unfinished request of this host. This can be the write
+    /// itself, so `oldest` is at most `id.number`. `chunk` is a block of memory that several small
+    /// commands share.
     #[must_use]
     pub fn write(chunk: &mut BytesMut, id: RequestId, oldest: u64, data: &[u8]) -> Bytes {
         Self::write_in(None, chunk, id, oldest, data)
@@ -271,8 +291,8 @@ impl LogCommand {
 
     /// Encodes a change of the members.
     ///
-    /// `oldest` is the number of the oldest unfinished request of this host. This can be the change itself, so `oldest` is at
-    /// most `id.number`.
+    /// `oldest` is the number of the oldest unfinished request of this host. This can be the change
+    /// itself, so `oldest` is at most `id.number`.
     #[expect(
         clippy::missing_panics_doc,
         reason = "text can always be written as JSON"
@@ -285,8 +305,8 @@ impl LogCommand {
 
     /// Encodes the creation of a group.
     ///
-    /// `oldest` is the number of the oldest unfinished request of this host. This can be the new request itself, so `oldest` is
-    /// at most `id.number`.
+    /// `oldest` is the number of the oldest unfinished request of this host. This can be the new
+    /// request itself, so `oldest` is at most `id.number`.
     #[must_use]
     pub fn create_group(id: RequestId, oldest: u64, group: GroupId) -> Bytes {
         Self::encode_group_id(CREATE_GROUP, id, oldest, group)
@@ -307,8 +327,9 @@ impl LogCommand {
         Self::encode(&mut BytesMut::new(), CHANGE_CLUSTER, id, oldest, &json)
     }
 
-    /// Encodes a command that only lets the replicas drop the results of a host before the number `oldest`. Replicas of all versions
-    /// ignore a request that is `MAX_UNFINISHED` or more ahead of `oldest`. So the empty change is not applied, and leaves no result.
+    /// Encodes a command that only lets the replicas drop the results of a host before the number
+    /// `oldest`. Replicas of all versions ignore a request that is `MAX_UNFINISHED` or more ahead
+    /// of `oldest`. So the empty change is not applied, and leaves no result.
     pub(crate) fn release(origin: Origin, oldest: u64) -> Bytes {
         let number = oldest + u64::from(u32::MAX);
         Self::change_names(
@@ -318,14 +339,15 @@ impl LogCommand {
         )
     }
 
-    /// Encodes the record that ends an upgrade. Like a directive, it belongs to no request. From this entry on, hosts may store data in
-    /// these `formats`.
+    /// Encodes the record that ends an upgrade. Like a directive, it belongs to no request. From
+    /// this entry on, hosts may store data in these `formats`.
     pub(crate) fn begin_formats(formats: Features) -> Bytes {
         let json = serde_json::to_vec(&ClusterChange::BeginFormats(formats));
         Self::without_origin(CHANGE_CLUSTER, 0, &json.expect("it has no maps"))
     }
 
-    /// Encodes a command that the leader of a placed group appends by itself. It assigns new voters, or begins or aborts a split.
+    /// Encodes a command that the leader of a placed group appends by itself. It assigns new
+    /// voters, or begins or aborts a split.
     pub(crate) fn directive(directive: &Directive) -> Bytes {
         let json = serde_json::to_vec(directive).expect("it has no maps");
         Self::without_origin(DIRECTIVE, 0, &json)
@@ -337,12 +359,14 @@ impl LogCommand {
         Self::without_origin(RESET, 0, &json)
     }
 
-    /// Encodes a write for the catalog that no host waits for. `number` must be higher than that of each earlier such write.
+    /// Encodes a write for the catalog that no host waits for. `number` must be higher than that of
+    /// each earlier such write.
     pub(crate) fn write_of_recovery(number: u64, data: &[u8]) -> Bytes {
         Self::without_origin(WRITE, number, data)
     }
 
-    /// Encodes the entry that completes the split into `child`. The state machine of the parent applies `command` at this entry.
+    /// Encodes the entry that completes the split into `child`. The state machine of the parent
+    /// applies `command` at this entry.
     pub(crate) fn complete_split(child: GroupId, command: &[u8]) -> Bytes {
         Self::without_origin(COMPLETE_SPLIT, child.0, command)
     }
@@ -363,7 +387,8 @@ impl LogCommand {
         Self::encode(&mut BytesMut::new(), kind, id, oldest, &content)
     }
 
-    /// Encodes the header and the content into the shared block `chunk`. The header stores `oldest` as its distance from `id.number`.
+    /// Encodes the header and the content into the shared block `chunk`. The header stores `oldest`
+    /// as its distance from `id.number`.
     fn encode(chunk: &mut BytesMut, kind: u8, id: RequestId, oldest: u64, content: &[u8]) -> Bytes {
         let unfinished = u32::try_from(id.number.saturating_sub(oldest)).unwrap_or(u32::MAX);
         let length = HEADER_BYTES + content.len();
@@ -386,8 +411,8 @@ impl LogCommand {
         }
     }
 
-    /// Decodes the data of a log entry. Returns `None` if [`Request`] has no variant for the entry, for example because a later
-    /// release has written it.
+    /// Decodes the data of a log entry. Returns `None` if [`Request`] has no variant for the entry,
+    /// for example because a later release has written it.
     #[must_use]
     pub fn decode(mut bytes: Bytes) -> Option<Self> {
         let decoded = Decoded::of(&bytes)?;
@@ -413,8 +438,9 @@ impl LogCommand {
 }
 
 impl Content {
-    /// Decodes the kinds of commands whose content is JSON. Returns `None` for another kind or for invalid JSON. This is separate from
-    /// the inlined `Decoded::of`, so that the crate of each user does not compile it again.
+    /// Decodes the kinds of commands whose content is JSON. Returns `None` for another kind or for
+    /// invalid JSON. This is separate from the inlined `Decoded::of`, so that the crate of each
+    /// user does not compile it again.
     fn from_json(kind: u8, bytes: &[u8]) -> Option<Self> {
         Some(match kind {
             CHANGE_NAMES => Self::ChangeNames(serde_json::from_slice(bytes).ok()?),

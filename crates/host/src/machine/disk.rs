@@ -1,6 +1,7 @@
 //! State machines that store their state on a disk themselves.
 //!
-//! Defines [`DiskStateMachine`], and the trait [`Machine`], through which the host uses both kinds of state machines.
+//! Defines [`DiskStateMachine`], and the trait [`Machine`], through which the host uses both kinds
+//! of state machines.
 
 use std::any::Any;
 use std::io::{self, Read};
@@ -13,30 +14,32 @@ use super::{
     Command, EncodingMonitor, Output, ServiceHooks, ServiceSchedule, StateMachine, Timestamp,
 };
 
-/// A state machine that stores its state on a disk itself, for example in a database. Pass it to the host as [`OnDisk`].
+/// A state machine that stores its state on a disk itself, for example in a database. Pass it to
+/// the host as [`OnDisk`].
 ///
-/// With each transaction, the state machine also stores a position, which it receives from the host. After a restart, the host
-/// reads this position, and continues with the next command. So each command is applied only once, and the host keeps no copy of
-/// the state in memory.
+/// With each transaction, the state machine also stores a position, which it receives from the
+/// host. After a restart, the host reads this position, and continues with the next command. So
+/// each command is applied only once, and the host keeps no copy of the state in memory.
 ///
-/// As in a [`StateMachine`], the effects of [`apply`](StateMachine::apply) must depend only on the state and the commands. All
-/// hosts must reach the same state and the same results.
+/// As in a [`StateMachine`], the effects of [`apply`](StateMachine::apply) must depend only on the
+/// state and the commands. All hosts must reach the same state and the same results.
 pub trait DiskStateMachine: Send + Sync + 'static {
-    /// The type of the result of a command. The caller of [`write`](crate::Replicated::write) receives this result.
+    /// The type of the result of a command. The caller of [`write`](crate::Replicated::write)
+    /// receives this result.
     type Output: Output;
 
     /// Applies `commands` in one transaction.
     ///
-    /// Call `finish` with the results of all commands, in the same order. `finish` returns a position. Store this position in the
-    /// same transaction.
+    /// Call `finish` with the results of all commands, in the same order. `finish` returns a
+    /// position. Store this position in the same transaction.
     ///
-    /// The transaction need not be durable when this method returns: see [`flush`](Self::flush). If there are no commands, store
-    /// only the new position.
+    /// The transaction need not be durable when this method returns: see [`flush`](Self::flush). If
+    /// there are no commands, store only the new position.
     ///
     /// # Errors
     ///
-    /// Return an error only if the transaction has had no effect, for example because the disk is full. The host then tries it
-    /// again.
+    /// Return an error only if the transaction has had no effect, for example because the disk is
+    /// full. The host then tries it again.
     fn apply(
         &mut self,
         commands: &[Command<'_>],
@@ -48,65 +51,77 @@ pub trait DiskStateMachine: Send + Sync + 'static {
         true
     }
 
-    /// Returns the position that the last transaction has stored, or `None` if there was no transaction yet.
+    /// Returns the position that the last transaction has stored, or `None` if there was no
+    /// transaction yet.
     ///
     /// # Errors
     ///
     /// If the disk cannot be read. In this case, the host does not start.
     fn position(&self) -> io::Result<Option<Bytes>>;
 
-    /// Makes all earlier transactions durable, and also the last [`restore`](Self::restore). The host keeps their commands and that snapshot
-    /// until this method has succeeded.
+    /// Makes all earlier transactions durable, and also the last [`restore`](Self::restore). The
+    /// host keeps their commands and that snapshot until this method has succeeded.
     ///
     /// # Errors
     ///
     /// If the transactions cannot be made durable. The host tries it again later.
     fn flush(&self) -> io::Result<()>;
 
-    /// Returns a reader for a copy of the whole current state. The host sends this copy to other hosts that lack the state.
+    /// Returns a reader for a copy of the whole current state. The host sends this copy to other
+    /// hosts that lack the state.
     ///
-    /// Another thread reads the copy while further commands are applied, so these commands must not change the copy.
+    /// Another thread reads the copy while further commands are applied, so these commands must not
+    /// change the copy.
     ///
     /// # Errors
     ///
     /// If you cannot create a snapshot now. The host asks again later.
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>>;
 
-    /// Returns a reader for the data that [`verify`](crate::Replicated::verify) compares in place of the snapshot. Default: `None`.
+    /// Returns a reader for the data that [`verify`](crate::Replicated::verify) compares in place
+    /// of the snapshot. Default: `None`.
     ///
-    /// Implement this if the snapshots of equal replicas can differ, or to check your files. The result of `verify` then has the
-    /// [checksum](crate::Verification::checksums) or the [failure](crate::Verification::failures) of each replica. Only that result
-    /// shows a difference: [`on_divergence`](crate::HostBuilder::on_divergence) does not apply. A replica that returns `None`
-    /// is not compared with one that returns data.
+    /// Implement this if the snapshots of equal replicas can differ, or to check your files. The
+    /// result of `verify` then has the [checksum](crate::Verification::checksums) or the
+    /// [failure](crate::Verification::failures) of each replica. Only that result shows a
+    /// difference: [`on_divergence`](crate::HostBuilder::on_divergence) does not apply. A replica
+    /// that returns `None` is not compared with one that returns data.
     ///
-    /// As with [`snapshot`](Self::snapshot), another thread uses the reader, and later commands must not change its data. Do all slow
-    /// work in the reader. A read that takes five election timeouts can count as hanging, so return
-    /// [`Interrupted`](io::ErrorKind::Interrupted) between the steps of a long check.
+    /// As with [`snapshot`](Self::snapshot), another thread uses the reader, and later commands
+    /// must not change its data. Do all slow work in the reader. A read that takes five election
+    /// timeouts can count as hanging, so return [`Interrupted`](io::ErrorKind::Interrupted) between
+    /// the steps of a long check.
     ///
     /// # Errors
     ///
-    /// If the data is damaged or cannot be read. The reader can also return such an error. The replica continues to run.
+    /// If the data is damaged or cannot be read. The reader can also return such an error. The
+    /// replica continues to run.
     fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
         Ok(None)
     }
 
-    /// Replaces the whole state with the state in a snapshot, and stores `position` together with it.
+    /// Replaces the whole state with the state in a snapshot, and stores `position` together with
+    /// it.
     ///
-    /// Read `from` to its end before you commit the new state, because only the end shows whether the data is damaged. If the
-    /// process crashes before the commit, [`position`](Self::position) must still return the old position.
+    /// Read `from` to its end before you commit the new state, because only the end shows whether
+    /// the data is damaged. If the process crashes before the commit, [`position`](Self::position)
+    /// must still return the old position.
     ///
     /// # Errors
     ///
-    /// If the snapshot cannot be read or stored. The old state must then remain unchanged. The host tries it again.
+    /// If the snapshot cannot be read or stored. The old state must then remain unchanged. The host
+    /// tries it again.
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
 
-    /// Returns the snapshot with which the new group of a [split](crate::Placed::split) begins. Default: [`snapshot`](Self::snapshot).
+    /// Returns the snapshot with which the new group of a [split](crate::Placed::split) begins.
+    /// Default: [`snapshot`](Self::snapshot).
     ///
-    /// Only [`restore`](Self::restore) in this process receives these bytes. So they can name a checkpoint, whose files the new group links
-    /// instead of copying them. Begin both sorts of snapshots with a tag, so that `restore` can distinguish them.
+    /// Only [`restore`](Self::restore) in this process receives these bytes. So they can name a
+    /// checkpoint, whose files the new group links instead of copying them. Begin both sorts of
+    /// snapshots with a tag, so that `restore` can distinguish them.
     ///
-    /// The host drops the reader after `restore` has returned, so the reader can own the checkpoint. The new group must continue to work
-    /// after this group is removed.
+    /// The host drops the reader after `restore` has returned, so the reader can own the
+    /// checkpoint. The new group must continue to work after this group is removed.
     ///
     /// # Errors
     ///
@@ -115,20 +130,23 @@ pub trait DiskStateMachine: Send + Sync + 'static {
         self.snapshot()
     }
 
-    /// Returns whether the host sends a [`snapshot`](Self::snapshot) while it reads it. Default: false, so it first copies the snapshot
-    /// into a file. The host asks once, when it opens the group.
+    /// Returns whether the host sends a [`snapshot`](Self::snapshot) while it reads it. Default:
+    /// false, so it first copies the snapshot into a file. The host asks once, when it opens the
+    /// group.
     ///
-    /// This saves the space and the writes for that copy. But the reader stays open for the whole transfer, and for a minute after a broken
-    /// connection. The host still uses a file if the reader fails or stands still for 8 seconds, or if the receiver runs an earlier release.
+    /// This saves the space and the writes for that copy. But the reader stays open for the whole
+    /// transfer, and for a minute after a broken connection. The host still uses a file if the
+    /// reader fails or stands still for 8 seconds, or if the receiver runs an earlier release.
     fn streams_snapshots(&self) -> bool {
         false
     }
 }
 
-/// The wrapper in which you pass a [`DiskStateMachine`] to the host: `Host::builder("data").open(OnDisk(database))`.
+/// The wrapper in which you pass a [`DiskStateMachine`] to the host:
+/// `Host::builder("data").open(OnDisk(database))`.
 ///
-/// A closure that you pass to [`Replicated::read`](crate::Replicated::read) receives a reference to this wrapper. The closure can
-/// call the methods of your state machine directly on the wrapper.
+/// A closure that you pass to [`Replicated::read`](crate::Replicated::read) receives a reference to
+/// this wrapper. The closure can call the methods of your state machine directly on the wrapper.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OnDisk<M>(pub M);
 
@@ -142,8 +160,9 @@ impl<M> Deref for OnDisk<M> {
 
 /// A state machine in memory or on a disk.
 ///
-/// Do not implement this trait yourself. It is implemented for every [`StateMachine`], for [`OnDisk`] with a
-/// [`DiskStateMachine`], and for [`Served`](crate::Served) with a [`Service`](crate::Service).
+/// Do not implement this trait yourself. It is implemented for every [`StateMachine`], for
+/// [`OnDisk`] with a [`DiskStateMachine`], and for [`Served`](crate::Served) with a
+/// [`Service`](crate::Service).
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a state machine",
     note = "implement `StateMachine`, or implement `DiskStateMachine` and pass `OnDisk(..)`. For a `Service`, call `serve`, or pass `Served::new(..)`"
@@ -152,7 +171,8 @@ pub trait Machine: Send + Sync + 'static {
     /// The type of the result of a command.
     type Output: Output;
 
-    /// Whether the state machine stores its state on a disk itself, so that the state still exists after a restart.
+    /// Whether the state machine stores its state on a disk itself, so that the state still exists
+    /// after a restart.
     #[doc(hidden)]
     const HAS_DISK: bool;
 
@@ -170,42 +190,53 @@ pub trait Machine: Send + Sync + 'static {
         None
     }
 
-    /// Receives the [initial state](ServiceSchedule::first_state) of a leader. Returns the reason if it is unknown.
+    /// Receives the [initial state](ServiceSchedule::first_state) of a leader. Returns the reason
+    /// if it is unknown.
     #[doc(hidden)]
     fn begin_with(&mut self, _first_state: &[u8]) -> Result<(), String> {
         Ok(())
     }
 
-    /// Receives each write before it is applied, even a duplicate. Returns the reason if it is unknown.
+    /// Receives each write before it is applied, even a duplicate. Returns the reason if it is
+    /// unknown.
     #[doc(hidden)]
-    fn prepare(&mut self, _command: &Command<'_>, _timestamp: Option<Timestamp>) -> Result<(), String> {
+    fn prepare(
+        &mut self,
+        _command: &Command<'_>,
+        _timestamp: Option<Timestamp>,
+    ) -> Result<(), String> {
         Ok(())
     }
 
-    /// Returns the time, the version and the next timer of a service. Other state machines return the default.
+    /// Returns the time, the version and the next timer of a service. Other state machines return
+    /// the default.
     #[doc(hidden)]
     fn agenda(&self) -> ServiceSchedule {
         ServiceSchedule::default()
     }
 
-    /// Prepares a state from a backup for another cluster or group, while it has no other replica yet. A service drops the fields that
-    /// earlier releases do not know, because the new cluster may still contain such releases.
+    /// Prepares a state from a backup for another cluster or group, while it has no other replica
+    /// yet. A service drops the fields that earlier releases do not know, because the new cluster
+    /// may still contain such releases.
     #[doc(hidden)]
     fn leave_cluster(&mut self) {}
 
-    /// Returns for how many milliseconds a service has all idempotency keys. `limits` contains the time for which keys are kept, in milliseconds, and their memory in bytes.
+    /// Returns for how many milliseconds a service has all idempotency keys. `limits` contains the
+    /// time for which keys are kept, in milliseconds, and their memory in bytes.
     #[doc(hidden)]
     fn key_span(&self, _limits: (u64, u64)) -> u64 {
         0
     }
 
-    /// Applies the command that was prepared last. A state machine on a disk returns `None`, and gets it later with further ones.
+    /// Applies the command that was prepared last. A state machine on a disk returns `None`, and
+    /// gets it later with further ones.
     #[doc(hidden)]
     fn apply_now(&mut self, _command: &Command<'_>) -> Option<Self::Output> {
         None
     }
 
-    /// Applies commands in one transaction, as `DiskStateMachine::apply` describes. The host calls this only if `HAS_DISK` is true.
+    /// Applies commands in one transaction, as `DiskStateMachine::apply` describes. The host calls
+    /// this only if `HAS_DISK` is true.
     #[doc(hidden)]
     fn apply_all(
         &mut self,
@@ -215,7 +246,8 @@ pub trait Machine: Send + Sync + 'static {
         unreachable!("only a state machine on a disk leaves commands for later")
     }
 
-    /// Returns the position that the last transaction has stored. A state machine in memory returns `None`.
+    /// Returns the position that the last transaction has stored. A state machine in memory returns
+    /// `None`.
     #[doc(hidden)]
     fn stored_position(&self) -> io::Result<Option<Bytes>>;
 
@@ -227,34 +259,36 @@ pub trait Machine: Send + Sync + 'static {
     #[doc(hidden)]
     fn save(&self) -> io::Result<Box<dyn Read + Send>>;
 
-    /// Like `save`. A service also reports the progress and the errors of its encoding through the monitor.
+    /// Like `save`. A service also reports the progress and the errors of its encoding through the
+    /// monitor.
     #[doc(hidden)]
-    fn save_inspected(
-        &self,
-        _monitor: Arc<EncodingMonitor>,
-    ) -> io::Result<Box<dyn Read + Send>> {
+    fn save_inspected(&self, _monitor: Arc<EncodingMonitor>) -> io::Result<Box<dyn Read + Send>> {
         self.save()
     }
 
-    /// Like `save`, for the new group of a split on this host. See `DiskStateMachine::local_snapshot`.
+    /// Like `save`, for the new group of a split on this host. See
+    /// `DiskStateMachine::local_snapshot`.
     #[doc(hidden)]
     fn save_local(&self) -> io::Result<Box<dyn Read + Send>> {
         self.save()
     }
 
-    /// Returns whether the host sends a snapshot while it reads it. See `DiskStateMachine::streams_snapshots`.
+    /// Returns whether the host sends a snapshot while it reads it. See
+    /// `DiskStateMachine::streams_snapshots`.
     #[doc(hidden)]
     fn wants_streams(&self) -> bool {
         false
     }
 
-    /// Returns the data that `verify` compares in place of the snapshot. See `DiskStateMachine::data_to_verify`.
+    /// Returns the data that `verify` compares in place of the snapshot. See
+    /// `DiskStateMachine::data_to_verify`.
     #[doc(hidden)]
     fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
         Ok(None)
     }
 
-    /// Replaces the state with a snapshot. Only a state machine on a disk stores `position` with it.
+    /// Replaces the state with a snapshot. Only a state machine on a disk stores `position` with
+    /// it.
     #[doc(hidden)]
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
 

@@ -1,21 +1,23 @@
 //! The rule of fenced writes.
 //!
-//! **Invariant:** only entries of one leader, and no step of a split, lie between the state that a fenced read has seen and a write that is
-//! applied with its fence.
+//! **Invariant:** only entries of one leader, and no step of a split, lie between the state that a
+//! fenced read has seen and a write that is applied with its fence.
 //!
-//! The log of a group consists of periods. Each term begins a new one, and so do the beginning and the end of a split. A period never
-//! returns. So after one copy of a write was refused, all later ones would be too. A refusal is stored like a result, and an earlier result
-//! comes first.
+//! The log of a group consists of periods. Each term begins a new one, and so do the beginning and
+//! the end of a split. A period never returns. So after one copy of a write was refused, all later
+//! ones would be too. A refusal is stored like a result, and an earlier result comes first.
 
 use almadia::Term;
 use bytes::{Buf, Bytes};
 
 use crate::membership::{Split, SplitStage};
 
-/// The byte before the result of a fenced write that was applied. A refused one has an empty result.
+/// The byte before the result of a fenced write that was applied. A refused one has an empty
+/// result.
 const APPLIED: u8 = 1;
 
-/// A part of the log with one leader, and without a step of a split. A fenced write is applied only in the period of its read.
+/// A part of the log with one leader, and without a step of a split. A fenced write is applied only
+/// in the period of its read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Period {
     pub(crate) term: u64,
@@ -35,7 +37,8 @@ pub(crate) enum Guard {
 impl Period {
     pub(super) const BYTES: usize = 16;
 
-    /// Returns the period for a term and the last split of the group. The lowest bit of `split` is 0 while that split is in progress.
+    /// Returns the period for a term and the last split of the group. The lowest bit of `split` is
+    /// 0 while that split is in progress.
     pub(crate) fn new(term: Term, split: Option<Split>) -> Self {
         let number =
             |split: Split| split.child.0 << 1 | u64::from(split.stage != SplitStage::Frozen);
@@ -71,12 +74,14 @@ impl Period {
     }
 }
 
-/// Returns the result of a fenced write that was applied. The leading byte distinguishes an empty output from a refusal.
+/// Returns the result of a fenced write that was applied. The leading byte distinguishes an empty
+/// output from a refusal.
 pub(crate) fn applied_result(output: &[u8]) -> Bytes {
     [&[APPLIED], output].concat().into()
 }
 
-/// Returns the output of the state machine in the result of a fenced write, or `None` if the write was refused.
+/// Returns the output of the state machine in the result of a fenced write, or `None` if the write
+/// was refused.
 pub(crate) fn fenced_output(mut result: Bytes) -> Option<Bytes> {
     result.try_get_u8().ok().map(|_| result)
 }

@@ -1,9 +1,12 @@
-//! The file `groups`, which keeps the list of groups out of the transactions of a state machine on a disk.
+//! The file `groups`, which keeps the list of groups out of the transactions of a state machine on
+//! a disk.
 //!
-//! The file is a row of [`GroupFileRecord`]s in JSON, and only grows. A position contains a [`FilePrefix`] instead of the list. A crash can take the
-//! state machine back to an earlier position, whose part of the file is still the same.
+//! The file is a row of [`GroupFileRecord`]s in JSON, and only grows. A position contains a
+//! [`FilePrefix`] instead of the list. A crash can take the state machine back to an earlier
+//! position, whose part of the file is still the same.
 //!
-//! The host keeps the content in memory too, so that it can replace a damaged file by one that fits all these positions.
+//! The host keeps the content in memory too, so that it can replace a damaged file by one that fits
+//! all these positions.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -51,7 +54,8 @@ impl std::panic::RefUnwindSafe for GroupFile {}
 impl GroupFile {
     pub(crate) const NAME: &str = NAME;
 
-    /// Creates the handle without touching the disk. No list is moved into the file until `allow_above` is called.
+    /// Creates the handle without touching the disk. No list is moved into the file until
+    /// `allow_above` is called.
     pub(crate) const fn new(files: AnyFiles) -> Self {
         Self {
             files,
@@ -60,17 +64,20 @@ impl GroupFile {
         }
     }
 
-    /// Allows the file for a list with more than `count` groups. Earlier releases cannot open the state machine afterwards.
+    /// Allows the file for a list with more than `count` groups. Earlier releases cannot open the
+    /// state machine afterwards.
     pub(crate) fn allow_above(&self, count: usize) {
         self.max_listed.store(count, Ordering::Relaxed);
     }
 
-    /// Returns whether a list of `count` groups is too long to be stored with each position, and belongs in this file.
+    /// Returns whether a list of `count` groups is too long to be stored with each position, and
+    /// belongs in this file.
     pub(super) fn is_wanted_for(&self, count: usize) -> bool {
         count > self.max_listed.load(Ordering::Relaxed)
     }
 
-    /// Replaces the file by an empty one. No position that can survive a crash may refer to the old one.
+    /// Replaces the file by an empty one. No position that can survive a crash may refer to the old
+    /// one.
     pub(crate) fn create(&self) -> io::Result<FilePrefix> {
         let mut content = self.content.lock();
         content.clear();
@@ -79,7 +86,8 @@ impl GroupFile {
         Ok(FilePrefix::default())
     }
 
-    /// Adds records after a prefix of the file, and makes them durable. Overwrites any bytes that follow it. Returns the prefix that includes the new records.
+    /// Adds records after a prefix of the file, and makes them durable. Overwrites any bytes that
+    /// follow it. Returns the prefix that includes the new records.
     pub(crate) fn append(
         &self,
         after: FilePrefix,
@@ -103,7 +111,8 @@ impl GroupFile {
         })
     }
 
-    /// Continues with the file that a stored position refers to. Loads `prefix` into memory, and verifies its checksum.
+    /// Continues with the file that a stored position refers to. Loads `prefix` into memory, and
+    /// verifies its checksum.
     pub(super) fn resume(&self, prefix: FilePrefix) -> io::Result<()> {
         *self.content.lock() = read_bytes(&self.files, prefix)?;
         Ok(())
@@ -124,7 +133,8 @@ impl GroupFile {
         Ok(bytes.len() as u64)
     }
 
-    /// Repairs the file from its content in memory. The rename of a durable temporary file makes this atomic.
+    /// Repairs the file from its content in memory. The rename of a durable temporary file makes
+    /// this atomic.
     pub(crate) fn replace(&self) -> io::Result<()> {
         let content = self.content.lock();
         let draft = format!("{NAME}{INCOMPLETE}");

@@ -1,8 +1,10 @@
 //! The list of all further groups of a cluster. It is a part of the state of the first group.
 //!
-//! It lists the groups that run on all hosts, and remembers those that were deleted, or that the catalog has adopted as placed groups.
+//! It lists the groups that run on all hosts, and remembers those that were deleted, or that the
+//! catalog has adopted as placed groups.
 //!
-//! A state machine on a disk stores the list in its position, with each transaction. A long list is in the file `groups` instead, and the position contains only a [`FilePrefix`].
+//! A state machine on a disk stores the list in its position, with each transaction. A long list is
+//! in the file `groups` instead, and the position contains only a [`FilePrefix`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -62,7 +64,8 @@ pub(crate) static NO_IDS: Ids = Ids {
 };
 
 impl Ids {
-    /// Returns whether a group exists, was deleted, or has become a placed group. Returns `None` for an unknown id.
+    /// Returns whether a group exists, was deleted, or has become a placed group. Returns `None`
+    /// for an unknown id.
     fn state_of(&self, id: GroupId) -> Option<ListedState> {
         match self.created.get(&id) {
             Some(voters) => Some(ListedState::Created(
@@ -85,7 +88,8 @@ impl GroupList {
         ids.created.len() + ids.deleted.len() + ids.adopted.len()
     }
 
-    /// Records what has happened to a group. Also queues the change for `take_changes`, and for the file if there is one.
+    /// Records what has happened to a group. Also queues the change for `take_changes`, and for the
+    /// file if there is one.
     pub(crate) fn set(&mut self, id: GroupId, listed: ListedState) {
         let content = self.0.get_or_insert_default();
         let ids = &mut content.ids;
@@ -94,7 +98,11 @@ impl GroupList {
             ListedState::Created(voters) => {
                 let voters: Arc<[_]> = voters.into_iter().filter_map(ReplicaId::node).collect();
                 // Most groups have the voters of their neighbor.
-                let neighbor = ids.created.range(..id).next_back().map(|(_, voters)| voters);
+                let neighbor = ids
+                    .created
+                    .range(..id)
+                    .next_back()
+                    .map(|(_, voters)| voters);
                 let same = neighbor.filter(|it| **it == voters).cloned();
                 ids.created.insert(id, same.unwrap_or(voters));
             }
@@ -107,8 +115,8 @@ impl GroupList {
         }
     }
 
-    /// Removes a group that is not deleted, as if it had never existed, and queues this for `take_changes`. The file has no record for
-    /// such a change, so the list stops using it.
+    /// Removes a group that is not deleted, as if it had never existed, and queues this for
+    /// `take_changes`. The file has no record for such a change, so the list stops using it.
     pub(crate) fn forget(&mut self, id: GroupId) {
         let content = self.0.get_or_insert_default();
         content.ids.created.remove(&id);
@@ -117,8 +125,8 @@ impl GroupList {
         content.filed = None;
     }
 
-    /// Makes `take_changes` report the groups that only the `earlier` list has, after a snapshot has replaced that list. The snapshot may
-    /// have skipped the recovery entry that removed them.
+    /// Makes `take_changes` report the groups that only the `earlier` list has, after a snapshot
+    /// has replaced that list. The snapshot may have skipped the recovery entry that removed them.
     pub(super) fn report_missing_from(&mut self, earlier: &Self) {
         for &id in earlier.ids().created.keys() {
             if self.ids().state_of(id).is_none() {
@@ -127,15 +135,16 @@ impl GroupList {
         }
     }
 
-    /// Returns the existing groups for a change outside of the log. The file no longer describes them afterwards.
+    /// Returns the existing groups for a change outside of the log. The file no longer describes
+    /// them afterwards.
     pub(crate) fn rewrite(&mut self) -> &mut BTreeMap<GroupId, Arc<[NodeId]>> {
         let content = self.0.get_or_insert_default();
         content.filed = None;
         &mut content.ids.created
     }
 
-    /// Returns the changes since the last call. `replica` is the id of this replica. A new group is flagged if that replica is not
-    /// among its first voters.
+    /// Returns the changes since the last call. `replica` is the id of this replica. A new group is
+    /// flagged if that replica is not among its first voters.
     pub(super) fn take_changes(&mut self, replica: ReplicaId) -> GroupListChanges {
         let mut changes = GroupListChanges::default();
         let changed = self.0.as_mut().map(|it| std::mem::take(&mut it.unreported));

@@ -1,8 +1,9 @@
-//! The stored data of a replica of a service: as a backup, as a file that is set aside, and with a shortcut for the next start.
+//! The stored data of a replica of a service: as a backup, as a file that is set aside, and with a
+//! shortcut for the next start.
 //!
-//! A replica that [keeps its history](super::losses) would apply all of it again at each start. So it also writes provisional snapshots,
-//! which only the same program on the same host reads. Such a file begins with the size of a [`Preface`] (8 bytes, little-endian), and
-//! that preface as JSON.
+//! A replica that [keeps its history](super::losses) would apply all of it again at each start. So
+//! it also writes provisional snapshots, which only the same program on the same host reads. Such a
+//! file begins with the size of a [`Preface`] (8 bytes, little-endian), and that preface as JSON.
 
 use std::io::{self, BufReader, Cursor, Read};
 use std::sync::Arc;
@@ -30,7 +31,8 @@ struct Preface {
     record: LossRecord,
 }
 
-/// The last snapshot of a replica, and the entries after it. During an upgrade, they can have fields that the state in memory lacks.
+/// The last snapshot of a replica, and the entries after it. During an upgrade, they can have
+/// fields that the state in memory lacks.
 #[derive(Clone)]
 pub(crate) struct History {
     pub(super) log: GroupLog<AnyFiles>,
@@ -60,8 +62,9 @@ pub(super) fn backup_of(
         .chain(entries_of(log, id.unwrap_or(LogId::ZERO), last)))
 }
 
-/// Returns the part of a backup that contains the entries after `prev_log`. It ends at the index `last`. The reader fetches the entries
-/// on demand, and encodes each chunk as a Raft message with its size.
+/// Returns the part of a backup that contains the entries after `prev_log`. It ends at the index
+/// `last`. The reader fetches the entries on demand, and encodes each chunk as a Raft message with
+/// its size.
 pub(super) fn entries_of(
     log: &GroupLog<AnyFiles>,
     mut prev_log: LogId,
@@ -92,21 +95,23 @@ pub(super) fn entries_of(
 }
 
 impl History {
-    /// Returns the last entry of the snapshot that the log continues, or `None` if there is no snapshot.
+    /// Returns the last entry of the snapshot that the log continues, or `None` if there is no
+    /// snapshot.
     fn snapshot_id(&self) -> io::Result<Option<LogId>> {
         let storage = GroupStorage::new(self.log.clone(), almadia::ConfState::default());
         let snapshot = storage.last_snapshot().map_err(io::Error::other)?;
         Ok(snapshot.map(|it| it.last_included))
     }
 
-    /// Returns the snapshot and the entries up to the applied entry `last`, as the backup of one group.
+    /// Returns the snapshot and the entries up to the applied entry `last`, as the backup of one
+    /// group.
     pub(super) fn backup(&self, last: LogIndex) -> io::Result<impl Read + Send + use<>> {
         backup_of(&self.log, &self.snapshots, self.snapshot_id()?, last)
     }
 
-    /// Writes the [backup](Self::backup) into a file that only the operator deletes. Its name begins with `label`. If the snapshot is
-    /// missing or damaged, saves its remains and the entries instead. Counts the progress in `monitor`, so that the job does not
-    /// seem to hang.
+    /// Writes the [backup](Self::backup) into a file that only the operator deletes. Its name
+    /// begins with `label`. If the snapshot is missing or damaged, saves its remains and the
+    /// entries instead. Counts the progress in `monitor`, so that the job does not seem to hang.
     pub(super) fn set_aside(
         &self,
         label: &str,
@@ -116,7 +121,10 @@ impl History {
         let group = self.log.id();
         let name = format!("{label}-{}", last.0);
         let on_chunk = || monitor.steps.add();
-        let write = |mut backup| self.snapshots.write_state_aside(&name, &mut backup, &on_chunk);
+        let write = |mut backup| {
+            self.snapshots
+                .write_state_aside(&name, &mut backup, &on_chunk)
+        };
         match self.backup(last).and_then(write) {
             Ok(()) => {
                 tracing::warn!(%group, name, "a snapshot lacks values. The earlier snapshot and the entries are set aside")
@@ -131,7 +139,8 @@ impl History {
         Ok(())
     }
 
-    /// Keeps a damaged snapshot and the entries after it in two files. They are not a backup, but may have the only copy of some values.
+    /// Keeps a damaged snapshot and the entries after it in two files. They are not a backup, but
+    /// may have the only copy of some values.
     fn set_remains_aside(
         &self,
         name: &str,
@@ -150,21 +159,24 @@ impl History {
         snapshots.write_state_aside(&file, &mut entries_of(&self.log, id, last), &on_chunk)
     }
 
-    /// Returns the id in the name of a provisional snapshot. No entry has such a term, so the file never replaces another snapshot. The
-    /// term identifies the program and its build, and has its highest bit set.
+    /// Returns the id in the name of a provisional snapshot. No entry has such a term, so the file
+    /// never replaces another snapshot. The term identifies the program and its build, and has its
+    /// highest bit set.
     pub(super) fn provisional_id(&self, index: LogIndex) -> LogId {
         LogId::new((self.program ^ (self.build)()) | 1 << 63, index.0)
     }
 
-    /// Encodes the beginning of a provisional snapshot: its log position, and the values that its state lacks.
+    /// Encodes the beginning of a provisional snapshot: its log position, and the values that its
+    /// state lacks.
     pub(super) fn preface(position: &Snapshot, record: LossRecord) -> Vec<u8> {
         let position = position.encode();
         let json = serde_json::to_vec(&Preface { position, record }).expect("it has no maps");
         [&(json.len() as u64).to_le_bytes(), &json[..]].concat()
     }
 
-    /// Opens the newest provisional snapshot after this index, if it is usable. It must come from this build, be undamaged, and match
-    /// the term in the log. Returns its position, the record of its lost fields, and a reader for its state.
+    /// Opens the newest provisional snapshot after this index, if it is usable. It must come from
+    /// this build, be undamaged, and match the term in the log. Returns its position, the record of
+    /// its lost fields, and a reader for its state.
     fn provisional_after(&self, index: LogIndex) -> Option<(Snapshot, LossRecord, Box<dyn Read>)> {
         let group = self.log.id();
         let is_usable = |it: &LogId| *it == self.provisional_id(it.index) && it.index > index;
@@ -173,7 +185,8 @@ impl History {
             .provisional(group)
             .into_iter()
             .rfind(is_usable)?;
-        // The checksum is at the end of the file, and has to be verified before the state is replaced.
+        // The checksum is at the end of the file, and has to be verified before the state is
+        // replaced.
         self.snapshots.check(group, id).ok()?.ok()?;
         let mut file = BufReader::new(self.snapshots.read(group, id).ok()?);
         let mut size = [0; 8];
@@ -190,7 +203,8 @@ impl History {
         is_current.then(|| (position, preface.record, Box::new(file) as _))
     }
 
-    /// Lets a replica that was just opened continue with a provisional snapshot, if it has a usable one.
+    /// Lets a replica that was just opened continue with a provisional snapshot, if it has a usable
+    /// one.
     pub(super) fn restore_provisional<M: Machine>(
         &self,
         replica: &mut Replica<M>,
@@ -198,7 +212,8 @@ impl History {
         if let Some((position, record, file)) = self.provisional_after(replica.last_applied().index)
         {
             let restored = replica.restore(&position, file);
-            // After an error, the provisional snapshots are removed, so that the next attempt applies the entries instead.
+            // After an error, the provisional snapshots are removed, so that the next attempt
+            // applies the entries instead.
             restored
                 .inspect_err(|_| drop(self.snapshots.remove_provisional(self.log.id(), None)))?;
             self.losses.restore(record);

@@ -1,14 +1,17 @@
-//! The flag in the backup of one inert group. Only the catalog knows otherwise that the group must run no timers and no effects.
+//! The flag in the backup of one inert group. Only the catalog knows otherwise that the group must
+//! run no timers and no effects.
 //!
-//! A backup is either a plain snapshot, or a header with the size of a snapshot, that snapshot, and entries. A snapshot begins with the
-//! data of the host, a `ReplicatedState`, which contains the flag. The data of the state machine follows.
+//! A backup is either a plain snapshot, or a header with the size of a snapshot, that snapshot, and
+//! entries. A snapshot begins with the data of the host, a `ReplicatedState`, which contains the
+//! flag. The data of the state machine follows.
 
 use std::io::{self, Cursor, Read};
 
 use super::replica::ReplicaBackup;
 use super::state::ReplicatedState;
 
-/// Reads the data of the host in both formats of a backup. If entries follow, also returns the size of the data of the state machine.
+/// Reads the data of the host in both formats of a backup. If entries follow, also returns the size
+/// of the data of the state machine.
 fn read_head(from: &mut dyn Read) -> io::Result<(ReplicatedState, Option<u64>)> {
     let mut state = ReplicatedState::default();
     // In a backup with entries, these are the magic bytes and the size of the snapshot.
@@ -26,7 +29,8 @@ fn read_head(from: &mut dyn Read) -> io::Result<(ReplicatedState, Option<u64>)> 
     Ok((state, Some(snapshot.limit())))
 }
 
-/// Returns the content of a backup. If `is_inert`, rewrites its header to record that the group must run no timers and no effects.
+/// Returns the content of a backup. If `is_inert`, rewrites its header to record that the group
+/// must run no timers and no effects.
 pub(crate) fn with_inert_flag(mut backup: impl Read, is_inert: bool) -> io::Result<impl Read> {
     let mut head = Vec::new();
     if is_inert {
@@ -40,8 +44,8 @@ pub(crate) fn with_inert_flag(mut backup: impl Read, is_inert: bool) -> io::Resu
     Ok(Cursor::new(head).chain(backup))
 }
 
-/// Returns whether a backup marks its group as running no timers and no effects. Returns false for a damaged backup, because its
-/// restore reports the cause.
+/// Returns whether a backup marks its group as running no timers and no effects. Returns false for
+/// a damaged backup, because its restore reports the cause.
 pub(crate) fn is_inert(mut backup: Box<dyn Read>) -> bool {
     read_head(&mut backup).is_ok_and(|(state, _)| state.is_inert)
 }

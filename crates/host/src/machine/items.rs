@@ -1,4 +1,5 @@
-//! The results and the states that replicas compare, on their way from the state machine to the engine.
+//! The results and the states that replicas compare, on their way from the state machine to the
+//! engine.
 
 use std::collections::VecDeque;
 
@@ -9,19 +10,22 @@ use crate::small::{SMALL_BYTES, grow_queue};
 
 /// The memory that is counted for a block in addition to its bytes.
 const BLOCK_BYTES: usize = 80;
-/// The contents of small batches share a buffer of at most this size. So most batches need no allocation for them.
+/// The contents of small batches share a buffer of at most this size. So most batches need no
+/// allocation for them.
 const SHARED_BYTES: usize = 1024;
 
-/// Encoded results of commands or encoded states, in the order of their log indexes. Their hashes are computed outside of the engine's thread.
+/// Encoded results of commands or encoded states, in the order of their log indexes. Their hashes
+/// are computed outside of the engine's thread.
 #[derive(Debug)]
 pub(crate) struct Items {
     pub(crate) list: Vec<ItemSummary>,
-    /// The items themselves, one after the other, if a replica can decode them. Otherwise different hashes already prove a difference.
+    /// The items themselves, one after the other, if a replica can decode them. Otherwise different
+    /// hashes already prove a difference.
     contents: Option<BytesMut>,
 }
 
-/// Two hashes of the same data. Earlier releases know only the first one, which uses CRC-32. That is linear, so it is equal for all data
-/// that contains its own CRC-32.
+/// Two hashes of the same data. Earlier releases know only the first one, which uses CRC-32. That
+/// is linear, so it is equal for all data that contains its own CRC-32.
 pub(crate) type Hashes = [u64; 2];
 
 #[derive(Debug)]
@@ -47,8 +51,8 @@ fn exact(bytes: Vec<u8>) -> BytesMut {
 }
 
 impl Items {
-    /// Creates an empty list. If `are_decoded`, it keeps the bytes of each item beside its hashes, so that a service can compare
-    /// decoded values.
+    /// Creates an empty list. If `are_decoded`, it keeps the bytes of each item beside its hashes,
+    /// so that a service can compare decoded values.
     pub(crate) fn new(are_decoded: bool) -> Self {
         Self {
             list: Vec::new(),
@@ -64,7 +68,8 @@ impl Items {
         }
     }
 
-    /// Creates a single item from the CRC-32 and the second hash of its bytes. The bytes themselves are not kept.
+    /// Creates a single item from the CRC-32 and the second hash of its bytes. The bytes themselves
+    /// are not kept.
     pub(crate) fn hashed(index: u64, (checksum, second): (u32, u64)) -> Self {
         let mut item = ItemSummary::of(index, &checksum.to_le_bytes());
         item.hashes[1] = second;
@@ -78,7 +83,8 @@ impl Items {
         self.contents.is_some()
     }
 
-    /// Reserves memory for `count` further items. For several items, also replaces a used-up buffer for their contents.
+    /// Reserves memory for `count` further items. For several items, also replaces a used-up buffer
+    /// for their contents.
     pub(crate) fn reserve(&mut self, count: usize) {
         self.list.reserve(count);
         let is_full = |it: &&mut BytesMut| count > 1 && it.is_empty() && it.capacity() < count;
@@ -94,7 +100,8 @@ impl Items {
         }
     }
 
-    /// Removes and returns all items. A shared buffer keeps its remaining capacity for the next batch.
+    /// Removes and returns all items. A shared buffer keeps its remaining capacity for the next
+    /// batch.
     pub(crate) fn take(&mut self) -> Self {
         let take = |it: &mut BytesMut| match (it.capacity(), self.list.len()) {
             // After a single command, the group probably sleeps, and should keep no buffer.
@@ -109,7 +116,8 @@ impl Items {
     }
 }
 
-/// A queue of the contents of items. An offset counts the bytes of all blocks that were added before.
+/// A queue of the contents of items. An offset counts the bytes of all blocks that were added
+/// before.
 #[derive(Default)]
 pub(crate) struct Contents {
     /// The offset of the first item, and that of the end of each item.
@@ -117,7 +125,8 @@ pub(crate) struct Contents {
     ends: VecDeque<u64>,
     /// A block is freed with its last item.
     blocks: VecDeque<ContentBlock>,
-    /// The bytes after the last block, up to [`SMALL_BYTES`]. The few results of a rarely used group need no block.
+    /// The bytes after the last block, up to [`SMALL_BYTES`]. The few results of a rarely used
+    /// group need no block.
     tail: Vec<u8>,
 }
 
@@ -149,8 +158,9 @@ impl Contents {
         bytes as usize + self.ends.len() * size_of::<u64>() + self.blocks.len() * BLOCK_BYTES
     }
 
-    /// Adds the contents of these items, if they have any. Small contents are collected in `tail`, and a larger one becomes a block.
-    /// The tail first becomes a block if the new contents do not fit.
+    /// Adds the contents of these items, if they have any. Small contents are collected in `tail`,
+    /// and a larger one becomes a block. The tail first becomes a block if the new contents do not
+    /// fit.
     pub(crate) fn push(&mut self, items: Items) {
         let Some(block) = items.contents else {
             return;
@@ -209,7 +219,8 @@ impl Contents {
     }
 }
 
-/// Returns both hashes of an item. They also cover its log index, so equal bytes at different indexes have different hashes.
+/// Returns both hashes of an item. They also cover its log index, so equal bytes at different
+/// indexes have different hashes.
 fn hashes(index: u64, bytes: &[u8]) -> Hashes {
     let mix = |number: u64| {
         let mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);

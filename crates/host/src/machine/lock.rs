@@ -1,8 +1,8 @@
 //! The lock around a state machine: one thread changes the state, and threads and futures read it.
 //!
-//! A future must not block its thread, so it registers itself and is woken after the current change. The next change then waits
-//! a moment for these readers. Without this, a backlog of commands would keep them out. The wait has a limit, because a future
-//! may never be polled again.
+//! A future must not block its thread, so it registers itself and is woken after the current
+//! change. The next change then waits a moment for these readers. Without this, a backlog of
+//! commands would keep them out. The wait has a limit, because a future may never be polled again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +29,8 @@ struct Readers {
     woken: Option<Arc<TurnEnd>>,
 }
 
-/// The woken readers share this value. The next change can begin when the last of them has dropped it.
+/// The woken readers share this value. The next change can begin when the last of them has dropped
+/// it.
 #[derive(Debug)]
 struct Turn(Arc<TurnEnd>);
 
@@ -64,8 +65,8 @@ impl<T> StateLock<T> {
         }
     }
 
-    /// Locks the state for reading. Usually, a reader lets a waiting change go first. But that change cannot begin during
-    /// [`read_long`](Self::read_long), so readers then go first.
+    /// Locks the state for reading. Usually, a reader lets a waiting change go first. But that
+    /// change cannot begin during [`read_long`](Self::read_long), so readers then go first.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
         if self.has_slow_reader.load(Ordering::Relaxed) {
             self.state.read_recursive()
@@ -109,8 +110,8 @@ impl<T> StateLock<T> {
         read(&self.read())
     }
 
-    /// Calls `change` with the state, and then wakes the futures that wait for it. First waits at most `TURN` for the readers that the
-    /// previous change has woken.
+    /// Calls `change` with the state, and then wakes the futures that wait for it. First waits at
+    /// most `TURN` for the readers that the previous change has woken.
     pub(crate) fn change<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
         let woken = self.readers.lock().woken.take();
         if let Some(end) = woken {
@@ -121,7 +122,8 @@ impl<T> StateLock<T> {
         change(&mut self.state.write())
     }
 
-    /// Wakes the futures that wait to read. They share a new `Turn`, for which the next change waits.
+    /// Wakes the futures that wait to read. They share a new `Turn`, for which the next change
+    /// waits.
     fn wake(&self) {
         let mut readers = self.readers.lock();
         if readers.waiting.is_empty() {

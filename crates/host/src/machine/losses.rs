@@ -1,8 +1,9 @@
 //! What the state of a service lacks, and when a snapshot of it may replace the stored data.
 //!
-//! During an upgrade, an older program ignores added fields, and a newer one drops removed fields and writes a format that the older one
-//! may not read. So neither replaces the history of its replica: the last snapshot, and the entries after it. Another program
-//! then builds its state from the same data, on this host or on one that catches up.
+//! During an upgrade, an older program ignores added fields, and a newer one drops removed fields
+//! and writes a format that the older one may not read. So neither replaces the history of its
+//! replica: the last snapshot, and the entries after it. Another program then builds its state from
+//! the same data, on this host or on one that catches up.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -18,18 +19,21 @@ const MAX_VALUES: usize = 256;
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LossSummary {
     program: u32,
-    /// Whether the program has a higher version than the group, so that it can still be rolled back.
+    /// Whether the program has a higher version than the group, so that it can still be rolled
+    /// back.
     is_ahead: bool,
     /// Rises with each loss, and with each restored snapshot.
     events: u64,
-    /// Whether the program has ignored fields of a newer one, or has dropped fields of an older one.
+    /// Whether the program has ignored fields of a newer one, or has dropped fields of an older
+    /// one.
     has_ignored: bool,
     has_dropped: bool,
     /// Whether one of these fields was not [blank](LostValue::is_blank).
     has_values: bool,
     /// Whether the history begins with entries, but does not contain the state before them.
     first_state: bool,
-    /// The version of the last program whose snapshot has replaced values that it did not know, or 0.
+    /// The version of the last program whose snapshot has replaced values that it did not know,
+    /// or 0.
     pub(crate) dropped_by: u32,
 }
 
@@ -45,10 +49,12 @@ pub(crate) struct ReplacementReasons {
 }
 
 impl LossSummary {
-    /// Returns whether the last snapshot and the later entries must stay, so that a new snapshot must not replace them.
+    /// Returns whether the last snapshot and the later entries must stay, so that a new snapshot
+    /// must not replace them.
     ///
-    /// They stay while this program can still be rolled back, or while it has ignored fields of a newer program whose upgrade
-    /// continues. They do not stay if their snapshot is lost, or if they exceed their size limit and no lost field had a value.
+    /// They stay while this program can still be rolled back, or while it has ignored fields of a
+    /// newer program whose upgrade continues. They do not stay if their snapshot is lost, or if
+    /// they exceed their size limit and no lost field had a value.
     pub(crate) fn keeps_history(self, reasons: ReplacementReasons) -> bool {
         planted!(ServiceHistoryReplaced => return false);
         let is_upgrading = self.is_ahead || self.has_ignored && !reasons.is_upgrade_undone;
@@ -60,13 +66,15 @@ impl LossSummary {
         self.has_ignored || self.has_dropped && self.is_ahead
     }
 
-    /// Returns whether the history has to be copied into a file for the operator before a snapshot replaces it. A blank value counts too, because the default of its
-    /// field can be another value.
+    /// Returns whether the history has to be copied into a file for the operator before a snapshot
+    /// replaces it. A blank value counts too, because the default of its field can be another
+    /// value.
     pub(crate) const fn needs_copy(self) -> bool {
         self.has_ignored || self.has_dropped
     }
 
-    /// Returns whether a snapshot should not wait until the log is full. Otherwise the replicas could later begin with different data.
+    /// Returns whether a snapshot should not wait until the log is full. Otherwise the replicas
+    /// could later begin with different data.
     pub(crate) const fn needs_snapshot(self) -> bool {
         self.first_state || self.has_ignored
     }
@@ -89,7 +97,8 @@ pub(crate) struct LossRecord {
     values: Vec<(LostValue, bool)>,
 }
 
-/// The fields that one replica has skipped while it decoded data of another program version. Its state machine adds to it, and its host reads it.
+/// The fields that one replica has skipped while it decoded data of another program version. Its
+/// state machine adds to it, and its host reads it.
 #[derive(Debug, Default)]
 pub struct Losses {
     record: Mutex<LossRecord>,
@@ -100,7 +109,8 @@ pub struct Losses {
 impl std::panic::RefUnwindSafe for Losses {}
 
 impl Losses {
-    /// Creates an empty record for a program with this version. The group counts as version 1 until its real version is known.
+    /// Creates an empty record for a program with this version. The group counts as version 1 until
+    /// its real version is known.
     pub(crate) fn new(program: u32) -> Self {
         let losses = Self::default();
         losses.record.lock().summary.program = program;
@@ -112,7 +122,8 @@ impl Losses {
         self.record.lock().summary
     }
 
-    /// Returns the fields that the program has lost. The flag is true for a field of a newer program.
+    /// Returns the fields that the program has lost. The flag is true for a field of a newer
+    /// program.
     pub(crate) fn values(&self) -> Vec<(LostValue, bool)> {
         self.record.lock().values.clone()
     }
@@ -121,7 +132,8 @@ impl Losses {
         self.record.lock().clone()
     }
 
-    /// Replaces the record by the one that was stored with a provisional snapshot, and makes `take_news` return true.
+    /// Replaces the record by the one that was stored with a provisional snapshot, and makes
+    /// `take_news` return true.
     pub(crate) fn restore(&self, record: LossRecord) {
         *self.record.lock() = record;
         self.has_news.store(true, Ordering::Release);
@@ -138,15 +150,16 @@ impl Losses {
         summary.is_ahead = summary.program > version;
     }
 
-    /// Records that a command was applied although the log does not contain the initial state. Only a snapshot can then store that
-    /// state.
+    /// Records that a command was applied although the log does not contain the initial state. Only
+    /// a snapshot can then store that state.
     pub(crate) fn lack_first_state(&self) {
         self.record.lock().summary.first_state = true;
         self.has_news.store(true, Ordering::Release);
     }
 
-    /// Records that a snapshot has replaced the state. Clears the flags of the earlier losses. `version` is the version of the group in
-    /// the snapshot, and `dropped_by` is its value for the field of that name.
+    /// Records that a snapshot has replaced the state. Clears the flags of the earlier losses.
+    /// `version` is the version of the group in the snapshot, and `dropped_by` is its value for the
+    /// field of that name.
     pub(crate) fn reset_for_snapshot(&self, version: u32, dropped_by: u32) {
         let summary = &mut self.record.lock().summary;
         summary.forget(dropped_by);
@@ -154,8 +167,9 @@ impl Losses {
         summary.is_ahead = summary.program > version;
     }
 
-    /// Records fields that this program has lost from data of the version `writer`. They count as ignored if that version is newer, and
-    /// otherwise as dropped. Only the first loss of each sort, and a newly listed field, count as news.
+    /// Records fields that this program has lost from data of the version `writer`. They count as
+    /// ignored if that version is newer, and otherwise as dropped. Only the first loss of each
+    /// sort, and a newly listed field, count as news.
     pub(crate) fn add(&self, writer: u32, lost: Vec<LostValue>) {
         let LossRecord { summary, values } = &mut *self.record.lock();
         for value in lost {
@@ -191,7 +205,8 @@ impl Losses {
         }
     }
 
-    /// Clears the recorded losses after a snapshot has replaced the history. `saved` describes the state at the time of its copy.
+    /// Clears the recorded losses after a snapshot has replaced the history. `saved` describes the
+    /// state at the time of its copy.
     pub(crate) fn replaced(&self, saved: LossSummary) {
         let summary = &mut self.record.lock().summary;
         summary.first_state &= !saved.first_state;
@@ -205,7 +220,8 @@ impl Losses {
 }
 
 impl LossSummary {
-    /// Clears the flags of all losses, and sets the version of the last program whose snapshot has dropped values.
+    /// Clears the flags of all losses, and sets the version of the last program whose snapshot has
+    /// dropped values.
     const fn forget(&mut self, dropped_by: u32) {
         self.has_ignored = false;
         self.has_dropped = false;

@@ -1,7 +1,7 @@
 //! How a group gets its state from the directory.
 //!
-//! This work reads and writes files, so it runs as a job. Only the first group of a restarted host is opened by the caller, who
-//! then receives its errors.
+//! This work reads and writes files, so it runs as a job. Only the first group of a restarted host
+//! is opened by the caller, who then receives its errors.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -35,7 +35,8 @@ pub type Backup = Box<dyn FnOnce() -> Result<Box<dyn Read>, OpenError> + Send>;
 pub(crate) enum StateSource {
     /// The group begins empty.
     Empty,
-    /// The group begins with a state that no log entries contain. The flag says whether the state machine of this host has it.
+    /// The group begins with a state that no log entries contain. The flag says whether the state
+    /// machine of this host has it.
     Derived(bool),
     /// The group begins with the state in a backup.
     Backup(Backup),
@@ -66,7 +67,8 @@ impl StateSource {
         Some(placed)
     }
 
-    /// Returns whether a group of the user begins without a backup, a copy or an existing state. Returns false for the catalog.
+    /// Returns whether a group of the user begins without a backup, a copy or an existing state.
+    /// Returns false for the catalog.
     pub(crate) fn is_empty(&self) -> bool {
         matches!(self, Self::Empty) || self.placed().is_some_and(|it| it.copy.is_none())
     }
@@ -92,8 +94,8 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
-    /// Calls the function that opens the state machine of a placed replica, at most once. Other groups already have their state
-    /// machine.
+    /// Calls the function that opens the state machine of a placed replica, at most once. Other
+    /// groups already have their state machine.
     pub(super) fn create_machine(&mut self) -> Result<(), OpenError> {
         let StateSource::Placed(placed) = &mut self.beginning else {
             return Ok(());
@@ -102,8 +104,8 @@ impl Opening {
             .map_err(|error| OpenError::State(ReplicaError::Disk(error)))
     }
 
-    /// Returns the access to the stored snapshot and entries of a service. The service needs them while its state lacks fields of
-    /// another program version.
+    /// Returns the access to the stored snapshot and entries of a service. The service needs them
+    /// while its state lacks fields of another program version.
     pub(super) fn history(&self, hooks: &ServiceHooks) -> History {
         History {
             log: self.log.clone(),
@@ -114,8 +116,9 @@ impl Opening {
         }
     }
 
-    /// Restores the state of the group into `machine`. First completes a pending recovery, and creates the initial state of a new group.
-    /// Returns the replica and the storage for its Raft node. Only a service has a `history`.
+    /// Restores the state of the group into `machine`. First completes a pending recovery, and
+    /// creates the initial state of a new group. Returns the replica and the storage for its Raft
+    /// node. Only a service has a `history`.
     pub(super) fn open<M: Machine>(
         mut self,
         mut machine: M,
@@ -135,7 +138,8 @@ impl Opening {
                 replica
                     .restore_backup(self.watched(open()?))
                     .map_err(OpenError::State)?;
-                // This group counts its writes from 0, so the stored results would make them look like duplicates.
+                // This group counts its writes from 0, so the stored results would make them look
+                // like duplicates.
                 planted!(RestoredResults => (), else replica.forget_results());
                 self.restart_log(replica)?
             }
@@ -145,8 +149,8 @@ impl Opening {
         let opened = replica.open_with(&mut storage, &self.snapshots, Arc::clone(&self.members));
         opened.map_err(OpenError::State)?;
         if let Some(history) = history {
-            // A provisional snapshot of the same program saves applying the entries again. It can have later members, with which the
-            // Raft node then has to start.
+            // A provisional snapshot of the same program saves applying the entries again. It can
+            // have later members, with which the Raft node then has to start.
             history
                 .restore_provisional(&mut replica)
                 .map_err(OpenError::State)?;
@@ -162,14 +166,15 @@ impl Opening {
             replica.use_group_file(file).map_err(OpenError::State)?;
         }
         storage.streams = replica.machine().wants_streams();
-        // Results are collected for the consistency checks. A service also keeps their bytes, because it compares decoded values.
+        // Results are collected for the consistency checks. A service also keeps their bytes,
+        // because it compares decoded values.
         let is_compared = self.divergence != Some(Divergence::Ignore);
         replica.results = is_compared.then(|| Items::new(replica.machine().rules().is_some()));
         Ok((replica, storage))
     }
 
-    /// Removes the entries that a state machine already has on its disk. After further commands, its flush could need the space that
-    /// these entries take.
+    /// Removes the entries that a state machine already has on its disk. After further commands,
+    /// its flush could need the space that these entries take.
     fn free_log<M: Machine>(&self, replica: &Replica<M>) -> io::Result<()> {
         let id = self.log.id();
         let last = replica.last_applied();
@@ -220,19 +225,22 @@ impl Opening {
         io::BufReader::new(self.snapshots.progress.watch(self.log.id(), state))
     }
 
-    /// Wraps a state machine in a replica that refuses the stored data of other groups and clusters.
+    /// Wraps a state machine in a replica that refuses the stored data of other groups and
+    /// clusters.
     fn replica<M: Machine>(&self, machine: M) -> Replica<M> {
         let mut replica = Replica::new(machine);
         replica.set_owner(self.owner, &self.former_clusters);
         replica
     }
 
-    /// Makes an empty log begin after the state that `machine` already contains. `has_state` is true if the state machine of this host
-    /// has that state. `begins` also detects an attempt that a crash has interrupted.
+    /// Makes an empty log begin after the state that `machine` already contains. `has_state` is
+    /// true if the state machine of this host has that state. `begins` also detects an attempt that
+    /// a crash has interrupted.
     fn derive<M: Machine>(&self, machine: M, has_state: bool) -> Result<M, OpenError> {
         let mut replica = self.replica(machine);
         replica.set_members(Members::clone(&self.members));
-        // The state gets the log index 1, so that a replica with an empty log has to fetch it as a snapshot.
+        // The state gets the log index 1, so that a replica with an empty log has to fetch it as a
+        // snapshot.
         replica.continue_with(self.voters.clone());
         if self.log.last_index() == LogIndex(0)
             && replica.begins(has_state).map_err(OpenError::State)?
@@ -243,8 +251,9 @@ impl Opening {
         Ok(replica.into_machine())
     }
 
-    /// Loads the initial state of a placed replica from a backup or from the parent of a split. Then makes the log begin after that
-    /// state. Returns the state machine unchanged if the replica begins empty.
+    /// Loads the initial state of a placed replica from a backup or from the parent of a split.
+    /// Then makes the log begin after that state. Returns the state machine unchanged if the
+    /// replica begins empty.
     fn begin_placed<M: Machine>(&self, machine: M, placed: PlacedSource) -> Result<M, OpenError> {
         let Some(copy) = placed.copy else {
             return Ok(machine);
@@ -258,8 +267,8 @@ impl Opening {
         Ok(replica.into_machine())
     }
 
-    /// Continues a group after the recovery of its cluster. Its state then contains all entries in the log of this host, even if
-    /// they were not known to be committed.
+    /// Continues a group after the recovery of its cluster. Its state then contains all entries in
+    /// the log of this host, even if they were not known to be committed.
     fn recover<M: Machine>(&self, machine: M) -> Result<M, OpenError> {
         if self.log.last_index() == LogIndex(0) {
             // The log is empty, so only the flag that demands the recovery has to be removed.
@@ -276,8 +285,9 @@ impl Opening {
         self.restart_log(replica)
     }
 
-    /// Replaces the whole log by a snapshot of the current state. From now on, the group has its new first voters. Also advances the
-    /// state by one index, and removes the flag that demands a recovery.
+    /// Replaces the whole log by a snapshot of the current state. From now on, the group has its
+    /// new first voters. Also advances the state by one index, and removes the flag that demands a
+    /// recovery.
     fn restart_log<M: Machine>(&self, mut replica: Replica<M>) -> Result<M, OpenError> {
         replica.continue_with(self.voters.clone());
         let mut batch =

@@ -4,14 +4,16 @@ use bytes::{Buf, Bytes};
 
 /// A type that a command can have as its result.
 ///
-/// All hosts store the result of a command as bytes until the caller of [`write`](crate::Replicated::write) has received it. If
-/// a host has to send the command again, for example to a new leader, the command is not applied again. The caller then
-/// receives the stored result.
+/// All hosts store the result of a command as bytes until the caller of
+/// [`write`](crate::Replicated::write) has received it. If a host has to send the command again,
+/// for example to a new leader, the command is not applied again. The caller then receives the
+/// stored result.
 pub trait Output: Sized + Send + 'static {
     /// Converts the result to bytes.
     fn into_bytes(self) -> Bytes;
 
-    /// Converts bytes from [`into_bytes`](Self::into_bytes) back to the result. Returns `None` if the bytes are invalid.
+    /// Converts bytes from [`into_bytes`](Self::into_bytes) back to the result. Returns `None` if
+    /// the bytes are invalid.
     fn from_bytes(bytes: &Bytes) -> Option<Self>;
 
     /// Converts a list of results to bytes. This exists so that a `Vec<u8>` stays as it is.
@@ -91,7 +93,8 @@ fn joined(parts: impl IntoIterator<Item = Bytes>) -> Bytes {
     bytes.into()
 }
 
-/// Decodes the first part that `joined` has written, and removes it from `rest`. Returns `None` if the bytes are invalid.
+/// Decodes the first part that `joined` has written, and removes it from `rest`. Returns `None` if
+/// the bytes are invalid.
 fn next<T: Output>(rest: &mut Bytes) -> Option<T> {
     let length = usize::try_from(rest.try_get_u64_le().ok()?).ok()?;
     if length > rest.len() {
@@ -187,7 +190,8 @@ impl<T: Output> Output for Option<T> {
     }
 }
 
-/// Encodes `Ok` as the byte 1, followed by the value. Encodes `Err` as the byte 0, followed by the error.
+/// Encodes `Ok` as the byte 1, followed by the value. Encodes `Err` as the byte 0, followed by the
+/// error.
 impl<T: Output, E: Output> Output for Result<T, E> {
     fn into_bytes(self) -> Bytes {
         match self {

@@ -1,4 +1,5 @@
-//! How a replica applies its whole log, and begins a new one. Restores need this, and groups that an earlier release has marked for recovery.
+//! How a replica applies its whole log, and begins a new one. Restores need this, and groups that
+//! an earlier release has marked for recovery.
 
 use almadia::{ConfState, HardState, LogId, Membership, Payload, StorageError};
 
@@ -11,7 +12,8 @@ use crate::snapshots::Snapshots;
 use crate::storage::entries_from;
 use crate::storage::group::write;
 
-/// Returns the members that the group would have if all entries in its log were applied. Does not change the state machine.
+/// Returns the members that the group would have if all entries in its log were applied. Does not
+/// change the state machine.
 ///
 /// # Errors
 ///
@@ -59,8 +61,8 @@ pub fn replay<M: Machine, F: Files>(
     Ok(())
 }
 
-/// Writes the current state of a group into a snapshot file. Returns the changes that replace the log of the group with this
-/// snapshot.
+/// Writes the current state of a group into a snapshot file. Returns the changes that replace the
+/// log of the group with this snapshot.
 ///
 /// # Errors
 ///
@@ -82,8 +84,9 @@ pub fn replace_log<M: Machine, F: Files>(
 
 /// Returns the hard state for a log that begins after the entry `last`.
 ///
-/// If `last` has a later term than the old hard state, the new hard state has this term and no vote. Otherwise it keeps the old
-/// term and the old vote, so that the replica cannot vote twice in one term.
+/// If `last` has a later term than the old hard state, the new hard state has this term and no
+/// vote. Otherwise it keeps the old term and the old vote, so that the replica cannot vote twice in
+/// one term.
 fn hard_state_at<F: Files>(last: LogId, log: &GroupLog<F>) -> HardState {
     let old = log.hard_state();
     let keeps_term = old.current_term >= last.term;
@@ -94,9 +97,10 @@ fn hard_state_at<F: Files>(last: LogId, log: &GroupLog<F>) -> HardState {
     }
 }
 
-/// Makes a new group begin with the state that its state machine already contains. The log of the group must still be empty.
-/// Returns the changes that the caller has to write to the log. After these changes, the log begins directly after the state. For
-/// example, if the state has the position 1, the next entry has the index 2.
+/// Makes a new group begin with the state that its state machine already contains. The log of the
+/// group must still be empty. Returns the changes that the caller has to write to the log. After
+/// these changes, the log begins directly after the state. For example, if the state has the
+/// position 1, the next entry has the index 2.
 ///
 /// # Errors
 ///

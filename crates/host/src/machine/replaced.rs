@@ -1,6 +1,8 @@
-//! How a closed replica is saved in a file for the operator, because a recovery has continued its group without its last writes.
+//! How a closed replica is saved in a file for the operator, because a recovery has continued its
+//! group without its last writes.
 //!
-//! The file is the backup of one group. It has all entries of the log, because a follower does not know which ones were acknowledged.
+//! The file is the backup of one group. It has all entries of the log, because a follower does not
+//! know which ones were acknowledged.
 
 use std::io;
 use std::sync::Arc;
@@ -38,9 +40,10 @@ impl Replaced {
         Ok(snapshot.map(|it| it.last_included))
     }
 
-    /// Writes a snapshot file for a state machine with its own disk, whose log continues no such file. Returns the last entry of the
-    /// snapshot, or `None` if the state machine has applied nothing. The error kinds `NotFound` and `InvalidData` mean that the state
-    /// does not match the log or is lost. `set_aside` then saves the remains.
+    /// Writes a snapshot file for a state machine with its own disk, whose log continues no such
+    /// file. Returns the last entry of the snapshot, or `None` if the state machine has applied
+    /// nothing. The error kinds `NotFound` and `InvalidData` mean that the state does not match the
+    /// log or is lost. `set_aside` then saves the remains.
     pub(crate) fn write_snapshot(&self, machine: impl Machine) -> io::Result<Option<LogId>> {
         let mut replica = Replica::new(machine);
         match replica.open(&mut self.storage(), &self.snapshots, Members::default()) {
@@ -58,14 +61,16 @@ impl Replaced {
         Ok(Some(id))
     }
 
-    /// Reads the entries after `after`. Returns the last index before any damage, and whether they may contain a command that the
-    /// recovered group lacks. The empty entries of elections do not count as commands.
+    /// Reads the entries after `after`. Returns the last index before any damage, and whether they
+    /// may contain a command that the recovered group lacks. The empty entries of elections do not
+    /// count as commands.
     fn scan(&self, after: LogIndex) -> io::Result<(LogIndex, bool)> {
         let is_further = |it: &Entry| {
             it.id.index > self.kept.index
                 && matches!(&it.payload, Payload::Data(data) if !data.is_empty())
         };
-        // Unless the log contains the last entry that the recovered group has, any of its data may be missing there.
+        // Unless the log contains the last entry that the recovered group has, any of its data may
+        // be missing there.
         let has_kept =
             after <= self.kept.index && self.log.term(self.kept.index) == Ok(self.kept.term);
         let mut last = after;
@@ -83,9 +88,9 @@ impl Replaced {
         Ok((last, has_further))
     }
 
-    /// Saves the replica in a backup file, and returns the name of the file. Returns `None` if the recovered group has all its writes.
-    /// `snapshot` provides the snapshot for the backup. If that is missing or damaged, saves its remains and the readable entries
-    /// instead.
+    /// Saves the replica in a backup file, and returns the name of the file. Returns `None` if the
+    /// recovered group has all its writes. `snapshot` provides the snapshot for the backup. If that
+    /// is missing or damaged, saves its remains and the readable entries instead.
     pub(crate) fn set_aside(
         &self,
         snapshot: impl FnOnce() -> io::Result<Option<LogId>>,
@@ -110,7 +115,8 @@ impl Replaced {
             return Ok(None);
         }
         let write = |id: Option<LogId>| {
-            // The log must continue the snapshot without a gap. Otherwise the snapshot counts as missing.
+            // The log must continue the snapshot without a gap. Otherwise the snapshot counts as
+            // missing.
             let after = id.unwrap_or(LogId::ZERO).index;
             if after < start.index {
                 return Err(io::ErrorKind::NotFound.into());

@@ -1,7 +1,8 @@
-//! The replicated state of a group: the state machine of the user, and the data that the host replicates together with it.
+//! The replicated state of a group: the state machine of the user, and the data that the host
+//! replicates together with it.
 //!
-//! Makes sure that each write is applied only once, and that stored data belongs to this group. This code does not access the
-//! Raft node.
+//! Makes sure that each write is applied only once, and that stored data belongs to this group.
+//! This code does not access the Raft node.
 
 mod backup;
 mod beginning;
@@ -48,8 +49,9 @@ pub struct Applied {
     pub id: RequestId,
     /// The result of the write.
     ///
-    /// `None` if the write was not applied. The log can contain the same write twice. The replicas remember that they have
-    /// applied a write until its host stops waiting for it. After that, they apply no entry with this write.
+    /// `None` if the write was not applied. The log can contain the same write twice. The replicas
+    /// remember that they have applied a write until its host stops waiting for it. After that,
+    /// they apply no entry with this write.
     pub result: Option<Bytes>,
 }
 
@@ -58,8 +60,8 @@ pub struct Applied {
 pub struct Replica<M> {
     machine: M,
     state: ReplicatedState,
-    /// Requests whose outcomes were not reported yet. `state` already includes their log entries, but `machine` may still have to
-    /// apply their commands.
+    /// Requests whose outcomes were not reported yet. `state` already includes their log entries,
+    /// but `machine` may still have to apply their commands.
     pending: Vec<PendingRequest>,
     /// The command that a state machine in memory is applying. It stays here after a panic.
     applying: Option<LogIndex>,
@@ -95,8 +97,8 @@ struct PendingRequest {
 enum RequestOutcome {
     /// The state machine still has to apply the entry with this index and this data.
     Apply(LogIndex, Bytes),
-    /// An earlier log entry contains the same request, which is still pending. The state machine applies the request only once,
-    /// and both entries get the same result.
+    /// An earlier log entry contains the same request, which is still pending. The state machine
+    /// applies the request only once, and both entries get the same result.
     Repeated,
     Known(Option<Bytes>),
 }
@@ -120,14 +122,16 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Makes this replica write its owner into positions and snapshots, and refuse those of other owners.
+    /// Makes this replica write its owner into positions and snapshots, and refuse those of other
+    /// owners.
     pub(crate) fn set_owner(&mut self, owner: Owner, former_clusters: &[u64]) {
         self.owner = Some(owner);
         self.state.owner = self.owner;
         self.former_clusters = former_clusters.into();
     }
 
-    /// Checks the owner that stored data names. Data of the first release names none, and is accepted.
+    /// Checks the owner that stored data names. Data of the first release names none, and is
+    /// accepted.
     fn check_owner(&self, named: Option<Owner>) -> Result<(), ReplicaError> {
         let Some((own, Owner { cluster, group })) = self.owner.zip(named) else {
             return Ok(());
@@ -145,8 +149,8 @@ impl<M: Machine> Replica<M> {
 
     /// Restores the state that this host had before it stopped. A new group begins with `members`.
     ///
-    /// A state machine with its own disk continues at the position that it has stored. A state machine in memory is restored from
-    /// the last snapshot.
+    /// A state machine with its own disk continues at the position that it has stored. A state
+    /// machine in memory is restored from the last snapshot.
     ///
     /// # Errors
     ///
@@ -197,8 +201,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Returns the [wanted](Members::wanted) members, and the names of all replicas. This data changes only when an entry is
-    /// applied or a snapshot is restored.
+    /// Returns the [wanted](Members::wanted) members, and the names of all replicas. This data
+    /// changes only when an entry is applied or a snapshot is restored.
     pub const fn members(&self) -> &Arc<Members> {
         &self.state.members
     }
@@ -222,8 +226,8 @@ impl<M: Machine> Replica<M> {
         self.state.groups.ids().created.keys().copied()
     }
 
-    /// Returns the result that a request to create this group would have, if the group exists. That result lists the ids of its first
-    /// voters, 8 bytes each.
+    /// Returns the result that a request to create this group would have, if the group exists. That
+    /// result lists the ids of its first voters, 8 bytes each.
     pub(crate) fn first_voters_of(&self, group: GroupId) -> Option<Bytes> {
         self.state.first_voters(group)
     }
@@ -243,8 +247,8 @@ impl<M: Machine> Replica<M> {
         self.state.requests.result(id).is_some()
     }
 
-    /// Returns the senders whose stored results are large. A state machine on a disk writes these results with each transaction. The
-    /// list is empty for a state machine in memory.
+    /// Returns the senders whose stored results are large. A state machine on a disk writes these
+    /// results with each transaction. The list is empty for a state machine in memory.
     pub(super) fn large_origins(&self) -> Vec<ReplicaId> {
         if M::HAS_DISK {
             self.state.requests.large_origins()
@@ -263,7 +267,8 @@ impl<M: Machine> Replica<M> {
         &self.state.groups.ids().deleted
     }
 
-    /// Returns how the list of groups has changed since the last call. `replica` is the id of this replica.
+    /// Returns how the list of groups has changed since the last call. `replica` is the id of this
+    /// replica.
     pub(super) fn take_group_changes(&mut self, replica: ReplicaId) -> GroupListChanges {
         self.state.groups.take_changes(replica)
     }
@@ -293,14 +298,16 @@ impl<M: Machine> Replica<M> {
         self.state.last_applied
     }
 
-    /// Carries out a task of the group. Calls `report` with the outcome of each write, in the order of the log.
+    /// Carries out a task of the group. Calls `report` with the outcome of each write, in the order
+    /// of the log.
     ///
     /// # Errors
     ///
     /// If this release does not know an entry, or if a snapshot cannot be read.
     ///
-    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. To continue after [`Task::Apply`], call
-    /// [`complete`](Self::complete) until it succeeds. To continue after [`Task::Restore`], perform the same task again.
+    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. To continue after
+    /// [`Task::Apply`], call [`complete`](Self::complete) until it succeeds. To continue after
+    /// [`Task::Restore`], perform the same task again.
     pub fn perform<F: Files>(
         &mut self,
         task: &Task,
@@ -315,11 +322,13 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Applies committed entries. Calls `report` with the outcome of each write, in the order of the log.
+    /// Applies committed entries. Calls `report` with the outcome of each write, in the order of
+    /// the log.
     ///
     /// # Errors
     ///
-    /// The same errors as [`perform`](Self::perform). If this release does not know an entry, all entries before it are applied.
+    /// The same errors as [`perform`](Self::perform). If this release does not know an entry, all
+    /// entries before it are applied.
     pub fn apply(
         &mut self,
         runs: &[Entries],
@@ -331,7 +340,8 @@ impl<M: Machine> Replica<M> {
         let mut entries = runs.iter().flatten();
         let mut known = entries.try_for_each(|entry| self.take(entry, &mut report));
         if let Err(ReplicaError::NeedsUpgrade(reason)) = known {
-            // The disk can fail first. The call that completes the earlier commands then has to return this error.
+            // The disk can fail first. The call that completes the earlier commands then has to
+            // return this error.
             self.unknown = Some(reason.into());
             known = Ok(());
         }
@@ -356,7 +366,9 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Processes the command `data` of an entry, and skips duplicate requests and the writes during a split. A state machine in memory applies the command at once. A transaction on a disk has a fixed cost, so there the command waits until `complete` applies all of them.
+    /// Processes the command `data` of an entry, and skips duplicate requests and the writes during
+    /// a split. A state machine in memory applies the command at once. A transaction on a disk has
+    /// a fixed cost, so there the command waits until `complete` applies all of them.
     #[inline]
     fn take_command(
         &mut self,
@@ -411,7 +423,8 @@ impl<M: Machine> Replica<M> {
             Admission::Applied(result) => RequestOutcome::Known(Some(result)),
             Admission::Forgotten => RequestOutcome::Known(None),
         };
-        // On a disk, even a known outcome waits, so that all outcomes are reported in the order of the log.
+        // On a disk, even a known outcome waits, so that all outcomes are reported in the order of
+        // the log.
         match outcome {
             RequestOutcome::Known(result) if !M::HAS_DISK => report(Applied { id, result }),
             outcome => self.pending.push(PendingRequest { id, outcome }),
@@ -419,8 +432,9 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Passes a write to the state machine before it is applied, with the timestamp and the initial state from the context of its entry.
-    /// Returns `NeedsUpgrade` if the program does not know the command or that state.
+    /// Passes a write to the state machine before it is applied, with the timestamp and the initial
+    /// state from the context of its entry. Returns `NeedsUpgrade` if the program does not know the
+    /// command or that state.
     #[inline]
     fn prepare(&mut self, write: &Command<'_>, context: &[u8]) -> Result<(), ReplicaError> {
         if let Some(first) = Timestamp::first_state_in(context) {
@@ -435,7 +449,8 @@ impl<M: Machine> Replica<M> {
             .map_err(unknown)
     }
 
-    /// Returns whether an entry is a fenced write that must be refused, because the term or the split has changed since its read.
+    /// Returns whether an entry is a fenced write that must be refused, because the term or the
+    /// split has changed since its read.
     fn refuses(&self, entry: LogId, content: &Content) -> bool {
         let &(Content::FencedWrite(fence) | Content::Response(fence)) = content else {
             return false;
@@ -443,8 +458,8 @@ impl<M: Machine> Replica<M> {
         !Period::new(entry.term, self.state.split()).admits(fence)
     }
 
-    /// Carries out a new request, and returns the result. A write on a disk is left for later. Stores the result for later duplicates.
-    /// A refused fenced write gets an empty result.
+    /// Carries out a new request, and returns the result. A write on a disk is left for later.
+    /// Stores the result for later duplicates. A refused fenced write gets an empty result.
     fn execute(
         &mut self,
         id: RequestId,
@@ -466,7 +481,8 @@ impl<M: Machine> Replica<M> {
                 if let Some(results) = &mut self.results {
                     results.push(index.0, &result);
                 }
-                // A fenced write gets a leading byte that marks it as applied. A transaction returns the response in its entry.
+                // A fenced write gets a leading byte that marks it as applied. A transaction
+                // returns the response in its entry.
                 result_of(data, result)
             }
             // This transaction has no command for the state machine.
@@ -493,12 +509,14 @@ impl<M: Machine> Replica<M> {
         RequestOutcome::Known(Some(result))
     }
 
-    /// Makes the state machine apply all pending requests. Calls `report` with the outcome of each request.
+    /// Makes the state machine apply all pending requests. Calls `report` with the outcome of each
+    /// request.
     ///
     /// # Errors
     ///
-    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. The requests then remain pending.
-    /// [`ReplicaError::Results`] if the state machine returns a wrong number of results.
+    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. The requests then
+    /// remain pending. [`ReplicaError::Results`] if the state machine returns a wrong number of
+    /// results.
     pub fn complete(&mut self, mut report: impl FnMut(Applied)) -> Result<(), ReplicaError> {
         if self.pending_commands().is_some() {
             self.shorten_position();
@@ -546,15 +564,17 @@ impl<M: Machine> Replica<M> {
             };
             report(Applied { id, result });
         }
-        // `apply` has stopped at an unknown entry, and has left that error until the earlier commands are complete.
+        // `apply` has stopped at an unknown entry, and has left that error until the earlier
+        // commands are complete.
         let unknown = self.unknown.take();
         unknown.map_or(Ok(()), |it| Err(ReplicaError::NeedsUpgrade(it.into())))
     }
 
-    /// Makes all applied changes durable, if the state machine has its own disk. Returns the position of the last change. The log
-    /// entries up to this position are no longer needed.
+    /// Makes all applied changes durable, if the state machine has its own disk. Returns the
+    /// position of the last change. The log entries up to this position are no longer needed.
     ///
-    /// Returns `None` if the state machine keeps its state in memory. In this case, only a snapshot can replace log entries.
+    /// Returns `None` if the state machine keeps its state in memory. In this case, only a snapshot
+    /// can replace log entries.
     ///
     /// # Errors
     ///
@@ -571,8 +591,8 @@ impl<M: Machine> Replica<M> {
 
     /// Returns a snapshot of the current state in two parts.
     ///
-    /// The first part contains only the position in the log and the members. The second part is a reader for the data of the
-    /// snapshot, which another thread can use.
+    /// The first part contains only the position in the log and the members. The second part is a
+    /// reader for the data of the snapshot, which another thread can use.
     ///
     /// # Errors
     ///
@@ -581,8 +601,8 @@ impl<M: Machine> Replica<M> {
         self.snapshot_by(|it| it.save_inspected(Arc::default()))
     }
 
-    /// Like [`snapshot`](Self::snapshot). `save` returns the part of the state machine. Fails while commands are pending, because the
-    /// state machine is then behind the data of the host.
+    /// Like [`snapshot`](Self::snapshot). `save` returns the part of the state machine. Fails while
+    /// commands are pending, because the state machine is then behind the data of the host.
     pub(super) fn snapshot_by(
         &self,
         save: impl FnOnce(&M) -> io::Result<Box<dyn Read + Send>>,
@@ -601,13 +621,15 @@ impl<M: Machine> Replica<M> {
         Ok((snapshot, Box::new(header.chain(machine))))
     }
 
-    /// Replaces the whole state with the state in a snapshot. Reads the data of the snapshot from `from`.
+    /// Replaces the whole state with the state in a snapshot. Reads the data of the snapshot from
+    /// `from`.
     ///
     /// # Errors
     ///
     /// If the data cannot be read. The state may then be incomplete, and must not be used.
     ///
-    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. In this case, the old state is unchanged.
+    /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. In this case, the
+    /// old state is unchanged.
     pub fn restore(
         &mut self,
         snapshot: &Snapshot,
@@ -621,7 +643,8 @@ impl<M: Machine> Replica<M> {
         )
     }
 
-    /// Restores a snapshot from its file. `unreadable` makes the error if the state is unchanged, and another attempt can succeed.
+    /// Restores a snapshot from its file. `unreadable` makes the error if the state is unchanged,
+    /// and another attempt can succeed.
     fn restore_file<F: Files>(
         &mut self,
         snapshot: &Snapshot,
@@ -630,14 +653,15 @@ impl<M: Machine> Replica<M> {
     ) -> Result<(), ReplicaError> {
         let check = || snapshots.check(group, snapshot.last_included);
         if M::HAS_DISK {
-            // The checksum is at the end. A state machine that does not read that far would commit damaged data.
+            // The checksum is at the end. A state machine that does not read that far would commit
+            // damaged data.
             check()
                 .map_err(unreadable)?
                 .map_err(ReplicaError::of_lost_state)?;
         }
         let last = snapshot.last_included;
-        // A service first tries to decode a large snapshot as a stream, which needs less memory. After an error, it uses the normal
-        // way.
+        // A service first tries to decode a large snapshot as a stream, which needs less memory.
+        // After an error, it uses the normal way.
         let large_file = if M::IS_TYPED {
             snapshots.read_if_large(group, last)
         } else {
@@ -649,7 +673,8 @@ impl<M: Machine> Replica<M> {
                 return streamed;
             }
         }
-        // The first read happens before the state changes, so that its error still allows another attempt.
+        // The first read happens before the state changes, so that its error still allows another
+        // attempt.
         let open = || {
             let mut file = BufReader::new(snapshots.read(group, last)?);
             file.fill_buf()?;
@@ -670,8 +695,9 @@ impl<M: Machine> Replica<M> {
         restored
     }
 
-    /// Reads the data of the host from a snapshot, validates it, and replaces the whole state. `last` is the entry at which the
-    /// snapshot must end. It is `None` for a backup, which may come from another cluster.
+    /// Reads the data of the host from a snapshot, validates it, and replaces the whole state.
+    /// `last` is the entry at which the snapshot must end. It is `None` for a backup, which may
+    /// come from another cluster.
     fn load(
         &mut self,
         from: &mut dyn Read,
@@ -697,8 +723,8 @@ impl<M: Machine> Replica<M> {
         self.install(state, from, load)
     }
 
-    /// Replaces the whole state. `from` contains the data of the state machine. `state` is the data of the host, and `load` is the
-    /// method with which the state machine reads its part.
+    /// Replaces the whole state. `from` contains the data of the state machine. `state` is the data
+    /// of the host, and `load` is the method with which the state machine reads its part.
     fn install(
         &mut self,
         mut state: ReplicatedState,
@@ -730,7 +756,8 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// Decodes the result of [`Request::CreateGroup`](super::command::Request::CreateGroup), which contains the first voters of the group.
+/// Decodes the result of [`Request::CreateGroup`](super::command::Request::CreateGroup), which
+/// contains the first voters of the group.
 #[must_use]
 pub fn first_voters(result: &[u8]) -> ConfState {
     let ids = result.chunks_exact(8);

@@ -1,11 +1,13 @@
 //! The results of applied writes. They prevent a write from being applied twice.
 //!
-//! If a host gets no answer to a write, it sends the write again. So the log can contain the same write several times. The
-//! replicas apply the write only once, and keep its result as long as the caller can still be waiting for it.
+//! If a host gets no answer to a write, it sends the write again. So the log can contain the same
+//! write several times. The replicas apply the write only once, and keep its result as long as the
+//! caller can still be waiting for it.
 //!
-//! All replicas of a group must have the same [`Requests`]. Their clocks differ, so a replica cannot use its clock to decide when
-//! to delete a result. Instead, each command contains the number of the oldest write for which its host still waits. When a
-//! replica applies the command, it deletes the results of all earlier writes of that host.
+//! All replicas of a group must have the same [`Requests`]. Their clocks differ, so a replica
+//! cannot use its clock to decide when to delete a result. Instead, each command contains the
+//! number of the oldest write for which its host still waits. When a replica applies the command,
+//! it deletes the results of all earlier writes of that host.
 
 use std::collections::VecDeque;
 
@@ -16,8 +18,9 @@ use crate::membership::ReplicaId;
 use crate::small::{grow_map, grow_queue};
 use crate::tuning::KEPT_RESULT_BYTES;
 
-/// Limits how far the writes of a host to a group can run ahead of the oldest unfinished one. For example, while write 0 is
-/// unfinished, the host accepts the writes 1 to 65535. Write 65536 has to wait, even if the writes 1 to 65535 are finished.
+/// Limits how far the writes of a host to a group can run ahead of the oldest unfinished one. For
+/// example, while write 0 is unfinished, the host accepts the writes 1 to 65535. Write 65536 has to
+/// wait, even if the writes 1 to 65535 are finished.
 pub const MAX_UNFINISHED: u64 = 1 << 16;
 
 /// The number of removed members whose results are kept.
@@ -68,7 +71,8 @@ pub enum Admission {
     Pending,
     /// The write was applied already, with this result. Do not apply it again.
     Applied(Bytes),
-    /// The host no longer waits for the write. Do not apply it, because it may have been applied before.
+    /// The host no longer waits for the write. Do not apply it, because it may have been applied
+    /// before.
     Forgotten,
 }
 
@@ -105,7 +109,8 @@ impl Session {
         }
     }
 
-    /// Deletes the results of all writes before `oldest`, because no caller waits for them any more.
+    /// Deletes the results of all writes before `oldest`, because no caller waits for them any
+    /// more.
     fn finish_before(&mut self, oldest: u64) {
         while self.oldest < oldest && self.results.pop_front().is_some() {
             self.oldest += 1;
@@ -117,7 +122,8 @@ impl Session {
 impl Requests {
     /// Decides whether a committed write has to be applied.
     ///
-    /// `oldest` is the number of the oldest write for which the same host still waits. The results of earlier writes are deleted.
+    /// `oldest` is the number of the oldest write for which the same host still waits. The results
+    /// of earlier writes are deleted.
     pub fn admit(&mut self, id: RequestId, oldest: u64) -> Admission {
         let replica = id.origin.replica;
         let session = match grow_map(&mut self.origins, replica).entry(replica) {
@@ -160,7 +166,8 @@ impl Requests {
         }
     }
 
-    /// Stores the result of a write that was [`New`](Admission::New). Ignores the result if the host no longer waits for it.
+    /// Stores the result of a write that was [`New`](Admission::New). Ignores the result if the
+    /// host no longer waits for it.
     pub fn applied(&mut self, id: RequestId, result: Bytes) {
         let session = self.origins.get_mut(&id.origin.replica);
         let session = session.filter(|session| session.start == id.origin.start);
@@ -173,17 +180,20 @@ impl Requests {
         }
     }
 
-    /// Deletes results of removed members, until at most `MAX_FORMER` removed members still have results.
+    /// Deletes results of removed members, until at most `MAX_FORMER` removed members still have
+    /// results.
     ///
-    /// A removed member can come back and send its writes again. If their results are still stored, the member receives them.
-    /// Otherwise it receives no results. In both cases, the writes are not applied again.
+    /// A removed member can come back and send its writes again. If their results are still stored,
+    /// the member receives them. Otherwise it receives no results. In both cases, the writes are
+    /// not applied again.
     pub fn forget_former(&mut self, is_member: impl Fn(u64) -> bool) {
         let former = self.origins.iter_mut();
         let former = former.filter(|(id, it)| !it.results.is_empty() && !is_member(**id));
         let mut former: Vec<&mut Session> = former.map(|(_, session)| session).collect();
         let excess = former.len().saturating_sub(MAX_FORMER);
         for session in former.drain(..excess) {
-            // The session keeps its raised `oldest`, so that its old writes are never applied again.
+            // The session keeps its raised `oldest`, so that its old writes are never applied
+            // again.
             session.finish_before(session.oldest + session.results.len() as u64);
             session.results = VecDeque::new();
         }
@@ -200,17 +210,16 @@ impl Requests {
         }
     }
 
-    /// Returns the replicas and the routers whose results need much room. These have more than `KEPT_RESULT_BYTES` in the encoding,
-    /// which adds 8 bytes to each result.
+    /// Returns the replicas and the routers whose results need much room. These have more than
+    /// `KEPT_RESULT_BYTES` in the encoding, which adds 8 bytes to each result.
     pub(super) fn large_origins(&self) -> Vec<ReplicaId> {
         let size = |slot: &ResultSlot| match slot {
             ResultSlot::Applied(result) => 8 + result.len(),
             ResultSlot::Unknown | ResultSlot::Pending => 8,
         };
-        let large = self
-            .origins
-            .iter()
-            .filter(|(_, session)| session.results.iter().map(size).sum::<usize>() > KEPT_RESULT_BYTES);
+        let large = self.origins.iter().filter(|(_, session)| {
+            session.results.iter().map(size).sum::<usize>() > KEPT_RESULT_BYTES
+        });
         large.map(|(&id, _)| ReplicaId(id)).collect()
     }
 
@@ -243,7 +252,8 @@ impl Requests {
         }
     }
 
-    /// Decodes the bytes that [`encode`](Self::encode) has written. Returns `None` if the bytes are invalid.
+    /// Decodes the bytes that [`encode`](Self::encode) has written. Returns `None` if the bytes are
+    /// invalid.
     #[must_use]
     pub fn decode(mut bytes: Bytes) -> Option<Self> {
         let bytes = &mut bytes;
@@ -261,8 +271,8 @@ impl Requests {
     }
 }
 
-/// Reads one result from the start of `bytes`, and removes it from there. Returns `None` if the bytes end too early. The format stores
-/// the length plus 1, or 0 for a write without a result.
+/// Reads one result from the start of `bytes`, and removes it from there. Returns `None` if the
+/// bytes end too early. The format stores the length plus 1, or 0 for a write without a result.
 fn read_result(bytes: &mut Bytes) -> Option<ResultSlot> {
     let Some(length) = bytes.try_get_u64_le().ok()?.checked_sub(1) else {
         return Some(ResultSlot::Unknown);

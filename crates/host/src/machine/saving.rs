@@ -1,7 +1,8 @@
 //! The job that writes a copy of a state into a snapshot file.
 //!
-//! It works in steps, and returns to the engine after each of them. So the engine sees its progress, and can make it pause.
-//! Only the [stream](super::streaming) of a large service is one long step.
+//! It works in steps, and returns to the engine after each of them. So the engine sees its
+//! progress, and can make it pause. Only the [stream](super::streaming) of a large service is one
+//! long step.
 
 use std::io::{self, Cursor, Read};
 use std::sync::Arc;
@@ -26,7 +27,8 @@ pub(crate) enum Saved {
     File(Snapshot),
     /// The state machine has stored the state on its own disk.
     OnDisk(Snapshot),
-    /// The state is in a file that only this program reads, because the replica keeps its [history](super::history).
+    /// The state is in a file that only this program reads, because the replica keeps its
+    /// [history](super::history).
     Provisional,
 }
 
@@ -53,9 +55,10 @@ pub(crate) enum SaveStep {
 }
 
 impl Saving {
-    /// Prepares to write a copy of a state. For a service, `service` contains its history, and the values that the copy lacks. If the
-    /// history has to stay, the file becomes a provisional snapshot, which begins with a preface. `reasons` contains the reasons for
-    /// which the history may be replaced early.
+    /// Prepares to write a copy of a state. For a service, `service` contains its history, and the
+    /// values that the copy lacks. If the history has to stay, the file becomes a provisional
+    /// snapshot, which begins with a preface. `reasons` contains the reasons for which the history
+    /// may be replaced early.
     pub(super) fn new(
         (snapshot, mut content): StateCopy,
         service: Option<(History, LossRecord)>,
@@ -84,8 +87,8 @@ impl Saving {
         })
     }
 
-    /// Writes until the next fsync of the file, or for about a tick. At the end of the content, gives the file its final name.
-    /// `check_running` fails when the group stops.
+    /// Writes until the next fsync of the file, or for about a tick. At the end of the content,
+    /// gives the file its final name. `check_running` fails when the group stops.
     pub(crate) fn step(
         mut self: Box<Self>,
         (group, snapshots): (GroupId, &Snapshots<AnyFiles>),
@@ -95,7 +98,8 @@ impl Saving {
         check_running()?;
         let start = (pace.now)();
         let is_over = || check_running().is_err() || (pace.now)() - start >= pace.tick;
-        // Only the snapshot of the catalog may use the reserved disk space. The guard `writing` counts this snapshot as in progress.
+        // Only the snapshot of the catalog may use the reserved disk space. The guard `writing`
+        // counts this snapshot as in progress.
         let (mut file, writing) = match self.file.take() {
             Some(file) => file,
             None => (snapshots.begin_with(group == CATALOG)?, snapshots.writing()),
@@ -112,8 +116,8 @@ impl Saving {
                 match self.content.read(&mut chunk[length..]) {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     Err(error) => {
-                        // The reader of a large service fails on purpose, and leaves a stream that writes the rest. Without one, the
-                        // error is real.
+                        // The reader of a large service fails on purpose, and leaves a stream that
+                        // writes the rest. Without one, the error is real.
                         let stream = self.monitor.take_stream().ok_or(error)?;
                         file.append(&chunk[..std::mem::take(&mut length)])?;
                         let to_file = ToFile {
@@ -146,8 +150,9 @@ impl Saving {
 }
 
 impl ServiceSave {
-    /// Gives the complete snapshot file of a service its name. The snapshot is only provisional if the history has to stay. Otherwise
-    /// it replaces the history, which is first set aside if the snapshot lacks some of its values.
+    /// Gives the complete snapshot file of a service its name. The snapshot is only provisional if
+    /// the history has to stay. Otherwise it replaces the history, which is first set aside if the
+    /// snapshot lacks some of its values.
     fn finish(self, file: Partial<AnyFiles>, snapshot: Snapshot) -> io::Result<Saved> {
         let history = &self.history;
         let last = snapshot.last_included;
@@ -171,8 +176,9 @@ impl ServiceSave {
         Ok(Saved::File(snapshot))
     }
 
-    /// Returns the beginning of the file name under which the history has to be set aside, or `None` if it needs no copy. It needs one
-    /// if the program has lost values, and once for each field that changes in its encoding.
+    /// Returns the beginning of the file name under which the history has to be set aside, or
+    /// `None` if it needs no copy. It needs one if the program has lost values, and once for each
+    /// field that changes in its encoding.
     fn label(&self) -> io::Result<Option<String>> {
         let group = self.history.log.id();
         if self.summary.needs_copy() {

@@ -1,4 +1,5 @@
-//! What the engine and the state machine of a [`Service`](crate::Service) exchange in addition to commands and snapshots.
+//! What the engine and the state machine of a [`Service`](crate::Service) exchange in addition to
+//! commands and snapshots.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -13,24 +14,29 @@ const TIMESTAMP_BYTES: usize = 8 + 4 + 8;
 /// Precedes the lineage. No initial state begins so, because its version is at least 1.
 const LINEAGE: &[u8] = &[0; 4];
 
-/// The time and the version of a group. The leader puts them into the context of an entry, and they apply from this entry on.
+/// The time and the version of a group. The leader puts them into the context of an entry, and they
+/// apply from this entry on.
 ///
-/// In the first such entry, the [initial state](ServiceSchedule::first_state) follows the timestamp. Earlier releases ignore it, and the lineage.
+/// In the first such entry, the [initial state](ServiceSchedule::first_state) follows the
+/// timestamp. Earlier releases ignore it, and the lineage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timestamp {
     /// The milliseconds since 1970.
     pub time: u64,
     /// The version that all members have.
     pub version: u32,
-    /// The milliseconds that the monotonic clock of the leader has counted since its last timestamp, or since its election. The sum of all
-    /// timestamps measures the age of idempotency keys, because a wall clock can stand still and then jump.
+    /// The milliseconds that the monotonic clock of the leader has counted since its last
+    /// timestamp, or since its election. The sum of all timestamps measures the age of idempotency
+    /// keys, because a wall clock can stand still and then jump.
     pub passed: u64,
-    /// A random number of the leader, for this group and this term. A recovery or a restore can repeat an index and a time, but not this.
+    /// A random number of the leader, for this group and this term. A recovery or a restore can
+    /// repeat an index and a time, but not this.
     pub lineage: u64,
 }
 
 impl Timestamp {
-    /// Encodes the context of an entry. `first_state` is the initial state of the service, or empty if the entry does not carry it.
+    /// Encodes the context of an entry. `first_state` is the initial state of the service, or empty
+    /// if the entry does not carry it.
     pub(crate) fn encode(self, first_state: &[u8]) -> Bytes {
         let time = self.time.to_le_bytes();
         let version = self.version.to_le_bytes();
@@ -52,13 +58,15 @@ impl Timestamp {
         }
     }
 
-    /// Returns the initial state of the service, if it follows the timestamp in the context of an entry.
+    /// Returns the initial state of the service, if it follows the timestamp in the context of an
+    /// entry.
     pub(crate) fn first_state_in(context: &[u8]) -> Option<&[u8]> {
         let (_, state) = Self::extras_in(context);
         (!state.is_empty()).then_some(state)
     }
 
-    /// Decodes the timestamp in the context of an entry, or returns `None` if there is none. A missing `passed` or `lineage` is 0.
+    /// Decodes the timestamp in the context of an entry, or returns `None` if there is none. A
+    /// missing `passed` or `lineage` is 0.
     pub(crate) fn decode(mut context: &[u8]) -> Option<Self> {
         let (lineage, _) = Self::extras_in(context);
         Some(Self {
@@ -79,8 +87,8 @@ pub enum CheckKind {
     States,
 }
 
-/// Returns whether the bytes of this host and those of another one mean the same, or `None` if they cannot be compared. The flag is true
-/// if their programs have different versions.
+/// Returns whether the bytes of this host and those of another one mean the same, or `None` if they
+/// cannot be compared. The flag is true if their programs have different versions.
 pub type IsSame = Arc<dyn Fn(CheckKind, &[u8], &[u8], bool) -> Option<bool> + Send + Sync>;
 
 pub(crate) type NeedsVersion = Arc<dyn Fn(&[u8]) -> u32 + Send + Sync>;
@@ -121,7 +129,8 @@ pub struct ServiceSchedule {
     pub first_state: Option<Bytes>,
 }
 
-/// Counts the steps of an encoding, or applied commands. So another thread can tell a slow one from one that hangs.
+/// Counts the steps of an encoding, or applied commands. So another thread can tell a slow one from
+/// one that hangs.
 #[derive(Debug, Default)]
 pub(crate) struct StepCounter(AtomicU64);
 
@@ -180,8 +189,9 @@ pub struct EncodingMonitor {
 }
 
 impl EncodingMonitor {
-    /// Creates a monitor with which a state above `max_bytes` is streamed instead of being encoded in memory. The reader of such a
-    /// snapshot returns an error, and the caller then has to call `take_stream`.
+    /// Creates a monitor with which a state above `max_bytes` is streamed instead of being encoded
+    /// in memory. The reader of such a snapshot returns an error, and the caller then has to call
+    /// `take_stream`.
     pub(crate) fn streaming(max_bytes: u64) -> Arc<Self> {
         Arc::new(Self {
             max_bytes: Some(max_bytes),
@@ -200,8 +210,8 @@ impl EncodingMonitor {
         *self.stream.lock() = Some(stream);
     }
 
-    /// Removes and returns the function that `set_stream` has stored. After an error of the reader, `None` means that the error is
-    /// real.
+    /// Removes and returns the function that `set_stream` has stored. After an error of the reader,
+    /// `None` means that the error is real.
     pub(crate) fn take_stream(&self) -> Option<SnapshotRest> {
         self.stream.lock().take()
     }
@@ -221,7 +231,8 @@ impl EncodingMonitor {
         *self.flaw.lock() = flaw;
     }
 
-    /// Returns what is wrong with the encoding of the state. Call this after the reader of the snapshot has returned.
+    /// Returns what is wrong with the encoding of the state. Call this after the reader of the
+    /// snapshot has returned.
     pub(crate) fn flaw(&self) -> Option<EncodingFlaw> {
         self.flaw.lock().clone()
     }
@@ -237,5 +248,8 @@ fn the_released_bytes_stay() {
         passed: 3,
         lineage: 4,
     };
-    samples::pin_bytes("stamp", &[timestamp.encode(b""), timestamp.encode(b"state")]);
+    samples::pin_bytes(
+        "stamp",
+        &[timestamp.encode(b""), timestamp.encode(b"state")],
+    );
 }

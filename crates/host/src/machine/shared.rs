@@ -1,6 +1,7 @@
 //! The replica of a group, which the jobs of the engine change and the handles read.
 //!
-//! All calls of the user's state machine go through this file, which turns their panics into errors.
+//! All calls of the user's state machine go through this file, which turns their panics into
+//! errors.
 
 use std::any::Any;
 use std::io::{self, Read};
@@ -49,14 +50,16 @@ pub(crate) struct StateSummary {
     /// Only the first group has a list of groups.
     pub(crate) groups: Option<Box<GroupListChanges>>,
     /// The hooks of a service that was just opened.
-    pub(crate) rules: Option<Box<ServiceHooks>>,
-    /// `None` if the state machine is no service, its results are not compared, and it knows all commands.
+    pub(crate) hooks: Option<Box<ServiceHooks>>,
+    /// `None` if the state machine is no service, its results are not compared, and it knows all
+    /// commands.
     pub(crate) findings: Option<Box<TaskOutput>>,
 }
 
 #[derive(Default)]
 pub(crate) struct TaskOutput {
-    /// The results of the task. `None` if they are not compared, or if the task has restored a snapshot.
+    /// The results of the task. `None` if they are not compared, or if the task has restored a
+    /// snapshot.
     pub(crate) results: Option<Items>,
     /// A copy of the state, if the last entry has requested a comparison.
     pub(crate) copy: Option<ComparedCopy>,
@@ -74,8 +77,8 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn has_disk(&self) -> bool;
     /// Restores the state from the directory, and returns the storage for the Raft node.
     fn open(&self, opening: Opening) -> Result<(GroupStorage<AnyFiles>, StateSummary), OpenError>;
-    /// Carries out a task, and collects the writes of one run of a host. After [`ReplicaError::Disk`], pass `None` to continue a
-    /// [`Task::Apply`].
+    /// Carries out a task, and collects the writes of one run of a host. After
+    /// [`ReplicaError::Disk`], pass `None` to continue a [`Task::Apply`].
     fn perform(
         &self,
         task: Option<&Task>,
@@ -86,13 +89,15 @@ pub(crate) trait AnyReplica: Send + Sync {
     /// Returns the writes of one run of a host whose results the state still contains.
     fn results_of(&self, origin: Origin) -> Vec<Applied>;
     fn has_result(&self, id: RequestId) -> bool;
-    /// Makes the state durable on the disk of the state machine, and returns its position. Returns `None` without such a disk.
+    /// Makes the state durable on the disk of the state machine, and returns its position. Returns
+    /// `None` without such a disk.
     fn flush(&self) -> io::Result<Option<Snapshot>>;
     /// Returns false while the program lacks values that the stored data has.
     fn is_complete(&self) -> bool;
     /// Returns a copy of the state, if it [is complete](Self::is_complete).
     fn copy(&self) -> io::Result<StateCopy>;
-    /// Like [`copy`](Self::copy), for the child of a split. Only a state machine on this host can read it.
+    /// Like [`copy`](Self::copy), for the child of a split. Only a state machine on this host can
+    /// read it.
     fn local_copy(&self) -> io::Result<StateCopy>;
     /// Returns the content of a backup: a complete state, or else the stored data.
     fn backup(&self) -> io::Result<Box<dyn Read + Send>>;
@@ -107,7 +112,8 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn split(&self) -> Option<Split>;
     /// Calls `read` with the state machine, unless the group has stopped.
     fn inspect(&self, read: &mut dyn FnMut(&dyn Any));
-    /// Like [`inspect`](Self::inspect), but only if the state machine has applied all commands, and is in this period.
+    /// Like [`inspect`](Self::inspect), but only if the state machine has applied all commands, and
+    /// is in this period.
     fn inspect_in(&self, period: Period, read: &mut dyn FnMut(&dyn Any));
     fn into_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
     /// Returns what wakes the callers that wait for a change of the state, or for its end.
@@ -142,19 +148,26 @@ struct ReplicaSlot<M> {
 impl<M: Machine> ReplicaSlot<M> {
     /// Returns the replica, unless it was dropped, or a failed change may have left it incomplete.
     fn get(&self) -> Option<&Replica<M>> {
-        if self.is_intact { self.replica.as_ref() } else { None }
+        if self.is_intact {
+            self.replica.as_ref()
+        } else {
+            None
+        }
     }
 
     /// Returns false while a service lacks values that another version of its program has stored.
     fn is_complete(&self) -> bool {
         planted!(ServiceIncompleteCopy => return true);
-        let losses = self.history.as_ref().map(|history| history.losses.summary());
+        let losses = self
+            .history
+            .as_ref()
+            .map(|history| history.losses.summary());
         !losses.is_some_and(LossSummary::is_incomplete)
     }
 
-    /// Collects the data for the consistency checks after a task, and the next timer of a service. Returns `None` if nothing needs
-    /// them. `has_results` is false if the task has replaced the state. `unknown` describes a command or a snapshot that the program
-    /// does not know.
+    /// Collects the data for the consistency checks after a task, and the next timer of a service.
+    /// Returns `None` if nothing needs them. `has_results` is false if the task has replaced the
+    /// state. `unknown` describes a command or a snapshot that the program does not know.
     fn findings(
         &mut self,
         has_results: bool,
@@ -177,8 +190,8 @@ impl<M: Machine> ReplicaSlot<M> {
             if has_results {
                 findings.results = replica.results.as_mut().map(Items::take);
             }
-            // The last entry has requested a comparison of the states. The state machine can choose other data than its snapshot for
-            // it.
+            // The last entry has requested a comparison of the states. The state machine can choose
+            // other data than its snapshot for it.
             if replica.verified.take() == Some(replica.last_applied().index) && is_compared {
                 let monitor = Arc::<EncodingMonitor>::default();
                 let chosen = guarded(|| replica.machine().chosen_data()).transpose();
@@ -205,7 +218,7 @@ impl<M: Machine> ReplicaSlot<M> {
         Ok(StateSummary {
             last_applied: replica.last_applied(),
             members: Arc::clone(replica.members()),
-            rules: None,
+            hooks: None,
             roles: replica.roles(),
             directed: replica.directed(),
             large_origins: replica.large_origins(),
@@ -214,8 +227,9 @@ impl<M: Machine> ReplicaSlot<M> {
         })
     }
 
-    /// Runs a change of the replica, and turns a panic into an error, which all later calls return too. After an error that may have
-    /// left the state incomplete, the replica is no longer readable.
+    /// Runs a change of the replica, and turns a panic into an error, which all later calls return
+    /// too. After an error that may have left the state incomplete, the replica is no longer
+    /// readable.
     fn change(
         &mut self,
         change: impl FnOnce(&mut Replica<M>) -> Result<(), ReplicaError>,
@@ -276,7 +290,8 @@ pub(crate) fn while_opening<T>(
     })?
 }
 
-/// Takes a snapshot with `save`. A panic of the state machine becomes an error, here and in the returned reader.
+/// Takes a snapshot with `save`. A panic of the state machine becomes an error, here and in the
+/// returned reader.
 fn copy_of<M: Machine>(
     replica: Option<&Replica<M>>,
     save: impl FnOnce(&M) -> io::Result<Box<dyn Read + Send>>,
@@ -309,7 +324,8 @@ impl<M: Machine> SharedReplica<M> {
         replica
     }
 
-    /// Inserts the state machine, as a replica that has applied nothing. `open` then restores its state.
+    /// Inserts the state machine, as a replica that has applied nothing. `open` then restores its
+    /// state.
     pub(crate) fn fill(&self, machine: M) {
         self.slot
             .change(|slot| slot.replica = Some(Replica::new(machine)));
@@ -330,7 +346,8 @@ impl<M: Machine> SharedReplica<M> {
         }
     }
 
-    /// Returns the replica, unless it must not be read. That is the case if it was dropped, may be incomplete, or has diverged.
+    /// Returns the replica, unless it must not be read. That is the case if it was dropped, may be
+    /// incomplete, or has diverged.
     fn readable<'a>(&self, slot: &'a ReplicaSlot<M>) -> Option<&'a Replica<M>> {
         if self.is_sealed.load(Ordering::Relaxed) {
             return None;
@@ -338,7 +355,8 @@ impl<M: Machine> SharedReplica<M> {
         slot.get()
     }
 
-    /// Takes a snapshot with `save`. Fails while the program lacks values of another version, because the copy would lose them.
+    /// Takes a snapshot with `save`. Fails while the program lacks values of another version,
+    /// because the copy would lose them.
     fn complete_copy(
         &self,
         save: fn(&M) -> io::Result<Box<dyn Read + Send>>,
@@ -352,7 +370,8 @@ impl<M: Machine> SharedReplica<M> {
         copy_of(self.readable(&slot), save)
     }
 
-    /// Calls `read` with the state machine, after waiting for a change in progress. Returns `None` if the group has stopped.
+    /// Calls `read` with the state machine, after waiting for a change in progress. Returns `None`
+    /// if the group has stopped.
     pub(crate) fn read<R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
         self.readable(&self.slot.read())
             .map(|replica| read(replica.machine()))
@@ -385,19 +404,20 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         &self,
         mut opening: Opening,
     ) -> Result<(GroupStorage<AnyFiles>, StateSummary), OpenError> {
-        // For a placed group, this opens the state machine and calls `fill`. So it has to run before the slot is locked.
+        // For a placed group, this opens the state machine and calls `fill`. So it has to run
+        // before the slot is locked.
         opening.create_machine()?;
         self.slot.change(|slot| {
             let machine = slot.replica.take().map(Replica::into_machine);
             let machine = machine.ok_or(OpenError::Stopped)?;
             slot.id = opening.origin.replica_id();
-            let rules = machine.rules();
-            let history = rules.as_ref().map(|it| opening.history(it));
+            let hooks = machine.rules();
+            let history = hooks.as_ref().map(|it| opening.history(it));
             let (replica, storage) = while_opening(|| opening.open(machine, history.as_ref()))?;
             slot.replica = Some(replica);
             slot.history = history.map(Box::new);
             let mut summary = slot.summary(false, None).map_err(OpenError::State)?;
-            summary.rules = rules.map(Box::new);
+            summary.hooks = hooks.map(Box::new);
             Ok((storage, summary))
         })
     }
@@ -413,8 +433,8 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
             steps.add();
             let is_own = write.id.origin == origin;
             planted!(OtherOrigin => let is_own = true);
-            // The writes that any host has routed to this placed group are collected too, because their hosts may need an answer from
-            // this one.
+            // The writes that any host has routed to this placed group are collected too, because
+            // their hosts may need an answer from this one.
             if is_own || write.id.origin.is_route() {
                 // The first write allocates room for only itself.
                 writes.reserve_exact(writes.is_empty().into());
@@ -435,7 +455,8 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
             match changed {
                 Ok(()) => slot.summary(!is_restore, None),
                 Err(ReplicaError::NeedsUpgrade(unknown)) => slot.summary(false, Some(unknown)),
-                // The snapshot is neither missing nor damaged. `Disk` makes the caller try the restore again.
+                // The snapshot is neither missing nor damaged. `Disk` makes the caller try the
+                // restore again.
                 Err(ReplicaError::Io(error)) if is_restore && !is_permanent(&error) => {
                     Err(ReplicaError::Disk(error))
                 }
@@ -483,7 +504,8 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
 
     fn flush(&self) -> io::Result<Option<Snapshot>> {
         let is_old = |slot: &ReplicaSlot<M>| slot.get().is_some_and(Replica::is_position_old);
-        // Only commands update the stored position. If other entries have followed, an empty transaction first stores the current one.
+        // Only commands update the stored position. If other entries have followed, an empty
+        // transaction first stores the current one.
         if is_old(&self.slot.read()) {
             let store = |slot: &mut ReplicaSlot<M>| {
                 is_old(slot).then(|| slot.change(Replica::store_position))
@@ -492,7 +514,8 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
             stored.map_err(io::Error::other)?;
         }
         let flush = |slot: &ReplicaSlot<M>| slot.get().ok_or_else(stopped)?.flush();
-        // The disk can hang. With `read_long`, other readers do not queue behind a change that waits for this flush.
+        // The disk can hang. With `read_long`, other readers do not queue behind a change that
+        // waits for this flush.
         guarded(|| self.slot.read_long(flush))
     }
 

@@ -1,10 +1,13 @@
-//! The data that a host replicates together with a state machine, and its format in snapshots and positions.
+//! The data that a host replicates together with a state machine, and its format in snapshots and
+//! positions.
 //!
-//! The format begins with [`MAGIC`] and five integers of 8 bytes, all little-endian: the version, the term and the index of the
-//! last applied entry, and the sizes of the two parts that follow. The first part contains the results of writes. The second part
-//! contains up to three JSON values in a row: the members, the groups, and [`Extras`]. Older releases ignore the third value.
+//! The format begins with [`MAGIC`] and five integers of 8 bytes, all little-endian: the version,
+//! the term and the index of the last applied entry, and the sizes of the two parts that follow.
+//! The first part contains the results of writes. The second part contains up to three JSON values
+//! in a row: the members, the groups, and [`Extras`]. Older releases ignore the third value.
 //!
-//! Only the position, which a state machine on a disk stores with each transaction, can have version 2. It lists no groups, and refers to [their file](super::group_file) instead.
+//! Only the position, which a state machine on a disk stores with each transaction, can have
+//! version 2. It lists no groups, and refers to [their file](super::group_file) instead.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -26,12 +29,14 @@ use crate::membership::{
 };
 use crate::small::SortedMap;
 
-/// The bytes at the beginning of each snapshot. They identify the format, and are followed by its version.
+/// The bytes at the beginning of each snapshot. They identify the format, and are followed by its
+/// version.
 const MAGIC: [u8; 8] = *b"almadia\0";
 /// The version of the snapshot format.
 const VERSION: u64 = 1;
 const VERSION_WITH_FILE: u64 = 2;
-/// The maximum size of the results of writes in a snapshot, in bytes. The list of members has the same limit.
+/// The maximum size of the results of writes in a snapshot, in bytes. The list of members has the
+/// same limit.
 const MAX_PART_BYTES: u64 = 1 << 32;
 
 /// The cluster and the group to which stored data belongs.
@@ -48,7 +53,8 @@ pub(crate) struct ReplicatedState {
     pub(crate) last_applied: LogId,
     /// The current members of the Raft group, by their replica ids.
     pub(crate) replicas: ConfState,
-    /// The wanted members, and the names of all replicas. `Group` also uses this value, so it is shared.
+    /// The wanted members, and the names of all replicas. `Group` also uses this value, so it is
+    /// shared.
     pub(crate) members: Arc<Members>,
     pub(crate) groups: GroupList,
     pub(crate) owner: Option<Owner>,
@@ -78,31 +84,35 @@ struct Extras {
 }
 
 impl ReplicatedState {
-    /// Returns whether placement manages this id: it is in the reserved range, or its group has become a placed group.
+    /// Returns whether placement manages this id: it is in the reserved range, or its group has
+    /// become a placed group.
     fn belongs_to_catalog(&self, group: GroupId) -> bool {
         let has_placement = self.roles.as_ref().is_some_and(|it| it.has_placement);
         has_placement && RESERVED.contains(&group) || self.groups.ids().adopted.contains(&group)
     }
 
-    /// Applies the command at `index`, which changes the wanted members of the cluster. Returns whether the change was accepted.
+    /// Applies the command at `index`, which changes the wanted members of the cluster. Returns
+    /// whether the change was accepted.
     pub(crate) fn change_names(&mut self, change: NamesChange, index: u64) -> bool {
         let members = Arc::make_mut(&mut self.members);
-        // With roles, one voter has to remain, and a removed member first drains its placed replicas.
+        // With roles, one voter has to remain, and a removed member first drains its placed
+        // replicas.
         match &mut self.roles {
             Some(roles) => Arc::make_mut(roles).change_names(members, change, index),
             None => members.change_names(change),
         }
     }
 
-    /// Returns the roles and the members for a change. Always copies shared members, because the engine notices new roles by the new
-    /// address of the members.
+    /// Returns the roles and the members for a change. Always copies shared members, because the
+    /// engine notices new roles by the new address of the members.
     fn roles_mut(&mut self) -> (&mut Roles, &mut Members) {
         let roles = Arc::make_mut(self.roles.get_or_insert_default());
         (roles, Arc::make_mut(&mut self.members))
     }
 
-    /// Applies a change of the roles or the features of the cluster. Returns false if the change was refused. For example, placement
-    /// cannot be enabled if a group has used a reserved id, or if the id of a member has too many bits.
+    /// Applies a change of the roles or the features of the cluster. Returns false if the change
+    /// was refused. For example, placement cannot be enabled if a group has used a reserved id, or
+    /// if the id of a member has too many bits.
     pub(crate) fn change_cluster(&mut self, change: ClusterChange) -> bool {
         match change {
             ClusterChange::Role(change) => {
@@ -156,8 +166,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Returns the target voters and the last split of this group for a change. Creates this data if it is missing, and copies it if it
-    /// is shared.
+    /// Returns the target voters and the last split of this group for a change. Creates this data
+    /// if it is missing, and copies it if it is shared.
     pub(super) fn directed_mut(&mut self) -> &mut Directed {
         Arc::make_mut(self.directed.get_or_insert_default())
     }
@@ -172,8 +182,8 @@ impl ReplicatedState {
         self.directed.as_ref()?.frozen()
     }
 
-    /// Creates a group with the current voters of this one, unless it exists. Returns its first voters. The result is empty for a
-    /// deleted group, and for an id that the catalog manages.
+    /// Creates a group with the current voters of this one, unless it exists. Returns its first
+    /// voters. The result is empty for a deleted group, and for an id that the catalog manages.
     pub(crate) fn create_group(&mut self, group: GroupId) -> Bytes {
         if group != CATALOG && self.belongs_to_catalog(group) {
             return Bytes::new();
@@ -187,13 +197,15 @@ impl ReplicatedState {
         self.first_voters(group).unwrap_or_default()
     }
 
-    /// Returns the ids of the first voters of a group, 8 bytes each, or `None` if the group does not exist.
+    /// Returns the ids of the first voters of a group, 8 bytes each, or `None` if the group does
+    /// not exist.
     pub(crate) fn first_voters(&self, group: GroupId) -> Option<Bytes> {
         let voters = self.groups.ids().created.get(&group)?.iter();
         Some(voters.flat_map(|id| id.get().to_le_bytes()).collect())
     }
 
-    /// Deletes a group, unless the catalog manages it. Returns whether the group is deleted now, also by an earlier request.
+    /// Deletes a group, unless the catalog manages it. Returns whether the group is deleted now,
+    /// also by an earlier request.
     pub(crate) fn delete_group(&mut self, group: GroupId) -> bool {
         if !self.belongs_to_catalog(group) && self.groups.ids().created.contains_key(&group) {
             self.groups.set(group, ListedState::Deleted);
@@ -214,8 +226,9 @@ impl ReplicatedState {
         Arc::make_mut(&mut self.members).changed(change);
     }
 
-    /// Applies the entry at `index` with which an unsafe recovery replaces the voters. After the recovery of a whole cluster, also
-    /// adjusts the lists of the members and of the groups to the remaining hosts.
+    /// Applies the entry at `index` with which an unsafe recovery replaces the voters. After the
+    /// recovery of a whole cluster, also adjusts the lists of the members and of the groups to the
+    /// remaining hosts.
     pub(crate) fn reset(&mut self, reset: Reset, index: u64) {
         self.replicas = reset.conf_state();
         // A placed group also records the voters that it has to get next.
@@ -228,8 +241,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Adds the hosts that have survived a recovery to the known members. Makes `voter` a wanted member that is neither a learner nor
-    /// draining, so that the only voter keeps its vote.
+    /// Adds the hosts that have survived a recovery to the known members. Makes `voter` a wanted
+    /// member that is neither a learner nor draining, so that the only voter keeps its vote.
     fn continue_on(&mut self, voter: HostId, inventory: &ClusterInventory) {
         let members = Arc::make_mut(&mut self.members);
         for (&id, member) in &inventory.hosts {
@@ -244,7 +257,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Makes the list of groups match those that the remaining hosts have. A group without any data gets new first voters when it is opened.
+    /// Makes the list of groups match those that the remaining hosts have. A group without any data
+    /// gets new first voters when it is opened.
     fn keep_groups(&mut self, inventory: &ClusterInventory) {
         let mut others = BTreeSet::from_iter(self.groups.ids().created.keys().copied());
         for (voters, id) in inventory
@@ -252,14 +266,18 @@ impl ReplicatedState {
             .iter()
             .flat_map(|(voters, ids)| ids.iter().map(move |id| (voters, id)))
         {
-            // A host can have a group that the list lacks, or lists as adopted. `forget` removes the latter record.
+            // A host can have a group that the list lacks, or lists as adopted. `forget` removes
+            // the latter record.
             if !others.remove(id) && !voters.is_empty() && !self.groups.ids().deleted.contains(id) {
                 self.groups.forget(*id);
                 self.groups.set(*id, ListedState::Created(voters.clone()));
             }
         }
         // No remaining host has these groups. A lost catalog is created again at once.
-        for id in others.into_iter().filter(|it| !inventory.adopted.contains(it)) {
+        for id in others
+            .into_iter()
+            .filter(|it| !inventory.adopted.contains(it))
+        {
             self.groups.forget(id);
             if id == CATALOG && self.belongs_to_catalog(CATALOG) {
                 self.create_group(CATALOG);
@@ -267,8 +285,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Returns the encoded position that a state machine with its own disk stores with each transaction. In addition to the log
-    /// position, it contains all other data in `self`.
+    /// Returns the encoded position that a state machine with its own disk stores with each
+    /// transaction. In addition to the log position, it contains all other data in `self`.
     pub(crate) fn position(&self) -> Bytes {
         let position = Snapshot {
             last_included: self.last_applied,
@@ -278,13 +296,14 @@ impl ReplicatedState {
         position.encode()
     }
 
-    /// Returns the first part of a snapshot, which contains the data in `self`. The data of the state machine follows it.
+    /// Returns the first part of a snapshot, which contains the data in `self`. The data of the
+    /// state machine follows it.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         self.encode(None)
     }
 
-    /// Encodes this data in the format that the module describes. With `file`, it refers to the file `groups` instead of listing the
-    /// groups.
+    /// Encodes this data in the format that the module describes. With `file`, it refers to the
+    /// file `groups` instead of listing the groups.
     fn encode(&self, file: Option<FilePrefix>) -> Vec<u8> {
         let (version, ids) = match file {
             Some(_) => (VERSION_WITH_FILE, &NO_IDS),
@@ -317,8 +336,8 @@ impl ReplicatedState {
         [&MAGIC[..], numbers.as_flattened(), &requests, &members].concat()
     }
 
-    /// Reads the data that [`to_bytes`](Self::to_bytes) has written. Refuses data that refers to the file `groups`, because a snapshot
-    /// must contain the whole list.
+    /// Reads the data that [`to_bytes`](Self::to_bytes) has written. Refuses data that refers to
+    /// the file `groups`, because a snapshot must contain the whole list.
     pub(crate) fn read(&mut self, from: &mut dyn Read) -> Result<(), ReplicaError> {
         let prefix = self.read_position(from)?;
         if prefix.is_some() {
@@ -327,7 +346,8 @@ impl ReplicatedState {
         Ok(())
     }
 
-    /// Reads the data of a position. Returns a prefix of the file `groups` if the list of groups still has to be read from there.
+    /// Reads the data of a position. Returns a prefix of the file `groups` if the list of groups
+    /// still has to be read from there.
     pub(super) fn read_position(
         &mut self,
         from: &mut dyn Read,
@@ -388,7 +408,8 @@ impl ReplicatedState {
     }
 }
 
-/// Reads the beginning of a snapshot, and fails if it is that of another group or entry. Such a file has a correct checksum.
+/// Reads the beginning of a snapshot, and fails if it is that of another group or entry. Such a
+/// file has a correct checksum.
 pub(crate) fn check_identity(from: &mut dyn Read, group: GroupId, last: LogId) -> io::Result<()> {
     let mut state = ReplicatedState::default();
     let read = state.read(from);

@@ -1,7 +1,8 @@
 //! The way of a large state of a service into its file.
 //!
-//! serde cannot pause an encoding, so a reader would need all its bytes in memory. Such a reader returns an error instead, and leaves a
-//! [`SnapshotRest`] in its [`EncodingMonitor`]. The stream writes the rest of the content in one call.
+//! serde cannot pause an encoding, so a reader would need all its bytes in memory. Such a reader
+//! returns an error instead, and leaves a [`SnapshotRest`] in its [`EncodingMonitor`]. The stream
+//! writes the rest of the content in one call.
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::Ordering;
@@ -19,8 +20,9 @@ pub(crate) struct SnapshotPacer<'a> {
     pub(crate) pause: &'a dyn Fn(Duration),
 }
 
-/// Returns the pause after an fsync of a snapshot, if the work since the last one has taken this time. The pause leaves the disk to the
-/// writes of the log. It is a multiple of `work`, with an upper limit in ticks.
+/// Returns the pause after an fsync of a snapshot, if the work since the last one has taken this
+/// time. The pause leaves the disk to the writes of the log. It is a multiple of `work`, with an
+/// upper limit in ticks.
 pub(crate) fn pause_after(work: Duration, tick: Duration) -> Duration {
     work.mul_f64(SAVE_PAUSE_FACTOR)
         .min(MAX_SAVE_PAUSE_TICKS * tick)
@@ -45,8 +47,8 @@ struct FileSpool<'a> {
 }
 
 impl ToFile<'_> {
-    /// Lets `stream` write the rest of the snapshot into the file. An error of the disk takes precedence, and does not count as a flaw
-    /// of the state.
+    /// Lets `stream` write the rest of the snapshot into the file. An error of the disk takes
+    /// precedence, and does not count as a flaw of the state.
     pub(super) fn run(self, stream: SnapshotRest) -> io::Result<()> {
         let start = self.file.size_bytes();
         let paused_at = (self.pace.now)();
@@ -68,8 +70,8 @@ impl ToFile<'_> {
 }
 
 impl FileSpool<'_> {
-    /// Runs an operation on the file, unless an earlier one has failed or the group is stopping. Keeps the first real error for
-    /// `ToFile::run`, and returns only a placeholder to the encoder.
+    /// Runs an operation on the file, unless an earlier one has failed or the group is stopping.
+    /// Keeps the first real error for `ToFile::run`, and returns only a placeholder to the encoder.
     fn attempt<T>(&mut self, work: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
         if self.error.is_none() {
             match (self.to.check_running)().and_then(|()| work(self)) {
@@ -84,7 +86,8 @@ impl FileSpool<'_> {
 impl Write for FileSpool<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.attempt(|Self { to, paused_at, .. }| {
-            // `append` calls fsync after each fixed number of bytes. A write ends there, so that it can then pause for the log.
+            // `append` calls fsync after each fixed number of bytes. A write ends there, so that it
+            // can then pause for the log.
             let until_sync = to.file.bytes_until_sync();
             let chunk = &bytes[..bytes.len().min(until_sync as usize)];
             to.file.append(chunk)?;
@@ -110,7 +113,8 @@ impl Read for FileSpool<'_> {
         self.attempt(|Self { to, offset, .. }| {
             let length = (to.file.size_bytes() - *offset).min(buffer.len() as u64) as usize;
             to.file.read_at(&mut buffer[..length], *offset)?;
-            // The encoder reads its bytes back to check them. This shows that the job does not hang.
+            // The encoder reads its bytes back to check them. This shows that the job does not
+            // hang.
             to.monitor.steps.add();
             *offset += length as u64;
             Ok(length)

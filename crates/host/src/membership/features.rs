@@ -1,4 +1,5 @@
-//! The features that hosts announce to each other. A host uses a feature only if the other hosts have it too.
+//! The features that hosts announce to each other. A host uses a feature only if the other hosts
+//! have it too.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,8 +8,8 @@ use serde::{Deserialize, Serialize};
 pub struct Features(u32);
 
 impl Features {
-    /// The receiver of frames answers with a byte from time to time. Also `Frame::Ping`, `Frame::Ineligible` and
-    /// `Keepalive::is_ineligible`.
+    /// The receiver of frames answers with a byte from time to time. Also `Frame::Ping`,
+    /// `Frame::Ineligible` and `Keepalive::is_ineligible`.
     pub(crate) const SUPERVISION: Self = Self(1);
     /// An interrupted transfer of a snapshot continues where it has stopped.
     pub(crate) const RESUMPTION: Self = Self(2);
@@ -22,14 +23,15 @@ impl Features {
     pub(crate) const SLEEP: Self = Self(32);
     /// Learners, placed groups and `Frame::Relay`.
     pub(crate) const PLACEMENT: Self = Self(64);
-    /// Fences, the requests of a recovery, and the commands that it writes. The last child in the transfer of a snapshot.
+    /// Fences, the requests of a recovery, and the commands that it writes. The last child in the
+    /// transfer of a snapshot.
     pub(crate) const RECOVERY: Self = Self(128);
     /// The versions of kinds in the catalog.
     pub(crate) const VERSIONS: Self = Self(256);
     /// `Frame::HealthCheck`, and the commands that keep a number of voters.
     pub(crate) const HEALTH_CHECK: Self = Self(512);
-    /// `Frame::Clock`, `Frame::Saving`, the notes that settle results, and a sleep point without a heartbeat.
-    /// A service sends digest reports only while it needs answers.
+    /// `Frame::Clock`, `Frame::Saving`, the notes that settle results, and a sleep point without a
+    /// heartbeat. A service sends digest reports only while it needs answers.
     pub(crate) const QUIET: Self = Self(1024);
     /// The long polls on a leader, and the request for the report of one placed group.
     pub(crate) const WATCHES: Self = Self(2048);
@@ -45,14 +47,17 @@ impl Features {
     pub(crate) const FENCED_WRITES: Self = Self(65536);
     /// Snapshots that are sent while the state machine produces them.
     pub(crate) const STREAMS: Self = Self(131072);
-    /// Sizes, loads and rooms in the catalog, the moves for them, and the command that turns balancing off.
+    /// Sizes, loads and rooms in the catalog, the moves for them, and the command that turns
+    /// balancing off.
     pub(crate) const BALANCE: Self = Self(262144);
     /// The checksums of the data that a state machine chooses for `verify`.
     pub(crate) const CHECKSUMS: Self = Self(524288);
-    /// The peer settings in a `Hello`, the record that ends an upgrade, the second hash in notes, and the relays about deleted groups and kept
-    /// results. As a stored format: the bounds of calls with idempotency keys.
+    /// The peer settings in a `Hello`, the record that ends an upgrade, the second hash in notes,
+    /// and the relays about deleted groups and kept results. As a stored format: the bounds of
+    /// calls with idempotency keys.
     pub(crate) const BOUNDS: Self = Self(1048576);
-    /// `Frame::AckRequest` with its receipts, `Frame::SyncTime` and `Frame::ApplyLag`. A follower with a full disk sleeps without all entries.
+    /// `Frame::AckRequest` with its receipts, `Frame::SyncTime` and `Frame::ApplyLag`. A follower
+    /// with a full disk sleeps without all entries.
     pub(crate) const FLOW: Self = Self(2097152);
     /// The requests and the entries of transactions.
     pub(crate) const TRANSACTIONS: Self = Self(4194304);
@@ -65,7 +70,8 @@ impl Features {
     pub const ALL: Self = Self(16777215);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
-    /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f, 39292e2f, c0cd8d3b and 220a3bf7.
+    /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f, 39292e2f,
+    /// c0cd8d3b and 220a3bf7.
     pub const RELEASED: [Self; 5] = [
         Self::NONE,
         Self(127),
@@ -80,9 +86,10 @@ impl Features {
         Self(self.0 & !Self::BALANCE.0)
     }
 
-    /// Returns the [formats](Self::FORMATS) that the release with this name reads. Earlier releases cannot be chosen, because hosts do not
-    /// wait for a record before they use the features that those lack. A release is named by its version or by its commit. Returns `None`
-    /// for any other name.
+    /// Returns the [formats](Self::FORMATS) that the release with this name reads. Earlier releases
+    /// cannot be chosen, because hosts do not wait for a record before they use the features that
+    /// those lack. A release is named by its version or by its commit. Returns `None` for any other
+    /// name.
     pub(crate) fn formats_of(release: &str) -> Option<Self> {
         match release {
             "0.1.2" | "c0cd8d3b" => Some(Self::NONE),

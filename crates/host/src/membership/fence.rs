@@ -1,7 +1,8 @@
 //! Which hosts still belong to a cluster after a recovery.
 //!
-//! The lost hosts may have added members that no remaining host knows. So a fence lists the hosts that remain, and excludes all others.
-//! A new directory takes over the fence of the first host that connects to it.
+//! The lost hosts may have added members that no remaining host knows. So a fence lists the hosts
+//! that remain, and excludes all others. A new directory takes over the fence of the first host
+//! that connects to it.
 
 use std::collections::BTreeSet;
 
@@ -31,13 +32,15 @@ pub(crate) struct FenceStatus<'a> {
 }
 
 impl HostFence {
-    /// Returns whether a host with the fence `own` may take over this one. Of two concurrent recoveries, neither follows the other one.
+    /// Returns whether a host with the fence `own` may take over this one. Of two concurrent
+    /// recoveries, neither follows the other one.
     pub(crate) fn follows(&self, own: Option<&Self>) -> bool {
         own.is_none_or(|it| self.earlier.contains(&it.id))
     }
 
-    /// Returns whether a host may have data from the history that this recovery has ended. That is any host, unless it is listed as
-    /// remaining, has this fence or a later one, or has no history and was not declared lost.
+    /// Returns whether a host may have data from the history that this recovery has ended. That is
+    /// any host, unless it is listed as remaining, has this fence or a later one, or has no history
+    /// and was not declared lost.
     pub(crate) fn excludes(&self, other: FenceStatus<'_>) -> bool {
         let knows_this = |it: &Self| it.id == self.id || it.follows(Some(self));
         let is_new = other.has_no_history && !self.lost.contains(&other.host);

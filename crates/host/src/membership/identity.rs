@@ -11,12 +11,12 @@ use super::ids::HostId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u64);
 
-/// A member of a cluster, which is a host with a name. If the host loses its directory, it comes back with the same name and a
-/// new [id](HostId).
+/// A member of a cluster, which is a host with a name. If the host loses its directory, it comes
+/// back with the same name and a new [id](HostId).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Member {
-    /// The configured name of the host. If no name is configured, the name is the address at which other hosts could reach this
-    /// host when it joined the cluster.
+    /// The configured name of the host. If no name is configured, the name is the address at which
+    /// other hosts could reach this host when it joined the cluster.
     pub name: String,
     /// The address of the host when it joined the cluster. The host may have another address now.
     pub address: String,
@@ -32,7 +32,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns the initial membership for the Raft groups of the cluster. All first members are voters.
+    /// Returns the initial membership for the Raft groups of the cluster. All first members are
+    /// voters.
     #[must_use]
     pub fn conf_state(&self) -> ConfState {
         ConfState::of_voters(self.members.keys().filter_map(|id| id.member_node()))
@@ -49,11 +50,12 @@ impl Plan {
 pub struct Identity {
     /// The id of the replica, which never changes.
     pub replica: HostId,
-    /// The plan of the cluster that this replica forms or joins. `None` if the host does not know such a cluster yet. If the plan
-    /// does not contain this replica, the replica asks the cluster to add it.
+    /// The plan of the cluster that this replica forms or joins. `None` if the host does not know
+    /// such a cluster yet. If the plan does not contain this replica, the replica asks the cluster
+    /// to add it.
     pub plan: Option<Plan>,
-    /// Whether the decision for the cluster in `plan` is final. Until then, the plan can change, and the Raft nodes of this
-    /// replica must not start.
+    /// Whether the decision for the cluster in `plan` is final. Until then, the plan can change,
+    /// and the Raft nodes of this replica must not start.
     pub has_started: bool,
 }
 
@@ -69,8 +71,8 @@ impl Identity {
     }
 }
 
-/// The message with which a host describes itself to other hosts. With these messages, hosts form a new cluster, or find an
-/// existing one.
+/// The message with which a host describes itself to other hosts. With these messages, hosts form a
+/// new cluster, or find an existing one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Greeting {
     /// The identity that is stored in the directory of the sender.
@@ -79,7 +81,8 @@ pub struct Greeting {
     pub name: Option<String>,
     /// The addresses of the cluster's hosts, as they are configured on the sender.
     pub listed: BTreeSet<String>,
-    /// Whether the first Raft group on the sender has a leader. `None` if the Raft nodes of the sender have not started yet.
+    /// Whether the first Raft group on the sender has a leader. `None` if the Raft nodes of the
+    /// sender have not started yet.
     #[serde(default)]
     pub has_leader: Option<bool>,
 }

@@ -1,10 +1,12 @@
 //! The ids of hosts and of replicas, and all conversions between them and the ids of Raft nodes.
 //!
-//! The id of a replica consists of the id of its host (54 bits), and of the number of the incarnation of the group on this host. So a host
-//! that returns to a group has a new id, and each id still shows where its messages go.
+//! The id of a replica consists of the id of its host (54 bits), and of the number of the
+//! incarnation of the group on this host. So a host that returns to a group has a new id, and each
+//! id still shows where its messages go.
 //!
-//! A group on all hosts has only incarnation 0, so its replicas have the numbers of their hosts. A cluster without placement can have been
-//! founded with larger numbers. The conversions for members therefore keep all 64 bits, and the others keep only the bits of the host.
+//! A group on all hosts has only incarnation 0, so its replicas have the numbers of their hosts. A
+//! cluster without placement can have been founded with larger numbers. The conversions for members
+//! therefore keep all 64 bits, and the others keep only the bits of the host.
 //!
 //! A [`NodeId`] always names a replica. It is the form that the core uses, and it cannot be 0.
 
@@ -17,8 +19,8 @@ const HOST_BITS: u32 = 54;
 /// No replica has this incarnation. It marks the writes that a host routes to a group.
 pub(crate) const ROUTE: u16 = 1023;
 
-/// The id of a host with its data directory, from 1 to 2^53. Usually, the id is a random number that is created together with the
-/// directory. The API calls this id that of a replica.
+/// The id of a host with its data directory, from 1 to 2^53. Usually, the id is a random number
+/// that is created together with the directory. The API calls this id that of a replica.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct HostId(pub u64);
@@ -32,7 +34,8 @@ impl HostId {
     /// Stands for no host in the formats.
     pub(crate) const NONE: Self = Self(0);
 
-    /// Returns the host of a replica of any group. Keeps the whole id if its bits for the host are 0.
+    /// Returns the host of a replica of any group. Keeps the whole id if its bits for the host
+    /// are 0.
     pub(crate) fn of_node(replica: NodeId) -> Self {
         let host = ReplicaId::of(replica).host();
         host.non_zero().unwrap_or(Self::of_member(replica))
@@ -96,14 +99,16 @@ impl ReplicaId {
         (self.0 >> HOST_BITS) as u16
     }
 
-    /// Returns whether this id names no real replica, but the router of a host as the origin of writes.
+    /// Returns whether this id names no real replica, but the router of a host as the origin of
+    /// writes.
     pub(crate) const fn is_route(self) -> bool {
         self.incarnation() == ROUTE
     }
 }
 
-/// Like [`ReplicaId::host`], but also for a cluster that was founded with larger ids. Such a cluster has no placement. Keeps the whole
-/// id if `is_host` knows it as a host, or if its bits for the host are 0.
+/// Like [`ReplicaId::host`], but also for a cluster that was founded with larger ids. Such a
+/// cluster has no placement. Keeps the whole id if `is_host` knows it as a host, or if its bits for
+/// the host are 0.
 pub(crate) fn known_host(replica: ReplicaId, is_host: impl FnOnce(&HostId) -> bool) -> HostId {
     let whole = replica.member_host();
     match replica.host().non_zero() {

@@ -1,6 +1,7 @@
 //! The detection of failed hosts.
 //!
-//! Each host regularly sends a keepalive message to the other hosts. Idle and sleeping groups rely on these messages.
+//! Each host regularly sends a keepalive message to the other hosts. Idle and sleeping groups rely
+//! on these messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,14 +15,16 @@ use crate::tuning::{ELECTION_TICKS, RELAY_TICKS, SILENCE_TICKS};
 /// The number of ticks between two keepalive messages of a host with several groups.
 pub const ALIVE_TICKS: u32 = 2;
 
-/// The information of a host about the other hosts: when the last message from each host arrived, and which disks are full.
+/// The information of a host about the other hosts: when the last message from each host arrived,
+/// and which disks are full.
 #[derive(Clone, Debug, Default)]
 pub struct Liveness {
     now: Tick,
     heard: BTreeMap<HostId, Tick>,
     /// The hosts whose disks are full.
     full: BTreeSet<HostId>,
-    /// The hosts that must not become leaders, because they are about to stop or their log does not work.
+    /// The hosts that must not become leaders, because they are about to stop or their log does not
+    /// work.
     ineligible: BTreeSet<HostId>,
     /// The hosts that still have to bring many replicas up to date.
     behind: BTreeSet<HostId>,
@@ -91,7 +94,8 @@ impl Liveness {
         }
     }
 
-    /// Records whether a host must not become a leader, because it is about to stop or its log does not work.
+    /// Records whether a host must not become a leader, because it is about to stop or its log does
+    /// not work.
     pub(crate) fn set_ineligible(&mut self, host: HostId, is_ineligible: bool) {
         if is_ineligible {
             self.ineligible.insert(host);
@@ -100,7 +104,8 @@ impl Liveness {
         }
     }
 
-    /// Records whether many replicas of a host still have to catch up. Returns whether the host has just caught up.
+    /// Records whether many replicas of a host still have to catch up. Returns whether the host has
+    /// just caught up.
     pub(crate) fn set_behind(&mut self, host: HostId, is_behind: bool) -> bool {
         if is_behind {
             self.behind.insert(host);
@@ -109,7 +114,8 @@ impl Liveness {
         self.behind.remove(&host)
     }
 
-    /// Returns whether the host of a replica has reported that many of its replicas still have to catch up.
+    /// Returns whether the host of a replica has reported that many of its replicas still have to
+    /// catch up.
     pub(crate) fn is_behind(&self, replica: NodeId) -> bool {
         self.behind.contains(&self.host_of(replica))
     }
@@ -123,8 +129,9 @@ impl Liveness {
         self.slower.contains(&self.resolve_host(host.member()))
     }
 
-    /// Forgets which hosts have reported a full disk, that they must not lead, or that they are behind. A removed host calls this,
-    /// because it gets no keepalives that would update these reports.
+    /// Forgets which hosts have reported a full disk, that they must not lead, or that they are
+    /// behind. A removed host calls this, because it gets no keepalives that would update these
+    /// reports.
     pub(crate) fn forget_conditions(&mut self) {
         self.full.clear();
         self.ineligible.clear();
@@ -145,7 +152,8 @@ impl Liveness {
         &self.partitions
     }
 
-    /// Replaces the known partial partitions, and the hosts through which this one reaches those that it cannot reach directly.
+    /// Replaces the known partial partitions, and the hosts through which this one reaches those
+    /// that it cannot reach directly.
     pub(crate) fn set_partitions(
         &mut self,
         partitions: PartialPartitions,
@@ -160,8 +168,9 @@ impl Liveness {
         !self.is_lost(host) || self.relays.contains_key(&host)
     }
 
-    /// Returns a host that may still reach a lost one. The running hosts take turns, because some of them may be cut off from it too.
-    /// Prefers a known relay. Otherwise returns `None` if the host is not lost, or if no other host runs.
+    /// Returns a host that may still reach a lost one. The running hosts take turns, because some
+    /// of them may be cut off from it too. Prefers a known relay. Otherwise returns `None` if the
+    /// host is not lost, or if no other host runs.
     pub(crate) fn relay_for(&self, host: HostId) -> Option<HostId> {
         if let Some(&known) = self.relays.get(&host) {
             return Some(known);
@@ -174,7 +183,8 @@ impl Liveness {
         self.running().nth(turn as usize)
     }
 
-    /// Returns whether a host has been silent for an election timeout, so that its groups need other leaders.
+    /// Returns whether a host has been silent for an election timeout, so that its groups need
+    /// other leaders.
     pub(crate) fn is_lost(&self, host: HostId) -> bool {
         self.silence(host) >= ELECTION_TICKS
     }
@@ -197,7 +207,8 @@ impl Liveness {
         self.resolve_host(ReplicaId::of(replica))
     }
 
-    /// Returns the host of a replica. An id that was heard as a whole stays unchanged, because older clusters can have larger host ids.
+    /// Returns the host of a replica. An id that was heard as a whole stays unchanged, because
+    /// older clusters can have larger host ids.
     fn resolve_host(&self, replica: ReplicaId) -> HostId {
         known_host(replica, |it| self.heard.contains_key(it))
     }
@@ -212,7 +223,8 @@ impl Liveness {
         self.full.contains(&self.resolve_host(host.member()))
     }
 
-    /// Returns whether a host may have failed, because no message from it has arrived for some time.
+    /// Returns whether a host may have failed, because no message from it has arrived for some
+    /// time.
     #[must_use]
     pub fn is_silent(&self, host: NodeId) -> bool {
         !self.was_heard(host, SILENCE_TICKS)

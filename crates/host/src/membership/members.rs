@@ -1,12 +1,12 @@
 //! The wanted members of a group, and the steps that lead to them.
 //!
-//! Users request changes by the names of the members. The leader compares the wanted names with the current voters, and then
-//! proposes one membership change after another. Both lists are replicated, so a new leader continues where the previous one has
-//! stopped.
+//! Users request changes by the names of the members. The leader compares the wanted names with the
+//! current voters, and then proposes one membership change after another. Both lists are
+//! replicated, so a new leader continues where the previous one has stopped.
 //!
-//! A member is a host with a name, and a replica is one data directory of this host. If the host loses its directory, it comes
-//! back with a new replica. The new replica first receives the log. Then a single membership change adds it as a voter and
-//! removes the old replica.
+//! A member is a host with a name, and a replica is one data directory of this host. If the host
+//! loses its directory, it comes back with a new replica. The new replica first receives the log.
+//! Then a single membership change adds it as a voter and removes the old replica.
 //!
 //! This code uses no connections: the group reports which replicas answer.
 
@@ -19,7 +19,8 @@ use super::identity::{Member, Plan};
 use super::ids::HostId;
 use super::steps::Goal;
 
-/// The members that a group should have, and the names of its replicas. This data is the same on all replicas of the group.
+/// The members that a group should have, and the names of its replicas. This data is the same on
+/// all replicas of the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     /// The names of the members that the group will have when all requested changes are complete.
@@ -33,8 +34,8 @@ pub struct Members {
 pub struct NamesChange {
     /// The name of the new member.
     pub add: Option<String>,
-    /// The name of the member to remove. If the request also adds a member, the old member leaves only when the new one takes
-    /// part.
+    /// The name of the member to remove. If the request also adds a member, the old member leaves
+    /// only when the new one takes part.
     pub remove: Option<String>,
 }
 
@@ -48,8 +49,9 @@ impl Members {
         }
     }
 
-    /// Creates the data for a group that is not the first group of its cluster. `first` contains the first voters of the group.
-    /// They have no names here, because only the first group of a cluster stores names.
+    /// Creates the data for a group that is not the first group of its cluster. `first` contains
+    /// the first voters of the group. They have no names here, because only the first group of a
+    /// cluster stores names.
     #[must_use]
     pub fn of_group(first: &ConfState) -> Self {
         let nameless = || Member {
@@ -65,8 +67,8 @@ impl Members {
         }
     }
 
-    /// Changes the list of wanted members. Returns false and changes nothing if the member to remove does not exist, or is the
-    /// last one.
+    /// Changes the list of wanted members. Returns false and changes nothing if the member to
+    /// remove does not exist, or is the last one.
     ///
     /// Every replica calls this for the same log entry, so the lists are the same everywhere.
     pub fn change_names(&mut self, change: NamesChange) -> bool {
@@ -80,8 +82,8 @@ impl Members {
         is_possible
     }
 
-    /// Returns whether the wanted members already include this change: the new member is wanted, and the old one was a member
-    /// before.
+    /// Returns whether the wanted members already include this change: the new member is wanted,
+    /// and the old one was a member before.
     #[must_use]
     pub fn includes(&self, change: &NamesChange) -> bool {
         let was_member = |name: &String| self.known.values().any(|member| member.name == *name);
@@ -90,21 +92,24 @@ impl Members {
         change.add.as_ref().is_none_or(is_wanted) && change.remove.as_ref().is_none_or(has_left)
     }
 
-    /// Adds the replicas that a committed membership change has added to the group, with their names and addresses.
+    /// Adds the replicas that a committed membership change has added to the group, with their
+    /// names and addresses.
     pub fn changed(&mut self, change: &MembershipChange) {
         if let Ok(joined) = serde_json::from_slice::<BTreeMap<HostId, Member>>(&change.context) {
             self.known.extend(joined);
         }
     }
 
-    /// Returns whether the voters in `members` are exactly the wanted members, so that no change is left to do.
+    /// Returns whether the voters in `members` are exactly the wanted members, so that no change is
+    /// left to do.
     #[must_use]
     pub fn is_complete(&self, members: &ConfState) -> bool {
         self.is_complete_with(members, &BTreeSet::new())
     }
 
-    /// Returns whether the voters and the learners in `members` are exactly the wanted ones, outside a joint configuration. `learners`
-    /// contains the names of the wanted members that do not vote.
+    /// Returns whether the voters and the learners in `members` are exactly the wanted ones,
+    /// outside a joint configuration. `learners` contains the names of the wanted members that do
+    /// not vote.
     pub(crate) fn is_complete_with(
         &self,
         members: &ConfState,
@@ -119,9 +124,11 @@ impl Members {
             && are(&members.learners, learners.iter().collect())
     }
 
-    /// Returns the goal of a group on all hosts. `candidates` have recently asked to become members. A replica that `is_silent` can be
-    /// replaced. Returns `None` until this host has applied the change that names each replica. The goal lists the voters and the
-    /// learners that the group should have. `learners` names the members that do not vote, and `now` is the current membership.
+    /// Returns the goal of a group on all hosts. `candidates` have recently asked to become
+    /// members. A replica that `is_silent` can be replaced. Returns `None` until this host has
+    /// applied the change that names each replica. The goal lists the voters and the learners that
+    /// the group should have. `learners` names the members that do not vote, and `now` is the
+    /// current membership.
     pub(crate) fn goal(
         &self,
         learners: &BTreeSet<String>,
@@ -140,8 +147,13 @@ impl Members {
         };
         for name in &self.wanted {
             // `old` contains the current voters with this name, and `new` the current learners.
-            let [old, new] = [&voting, &following]
-                .map(|all| Vec::from_iter(all.iter().filter(|(_, other)| *other == name).map(|&(id, _)| id)));
+            let [old, new] = [&voting, &following].map(|all| {
+                Vec::from_iter(
+                    all.iter()
+                        .filter(|(_, other)| *other == name)
+                        .map(|&(id, _)| id),
+                )
+            });
             let outsider = |id: &HostId| id.member_node().filter(|&it| !now.contains(it));
             let mut asking = candidates.iter().filter(|(_, member)| member.name == *name);
             let candidate = asking.find_map(|(id, member)| Some((outsider(id)?, member)));
@@ -150,7 +162,8 @@ impl Members {
                 .extend(candidate.map(|(id, member)| (id, member.clone())));
             let candidate = candidate.map(|(id, _)| id);
             if learners.contains(name) {
-                // A lost learner leaves before its successor comes. A demotion can also come in the middle of a replacement.
+                // A lost learner leaves before its successor comes. A demotion can also come in the
+                // middle of a replacement.
                 let has_successor = candidate.is_some() || old.len() + new.len() > 1;
                 let lost = new.iter().find(|&&it| has_successor && is_silent(it));
                 goal.learners
@@ -160,7 +173,8 @@ impl Members {
                 }
                 continue;
             }
-            // A learner that answers, or else a candidate, becomes the voter of this member, but only if all its old voters are silent.
+            // A learner that answers, or else a candidate, becomes the voter of this member, but
+            // only if all its old voters are silent.
             let learner = new.into_iter().find(|&it| !is_silent(it));
             match learner.or(candidate) {
                 Some(new) if old.iter().all(|&it| is_silent(it)) => {
@@ -168,10 +182,12 @@ impl Members {
                     goal.successors.extend(old.into_iter().map(|it| (it, new)));
                 }
                 Some(_) | None => {
-                    // While a wanted member has no voter, another voter leaves only in exchange for a new one.
+                    // While a wanted member has no voter, another voter leaves only in exchange for
+                    // a new one.
                     goal.lacks_voter |= old.is_empty();
-                    // A new leader has to watch the old voter for the whole time again. Until it answers, its successor stays. Otherwise
-                    // that host would report its removal, and would need all data once more.
+                    // A new leader has to watch the old voter for the whole time again. Until it
+                    // answers, its successor stays. Otherwise that host would report its removal,
+                    // and would need all data once more.
                     let is_back = old.iter().any(|&it| has_just_answered(it));
                     if !is_back {
                         goal.learners.extend(learner);

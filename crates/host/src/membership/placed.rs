@@ -46,8 +46,8 @@ pub(crate) struct Split {
 }
 
 impl Split {
-    /// Returns the highest id that a child can have whose data the group has dropped. Later children have higher ids, so the id before an
-    /// incomplete split covers all earlier ones.
+    /// Returns the highest id that a child can have whose data the group has dropped. Later
+    /// children have higher ids, so the id before an incomplete split covers all earlier ones.
     pub(crate) const fn last_child(self) -> GroupId {
         match self.stage {
             SplitStage::Done => self.child,
@@ -81,15 +81,16 @@ impl Directed {
         self.split.filter(|it| it.stage == SplitStage::Frozen)
     }
 
-    /// Returns whether `target` is newer than the recorded set of wanted voters, or none is recorded.
+    /// Returns whether `target` is newer than the recorded set of wanted voters, or none is
+    /// recorded.
     pub(crate) fn is_older_than(&self, target: &Target) -> bool {
         self.target
             .as_ref()
             .is_none_or(|(recorded, _)| recorded.epoch < target.epoch)
     }
 
-    /// Applies the directive in the entry at `index`. Ignores duplicates and stale ones. While a split is frozen, no other split can
-    /// begin or be aborted.
+    /// Applies the directive in the entry at `index`. Ignores duplicates and stale ones. While a
+    /// split is frozen, no other split can begin or be aborted.
     pub(crate) fn apply(&mut self, directive: Directive, index: u64) {
         let (child, stage) = match directive {
             Directive::Assign(target) => {

@@ -1,7 +1,8 @@
 //! The entry with which a recovery gives a group new members, and the term in which it does so.
 //!
-//! A recovery uses the next multiple of [`RECOVERY_TERM_STEP`] as its term. The lost replicas never reach such a term, so each message shows whether it
-//! belongs to the history before a recovery or after it.
+//! A recovery uses the next multiple of [`RECOVERY_TERM_STEP`] as its term. The lost replicas never
+//! reach such a term, so each message shows whether it belongs to the history before a recovery or
+//! after it.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,8 @@ pub(crate) const fn next_recovery_term(term: u64) -> u64 {
     recovery_term_of(term) + RECOVERY_TERM_STEP
 }
 
-/// Replaces all members of a group. The recovery appends it to the log of the only new voter, as a committed entry.
+/// Replaces all members of a group. The recovery appends it to the log of the only new voter, as a
+/// committed entry.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Reset {
     pub(crate) voter: ReplicaId,
@@ -40,7 +42,8 @@ pub(crate) struct Reset {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ClusterInventory {
     pub(crate) hosts: BTreeMap<HostId, Member>,
-    /// The ids of the groups on all hosts, by their first voters. These are empty if no host has them.
+    /// The ids of the groups on all hosts, by their first voters. These are empty if no host has
+    /// them.
     pub(crate) groups: Vec<(Vec<ReplicaId>, Vec<GroupId>)>,
     /// The groups that the catalog has adopted.
     pub(crate) adopted: Vec<GroupId>,
@@ -56,8 +59,8 @@ impl Reset {
         state
     }
 
-    /// Returns the ordinary changes that have the same effect on these members. They leave any current joint configuration, enter a new
-    /// one with all differences, and leave that too.
+    /// Returns the ordinary changes that have the same effect on these members. They leave any
+    /// current joint configuration, enter a new one with all differences, and leave that too.
     pub(crate) fn changes(&self, old: &Membership) -> Vec<MembershipChange> {
         let new = self.conf_state();
         let voters = new.voters.iter().copied().map(MemberChange::AddVoter);

@@ -1,4 +1,5 @@
-//! The data of the first group about learners and placement. [`Members`] is released, and cannot get further fields.
+//! The data of the first group about learners and placement. [`Members`] is released, and cannot
+//! get further fields.
 //!
 //! A removed member is drained: it stays until its placed replicas have moved to other hosts.
 
@@ -15,13 +16,15 @@ use crate::log::GroupId;
 pub(crate) struct Roles {
     /// The wanted members that do not vote in the groups on all hosts.
     pub(crate) learners: BTreeSet<String>,
-    /// The removed members that may still have placed replicas, each with the index of its removal. They stay in [`Members::wanted`].
+    /// The removed members that may still have placed replicas, each with the index of its removal.
+    /// They stay in [`Members::wanted`].
     pub(crate) draining: BTreeMap<String, u64>,
     pub(crate) has_placement: bool,
     /// The number of voters that the cluster keeps by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) voters: Option<usize>,
-    /// Whether all members have known fenced writes. A later member needs this record, because it may never hear a failed one.
+    /// Whether all members have known fenced writes. A later member needs this record, because it
+    /// may never hear a failed one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_fenced_writes: bool,
     /// The stored formats that have begun.
@@ -86,9 +89,10 @@ impl Roles {
         }
     }
 
-    /// Adds, removes or replaces a member by its name. A replacement takes over the role, and a removed member that may have placed
-    /// replicas begins to drain. `index` is the entry of this command. Returns false and changes nothing if `Members::change_names`
-    /// refuses, or if no voter would remain.
+    /// Adds, removes or replaces a member by its name. A replacement takes over the role, and a
+    /// removed member that may have placed replicas begins to drain. `index` is the entry of this
+    /// command. Returns false and changes nothing if `Members::change_names` refuses, or if no
+    /// voter would remain.
     pub(crate) fn change_names(
         &mut self,
         members: &mut Members,
@@ -98,7 +102,10 @@ impl Roles {
         let mut after = self.remaining(members);
         let mut learners = self.learners.clone();
         if let Some(new) = &change.add {
-            let replaces_learner = change.remove.as_ref().is_some_and(|old| learners.contains(old));
+            let replaces_learner = change
+                .remove
+                .as_ref()
+                .is_some_and(|old| learners.contains(old));
             if replaces_learner {
                 learners.insert(new.clone());
             } else {
@@ -113,7 +120,8 @@ impl Roles {
         if let Some(old) = change.remove.filter(may_have_replicas) {
             self.draining.insert(old, index);
         }
-        // A member that is added again no longer drains. The other draining ones stay wanted until their release.
+        // A member that is added again no longer drains. The other draining ones stay wanted until
+        // their release.
         self.draining.retain(|name, _| !after.wanted.contains(name));
         after.wanted.extend(self.draining.keys().cloned());
         learners.retain(|it| after.wanted.contains(it));
@@ -122,10 +130,15 @@ impl Roles {
         true
     }
 
-    /// Adds a member with a role, or changes its role. Returns false and changes nothing if a new member already votes, if another one
-    /// does not exist, or if no voter would remain. A new member can also be a draining one, whose removal is then taken back.
+    /// Adds a member with a role, or changes its role. Returns false and changes nothing if a new
+    /// member already votes, if another one does not exist, or if no voter would remain. A new
+    /// member can also be a draining one, whose removal is then taken back.
     pub(crate) fn change_role(&mut self, members: &mut Members, change: RoleChange) -> bool {
-        let RoleChange { name, is_learner, is_new } = change;
+        let RoleChange {
+            name,
+            is_learner,
+            is_new,
+        } = change;
         let wanted = self.remaining(members).wanted;
         let mut voters = wanted.difference(&self.learners);
         let is_possible = if is_new {
@@ -144,8 +157,9 @@ impl Roles {
         is_possible
     }
 
-    /// Promotes a learner, demotes a voter, or does both. Returns false and changes nothing if the exchange is stale: the roles have
-    /// changed, or it would lead away from the wanted number of voters.
+    /// Promotes a learner, demotes a voter, or does both. Returns false and changes nothing if the
+    /// exchange is stale: the roles have changed, or it would lead away from the wanted number of
+    /// voters.
     pub(crate) fn exchange(&mut self, members: &Members, exchange: Exchange) -> bool {
         let Exchange { promoted, demoted } = exchange;
         let staying = self.remaining(members).wanted;
@@ -165,7 +179,8 @@ impl Roles {
         is_possible
     }
 
-    /// Completes the removal of a drained member. Returns false and changes nothing unless `index` is the entry of its current removal.
+    /// Completes the removal of a drained member. Returns false and changes nothing unless `index`
+    /// is the entry of its current removal.
     pub(crate) fn release(&mut self, members: &mut Members, name: &str, index: u64) -> bool {
         // The member may have been added again, and have received replicas.
         let is_current = self.draining.get(name) == Some(&index);

@@ -1,10 +1,12 @@
 //! The detection of hosts that run with an old copy of their directory, for example from a backup.
 //!
-//! Such a copy lacks votes and entries that the host had already confirmed to the other hosts. So the host must not take part.
+//! Such a copy lacks votes and entries that the host had already confirmed to the other hosts. So
+//! the host must not take part.
 //!
-//! To detect this, each host stores two numbers about every other host: how often it was started, and its last durable write to
-//! the log. When a host starts again, it reports both numbers. The number of starts must then be higher than the stored one, and
-//! the number of the last write must not be lower. Otherwise the directory of this host is an old copy.
+//! To detect this, each host stores two numbers about every other host: how often it was started,
+//! and its last durable write to the log. When a host starts again, it reports both numbers. The
+//! number of starts must then be higher than the stored one, and the number of the last write must
+//! not be lower. Otherwise the directory of this host is an old copy.
 //!
 //! This code uses no connections.
 
@@ -13,9 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::ids::HostId;
 use crate::small::SortedMap;
 
-/// A host knows the number of the last log write of every other host. The numbers on its disk can be older than those in memory.
-/// When one of them is behind by at least this constant, the host stores all numbers again. For example, if the disk contains
-/// 250, the host stores the numbers again at 350.
+/// A host knows the number of the last log write of every other host. The numbers on its disk can
+/// be older than those in memory. When one of them is behind by at least this constant, the host
+/// stores all numbers again. For example, if the disk contains 250, the host stores the numbers
+/// again at 350.
 const WRITES: u64 = 100;
 
 /// The description of one start of a replica, which the replica sends to the other hosts.
@@ -72,7 +75,8 @@ impl Starts {
         Verdict::New
     }
 
-    /// Returns whether this is an earlier start than the known one, or that of an old copy of the directory.
+    /// Returns whether this is an earlier start than the known one, or that of an old copy of the
+    /// directory.
     pub(crate) fn is_outdated(&self, replica: HostId, start: Start) -> bool {
         let known = self.0.get(&replica).filter(|it| it.start != start);
         known.is_some_and(|it| start.count <= it.start.count || start.last_write < it.last_write)
@@ -87,8 +91,8 @@ impl Starts {
         self.0.is_empty()
     }
 
-    /// Returns whether this is the latest known start of the replica. If not, the replica or another copy of its directory was
-    /// started later.
+    /// Returns whether this is the latest known start of the replica. If not, the replica or
+    /// another copy of its directory was started later.
     #[must_use]
     pub fn is_last(&self, replica: HostId, start: Start) -> bool {
         let known = self.0.get(&replica);
@@ -102,15 +106,16 @@ impl Starts {
         }
     }
 
-    /// Returns whether the host has to store these [`Starts`] on its disk again. This is the case if a replica has made at least
-    /// `WRITES` writes since its number was last stored. After the result true, the host must store them immediately, because
-    /// the next call counts from the new numbers.
+    /// Returns whether the host has to store these [`Starts`] on its disk again. This is the case
+    /// if a replica has made at least `WRITES` writes since its number was last stored. After the
+    /// result true, the host must store them immediately, because the next call counts from the new
+    /// numbers.
     pub fn is_to_store(&mut self) -> bool {
         self.is_behind_by(WRITES)
     }
 
-    /// Like [`is_to_store`](Self::is_to_store), with another number of writes. If it returns true, it also counts all numbers as stored,
-    /// so the caller must store them.
+    /// Like [`is_to_store`](Self::is_to_store), with another number of writes. If it returns true,
+    /// it also counts all numbers as stored, so the caller must store them.
     pub(crate) fn is_behind_by(&mut self, writes: u64) -> bool {
         let is_to_store = self
             .0

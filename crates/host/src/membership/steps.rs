@@ -1,6 +1,8 @@
-//! The steps with which a leader changes the replicas of its group. They are the same for all groups, and only the [`Goal`] differs.
+//! The steps with which a leader changes the replicas of its group. They are the same for all
+//! groups, and only the [`Goal`] differs.
 //!
-//! A new replica first follows as a learner. When it has the log, one joint change gives it the vote of an old replica.
+//! A new replica first follows as a learner. When it has the log, one joint change gives it the
+//! vote of an old replica.
 
 use almadia::{MemberChange, Membership, MembershipChange, NodeId};
 
@@ -13,8 +15,8 @@ use crate::small::SortedMap;
 pub enum Step {
     /// Propose this membership change.
     Change(MembershipChange),
-    /// Transfer leadership to this replica, because the current leader has to leave the group. The new leader then removes the
-    /// old one.
+    /// Transfer leadership to this replica, because the current leader has to leave the group. The
+    /// new leader then removes the old one.
     Transfer(NodeId),
 }
 
@@ -26,11 +28,14 @@ pub(crate) struct Goal {
     pub(crate) learners: Vec<NodeId>,
     /// The replica that should lead afterwards, or 0.
     pub(crate) leader: ReplicaId,
-    /// Whether a wanted member has no replica yet. A voter then leaves only in exchange for a new one.
+    /// Whether a wanted member has no replica yet. A voter then leaves only in exchange for a new
+    /// one.
     pub(crate) lacks_voter: bool,
-    /// Whether an operator has named the leaving voters. A planner may take a running replica for lost, and a lost one for running.
+    /// Whether an operator has named the leaving voters. A planner may take a running replica for
+    /// lost, and a lost one for running.
     pub(crate) is_requested: bool,
-    /// The voters that leave in exchange for a certain new one, because both belong to the same member.
+    /// The voters that leave in exchange for a certain new one, because both belong to the same
+    /// member.
     pub(crate) successors: SortedMap<NodeId, NodeId>,
     /// The hosts of new replicas, which the group has to record.
     pub(crate) names: SortedMap<NodeId, Member>,
@@ -49,8 +54,9 @@ pub(crate) struct LeaderView<'a> {
 }
 
 impl LeaderView<'_> {
-    /// Returns the next membership change or leadership transfer towards the goal, or `None` if there is nothing to do now. The order is:
-    /// remove unwanted learners, add future voters as learners, promote them, remove surplus voters, add permanent learners.
+    /// Returns the next membership change or leadership transfer towards the goal, or `None` if
+    /// there is nothing to do now. The order is: remove unwanted learners, add future voters as
+    /// learners, promote them, remove surplus voters, add permanent learners.
     pub(crate) fn next_step(&self, goal: &Goal) -> Option<Step> {
         let learners = || self.members.learners().iter().copied();
         let add = |new: &[NodeId]| {
@@ -70,18 +76,22 @@ impl LeaderView<'_> {
         let mut new = learners().filter(|it| goal.voters.contains(it)).peekable();
         add(&goal.voters).or_else(|| match new.peek() {
             Some(_) => Some(self.promote(new.find(|&it| self.is_ready(it))?, goal)),
-            None => self.remove_surplus_voter(goal).or_else(|| add(&goal.learners)),
+            None => self
+                .remove_surplus_voter(goal)
+                .or_else(|| add(&goal.learners)),
         })
     }
 
-    /// Returns whether a replica is healthy and has caught up, so that it can become a voter or the leader.
+    /// Returns whether a replica is healthy and has caught up, so that it can become a voter or the
+    /// leader.
     fn is_ready(&self, id: NodeId) -> bool {
         (self.works)(id) && (self.has_log)(id)
     }
 
-    /// Returns the voter that leaves next. One that does not work comes first, because the others could otherwise lose their majority.
-    /// `new` is the learner that is about to be promoted. A voter with a successor leaves only for that successor, and then before all
-    /// others. Among equal voters, the leader leaves last.
+    /// Returns the voter that leaves next. One that does not work comes first, because the others
+    /// could otherwise lose their majority. `new` is the learner that is about to be promoted. A
+    /// voter with a successor leaves only for that successor, and then before all others. Among
+    /// equal voters, the leader leaves last.
     fn leaving(&self, goal: &Goal, new: Option<NodeId>) -> Option<NodeId> {
         let voters = self.members.incoming().iter().copied();
         let successor = |id| goal.successors.get(&id).copied();
@@ -91,8 +101,8 @@ impl LeaderView<'_> {
         unwanted.min_by_key(|&it| (successor(it).is_none(), (self.works)(it), it == self.leader))
     }
 
-    /// Returns the step that makes a learner a voter, in exchange for a leaving voter if there is one. A leaving leader first transfers
-    /// its leadership.
+    /// Returns the step that makes a learner a voter, in exchange for a leaving voter if there is
+    /// one. A leaving leader first transfers its leadership.
     fn promote(&self, learner: NodeId, goal: &Goal) -> Step {
         let promotion = MemberChange::AddVoter(learner);
         match self.leaving(goal, Some(learner)) {
@@ -103,8 +113,9 @@ impl LeaderView<'_> {
         }
     }
 
-    /// Takes the vote from a replica without a successor. Waits if the smaller group would tolerate fewer further failures. If that
-    /// replica is the leader, it returns a leadership transfer instead.
+    /// Takes the vote from a replica without a successor. Waits if the smaller group would tolerate
+    /// fewer further failures. If that replica is the leader, it returns a leadership transfer
+    /// instead.
     fn remove_surplus_voter(&self, goal: &Goal) -> Option<Step> {
         let old = self.leaving(goal, None)?;
         let voters = self.members.incoming();
@@ -123,15 +134,19 @@ impl LeaderView<'_> {
         if keeps_majority {
             return Some(change([demote_or_remove(old, goal)]));
         }
-        // The leader cannot know which of the failed voters will work again, so all that have to leave do so together.
-        let is_leaving = |it: &NodeId| !goal.voters.contains(it) && !goal.successors.contains_key(it);
+        // The leader cannot know which of the failed voters will work again, so all that have to
+        // leave do so together.
+        let is_leaving =
+            |it: &NodeId| !goal.voters.contains(it) && !goal.successors.contains_key(it);
         let leaving = voters.iter().copied().filter(is_leaving);
         let all = leaving.filter(|&it| it == old || !(self.works)(it));
-        Some(Step::Change(MembershipChange::of(all.map(|it| demote_or_remove(it, goal)))))
+        Some(Step::Change(MembershipChange::of(
+            all.map(|it| demote_or_remove(it, goal)),
+        )))
     }
 
-    /// Returns a leadership transfer to a remaining voter that has caught up, if there is one. Prefers one that can lead, and then the
-    /// wanted leader.
+    /// Returns a leadership transfer to a remaining voter that has caught up, if there is one.
+    /// Prefers one that can lead, and then the wanted leader.
     fn transfer(&self, goal: &Goal) -> Option<Step> {
         let voters = self.members.incoming().iter().copied();
         let ready = voters.filter(|&it| goal.voters.contains(&it) && self.is_ready(it));
@@ -140,13 +155,18 @@ impl LeaderView<'_> {
     }
 }
 
-/// Returns the change that takes the vote from a replica. The replica stays as a learner if the goal wants that, and is removed otherwise.
+/// Returns the change that takes the vote from a replica. The replica stays as a learner if the
+/// goal wants that, and is removed otherwise.
 fn demote_or_remove(id: NodeId, goal: &Goal) -> MemberChange {
-    if goal.learners.contains(&id) { MemberChange::AddLearner(id) } else { MemberChange::Remove(id) }
+    if goal.learners.contains(&id) {
+        MemberChange::AddLearner(id)
+    } else {
+        MemberChange::Remove(id)
+    }
 }
 
-/// Returns the step that changes a replica, and that records the name and the address of its host. They travel as JSON in the context of
-/// the membership change.
+/// Returns the step that changes a replica, and that records the name and the address of its host.
+/// They travel as JSON in the context of the membership change.
 pub(crate) fn naming(
     kind: fn(NodeId) -> MemberChange,
     id: NodeId,
@@ -200,7 +220,8 @@ mod tests {
         Some(change([MemberChange::Remove(nodes(&[id])[0])]))
     }
 
-    /// If the running member left first, the remaining one would have no majority together with the stopped one.
+    /// If the running member left first, the remaining one would have no majority together with the
+    /// stopped one.
     #[test]
     fn stopped_members_leave_before_running_ones() {
         assert_eq!(step(&[1, 2, 3], &[], &[3], &goal(&[1], true)), removal(3));

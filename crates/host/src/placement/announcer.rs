@@ -1,7 +1,8 @@
-//! The announcer informs the runners of effects whenever a placed group that this host leads has applied entries.
+//! The announcer informs the runners of effects whenever a placed group that this host leads has
+//! applied entries.
 //!
-//! Each new leader applies an entry of its own term. So a runner also learns of the groups that this host takes over, and idle groups
-//! cost nothing.
+//! Each new leader applies an entry of its own term. So a runner also learns of the groups that
+//! this host takes over, and idle groups cost nothing.
 
 use std::sync::{Arc, Weak};
 
@@ -15,8 +16,9 @@ use crate::membership::CATALOG;
 #[derive(Default)]
 pub(crate) struct Announcer(Vec<(String, Weak<Inbox>)>);
 
-/// Passes a group to a runner of effects, if it has the runner's kind, is led by this host, and may run effects. The child of an
-/// unfinished split may run none, nor may an inert group, such as one that is being restored.
+/// Passes a group to a runner of effects, if it has the runner's kind, is led by this host, and may
+/// run effects. The child of an unfinished split may run none, nor may an inert group, such as one
+/// that is being restored.
 fn announce(
     metadata: &ReplicaMetadata,
     group: &RunningGroup,
@@ -40,7 +42,8 @@ fn announce(
 }
 
 impl Announcer {
-    /// Registers a runner of effects for a kind, and passes it the groups that this host already leads.
+    /// Registers a runner of effects for a kind, and passes it the groups that this host already
+    /// leads.
     pub(crate) fn add(
         &mut self,
         runner: (String, Weak<Inbox>),

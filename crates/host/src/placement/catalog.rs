@@ -1,6 +1,7 @@
 //! The catalog: the hosts and the placed groups of a cluster, and the commands that change them.
 //!
-//! A command contains a complete decision, and the catalog only checks that it is still valid. So the planner can change between releases.
+//! A command contains a complete decision, and the catalog only checks that it is still valid. So
+//! the planner can change between releases.
 
 mod amendment;
 mod reservations;
@@ -41,8 +42,8 @@ pub(crate) struct MemberListVersion {
 }
 
 impl MemberList {
-    /// Returns whether this copy of the members is older than `other`, or comes from another cluster id.
-    /// A recovered cluster can continue with a lower index.
+    /// Returns whether this copy of the members is older than `other`, or comes from another
+    /// cluster id. A recovered cluster can continue with a lower index.
     pub(super) const fn is_before(&self, other: MemberListVersion) -> bool {
         self.version.cluster != other.cluster || self.version.index < other.index
     }
@@ -54,7 +55,8 @@ impl MemberList {
     }
 }
 
-/// The key among the programs of a host for the version at which it pins its services. Earlier releases take it for a kind that no host has.
+/// The key among the programs of a host for the version at which it pins its services. Earlier
+/// releases take it for a kind that no host has.
 pub(super) const PIN_KEY: &str = "\0held";
 
 /// What a host reports about itself.
@@ -85,7 +87,8 @@ pub(crate) struct Program {
 }
 
 impl Profile {
-    /// Returns the program that this host runs for a kind, or `None` if it lacks the kind. A kind without an entry has version 1.
+    /// Returns the program that this host runs for a kind, or `None` if it lacks the kind. A kind
+    /// without an entry has version 1.
     pub(super) fn program(&self, kind: &str) -> Option<Program> {
         let first = Program {
             version: 1,
@@ -118,7 +121,8 @@ pub(crate) struct Head {
 serialize_trailing!(Head: index, created, is_paused, member_list, profiles; versions, balancing);
 
 impl Head {
-    /// Returns whether the planner may balance, which it does unless an operator has turned this off.
+    /// Returns whether the planner may balance, which it does unless an operator has turned this
+    /// off.
     pub(super) fn is_balancing(&self) -> bool {
         self.balancing != Some(false)
     }
@@ -128,7 +132,8 @@ impl Head {
         self.versions.get(kind).copied().unwrap_or(1)
     }
 
-    /// Returns the members that may have a kind, with their programs. A member that has not reported yet has none.
+    /// Returns the members that may have a kind, with their programs. A member that has not
+    /// reported yet has none.
     pub(super) fn programs_of(
         &self,
         kind: &str,
@@ -153,7 +158,8 @@ impl Head {
         !self.versions.is_empty() || self.profiles.values().any(|it| !it.programs.is_empty())
     }
 
-    /// Raises the version of each kind for which all its hosts are ready. A member that has not reported yet prevents this.
+    /// Raises the version of each kind for which all its hosts are ready. A member that has not
+    /// reported yet prevents this.
     fn raise_versions(&mut self) {
         let kinds = self.profiles.values().flat_map(|it| it.programs.keys());
         for kind in BTreeSet::from_iter(kinds.cloned()) {
@@ -188,7 +194,8 @@ impl Loads {
         self.0.get(&host).copied().unwrap_or_default()
     }
 
-    /// Adds a group with these replicas to the totals of their hosts if `sign` is 1, or subtracts it if `sign` is -1.
+    /// Adds a group with these replicas to the totals of their hosts if `sign` is 1, or subtracts
+    /// it if `sign` is -1.
     pub(crate) fn count(
         &mut self,
         target: &[ReplicaId],
@@ -199,13 +206,15 @@ impl Loads {
         self.count_on(target.iter().map(|it| it.host()), leader, weight, sign);
     }
 
-    /// Like [`count`](Self::count), for a group that has no replicas on these hosts yet. The first one leads.
+    /// Like [`count`](Self::count), for a group that has no replicas on these hosts yet. The first
+    /// one leads.
     pub(super) fn count_hosts(&mut self, hosts: &[HostId], weight: Weight, sign: isize) {
         // The totals use only that part of a host id which fits into the id of a replica.
         self.count_on(hosts.iter().map(|it| it.masked()), hosts[0], weight, sign);
     }
 
-    /// Counts a replica and its bytes for each host, and the leadership and its calls for `leader`. `sign` is 1 or -1.
+    /// Counts a replica and its bytes for each host, and the leadership and its calls for `leader`.
+    /// `sign` is 1 or -1.
     fn count_on(
         &mut self,
         hosts: impl Iterator<Item = HostId>,
@@ -238,7 +247,8 @@ pub(crate) enum CatalogChange {
     /// Changes a group, unless an epoch is given and the group has another one.
     Group(GroupId, Option<u64>, GroupChange),
     Amend(Amendment),
-    /// Creates a group for these hosts. It begins on the further host, which has the backup with this token.
+    /// Creates a group for these hosts. It begins on the further host, which has the backup with
+    /// this token.
     Restore(Description, Vec<HostId>, HostId, BackupToken),
     /// Reserves names for the groups of a backup.
     Reserve(Vec<(String, Reservation)>),
@@ -256,7 +266,8 @@ pub(crate) enum CatalogChange {
 }
 
 impl CatalogChange {
-    /// Returns whether the command gives a group a name for which `condition` holds, or reserves one.
+    /// Returns whether the command gives a group a name for which `condition` holds, or reserves
+    /// one.
     pub(super) fn takes_name(&self, condition: impl Fn(&String) -> bool) -> bool {
         match self {
             Self::Create(description, ..)
@@ -333,7 +344,8 @@ pub(crate) struct Catalog {
     pub(crate) retirements: BTreeMap<String, Retirement>,
     /// Like `changed`, for the retirements.
     pub(super) changed_retirements: Vec<String>,
-    /// The children of the last splits that their parents have given up. Only the copy of the engine has them, and no snapshot.
+    /// The children of the last splits that their parents have given up. Only the copy of the
+    /// engine has them, and no snapshot.
     pub(crate) aborted: BTreeSet<GroupId>,
 }
 
@@ -352,7 +364,8 @@ impl Catalog {
         self.head.is_paused
     }
 
-    /// Returns whether a group with this id was created, even if it is deleted now. The catalog issues ids in rising order.
+    /// Returns whether a group with this id was created, even if it is deleted now. The catalog
+    /// issues ids in rising order.
     pub(crate) fn has_issued(&self, id: GroupId) -> bool {
         id <= placed_group(self.head.created)
     }
@@ -362,7 +375,8 @@ impl Catalog {
         self.head.created == 0
     }
 
-    /// Returns whether the catalog already has data of the feature [`BALANCE`](crate::membership::Features::BALANCE).
+    /// Returns whether the catalog already has data of the feature
+    /// [`BALANCE`](crate::membership::Features::BALANCE).
     pub(crate) const fn uses_weights(&self) -> bool {
         self.head.balancing.is_some()
     }
@@ -372,8 +386,8 @@ impl Catalog {
         &self.head.member_list.names
     }
 
-    /// Returns the description of each group that is not being restored.
-    /// Also returns the groups that take part in a split, each with the group whose leader continues it.
+    /// Returns the description of each group that is not being restored. Also returns the groups
+    /// that take part in a split, each with the group whose leader continues it.
     pub(crate) fn listing(
         &self,
     ) -> (
@@ -393,7 +407,8 @@ impl Catalog {
         (descriptions, splitting)
     }
 
-    /// Returns a copy for another thread. It shares the records, and lacks the index of the names and the reservations.
+    /// Returns a copy for another thread. It shares the records, and lacks the index of the names
+    /// and the reservations.
     pub(crate) fn shared(&self) -> Self {
         Self {
             head: self.head.clone(),
@@ -419,7 +434,8 @@ impl Catalog {
         records.filter(|(_, record)| !record.is_deleted())
     }
 
-    /// Replaces or removes the record of a group, and updates all that is derived from it: names, moves, loads and the list of changes.
+    /// Replaces or removes the record of a group, and updates all that is derived from it: names,
+    /// moves, loads and the list of changes.
     pub(crate) fn set(&mut self, id: GroupId, record: Option<Arc<Record>>) {
         if let Some(old) = self.records.remove(&id).filter(|it| !it.is_deleted()) {
             // In a snapshot, another group can have taken the name first.
@@ -447,14 +463,15 @@ impl Catalog {
         }
     }
 
-    /// Applies a command. Returns the id of the group that it has created or changed, or 0. For `Abandon`, it returns the number of ended
-    /// reservations. Returns `None` if the command is no longer valid.
+    /// Applies a command. Returns the id of the group that it has created or changed, or 0. For
+    /// `Abandon`, it returns the number of ended reservations. Returns `None` if the command is no
+    /// longer valid.
     pub(crate) fn apply(&mut self, change: CatalogChange) -> Option<u64> {
         if self.awaits_retirement(&change) {
             return None;
         }
         let head = &mut self.head;
-        
+
         match change {
             CatalogChange::MemberList(member_list) => {
                 if !head.member_list.is_before(member_list.version) {
@@ -467,7 +484,8 @@ impl Catalog {
             }
             CatalogChange::Register(host, profile) => {
                 head.member_list.names.get(&host)?;
-                // A host reports its room only if all members know balancing by weights, so the catalog uses that from now on.
+                // A host reports its room only if all members know balancing by weights, so the
+                // catalog uses that from now on.
                 head.balancing = head.balancing.or(profile.room_bytes.map(|_| true));
                 Arc::make_mut(&mut head.profiles).insert(host, profile);
                 head.raise_versions();
@@ -487,65 +505,80 @@ impl Catalog {
             CatalogChange::Create(description, hosts, Some(token)) => {
                 let founder = *hosts.first()?;
                 return self.apply(CatalogChange::Restore(description, hosts, founder, token));
+            }
+            CatalogChange::Restore(description, hosts, founder, token) => {
+                let created = self.create_from_backup(description, &hosts, founder, token);
+                return created.map(|id| id.0);
+            }
+            CatalogChange::Adopt(description, id, adoption) => {
+                return self.adopt(description, id, adoption).map(|id| id.0);
+            }
+            CatalogChange::Group(id, epoch, change) => {
+                let record = self.get(id)?;
+                let is_outdated = epoch.is_some_and(|epoch| epoch != record.epoch);
+                planted!(PlacedOldPlan => let is_outdated = false);
+                if is_outdated {
+                    return None;
                 }
-                CatalogChange::Restore(description, hosts, founder, token) => {
-                    let created = self.create_from_backup(description, &hosts, founder, token);
-                    return created.map(|id| id.0);
-                }
-                CatalogChange::Adopt(description, id, adoption) => {
-                    return self.adopt(description, id, adoption).map(|id| id.0);
-                }
-                CatalogChange::Group(id, epoch, change) => {
-                    let record = self.get(id)?;
-                    let is_outdated = epoch.is_some_and(|epoch| epoch != record.epoch);
-                    planted!(PlacedOldPlan => let is_outdated = false);
-                    if is_outdated {
-                        return None;
-                    }
-                    let changed = self.change_group(id, Record::clone(record), change);
-                    return changed.map(|id| id.0);
-                }
-                }
-                Some(0)
-                }
+                let changed = self.change_group(id, Record::clone(record), change);
+                return changed.map(|id| id.0);
+            }
+        }
+        Some(0)
+    }
 
-                /// Returns whether all these hosts are members that are not being removed. Only such hosts may receive replicas.
-                fn all_stay(&self, hosts: &[HostId]) -> bool {
-                    hosts.iter().all(|&host| self.head.member_list.stays(host))
-                }
+    /// Returns whether all these hosts are members that are not being removed. Only
+    /// such hosts may receive replicas.
+    fn all_stay(&self, hosts: &[HostId]) -> bool {
+        hosts.iter().all(|&host| self.head.member_list.stays(host))
+    }
 
-                fn create(&mut self, description: Description, hosts: &[HostId]) -> Option<GroupId> {
-                    if !self.all_stay(hosts) {
-                        return None;
-                    }
-                    self.add(None, Record::new(description, hosts, false)?)
-                }
+    fn create(&mut self, description: Description, hosts: &[HostId]) -> Option<GroupId> {
+        if !self.all_stay(hosts) {
+            return None;
+        }
+        self.add(None, Record::new(description, hosts, false)?)
+    }
 
-                /// Creates a group whose backup is on the host `founder`. That host begins as the only voter, and a move spreads the group to `hosts`.
-                fn create_from_backup(&mut self, description: Description, hosts: &[HostId], founder: HostId, token: BackupToken) -> Option<GroupId> {
-                    if !self.all_stay(hosts) || !self.all_stay(&[founder]) {
-                        return None;
-                    }
-                    let mut record = Record::new(description, &[founder], false)?;
-                    record.initial_source = Some(Box::new(InitialSource::Backup(token)));
-                    record.retarget(hosts, MoveReason::Operator)?;
-                    let id = self.add(None, record)?;
-                    self.set_least_voters(id);
-                    Some(id)
-                }
+    /// Creates a group whose backup is on the host `founder`. That host begins as the
+    /// only voter, and a move spreads the group to `hosts`.
+    fn create_from_backup(
+        &mut self,
+        description: Description,
+        hosts: &[HostId],
+        founder: HostId,
+        token: BackupToken,
+    ) -> Option<GroupId> {
+        if !self.all_stay(hosts) || !self.all_stay(&[founder]) {
+            return None;
+        }
+        let mut record = Record::new(description, &[founder], false)?;
+        record.initial_source = Some(Box::new(InitialSource::Backup(token)));
+        record.retarget(hosts, MoveReason::Operator)?;
+        let id = self.add(None, record)?;
+        self.set_least_voters(id);
+        Some(id)
+    }
 
-                /// Records a group on all hosts as a placed group. It keeps its id and its voters, and then moves to its target.
-                fn adopt(&mut self, description: Description, id: GroupId, adoption: Adoption) -> Option<GroupId> {
-                    if !self.all_stay(&adoption.voters) || !self.all_stay(&adoption.target) {
-                        return None;
-                    }
-                    let mut record = Record::new(description, &adoption.voters, true)?;
-                    record.founders = adoption.founders;
-                    record.retarget(&adoption.target, MoveReason::Operator)?;
-                    self.add(Some(id), record)
-                }
+    /// Records a group on all hosts as a placed group. It keeps its id and its voters,
+    /// and then moves to its target.
+    fn adopt(
+        &mut self,
+        description: Description,
+        id: GroupId,
+        adoption: Adoption,
+    ) -> Option<GroupId> {
+        if !self.all_stay(&adoption.voters) || !self.all_stay(&adoption.target) {
+            return None;
+        }
+        let mut record = Record::new(description, &adoption.voters, true)?;
+        record.founders = adoption.founders;
+        record.retarget(&adoption.target, MoveReason::Operator)?;
+        self.add(Some(id), record)
+    }
 
-    /// Stores the measured sizes and loads of groups. The first such command turns balancing on, unless an operator has turned it off.
+    /// Stores the measured sizes and loads of groups. The first such command turns balancing on,
+    /// unless an operator has turned it off.
     fn weigh(&mut self, weights: Vec<GroupWeight>) {
         self.head.balancing.get_or_insert(true);
         for GroupWeight {
@@ -561,7 +594,8 @@ impl Catalog {
         }
     }
 
-    /// Inserts a new group, with the next free id unless `id` is given. Returns `None` if the name or the id is not available.
+    /// Inserts a new group, with the next free id unless `id` is given. Returns `None` if the name
+    /// or the id is not available.
     fn add(&mut self, id: Option<GroupId>, record: Record) -> Option<GroupId> {
         let next = Some(placed_group(self.head.created + 1)).filter(|it| RESERVED.contains(it));
         let id = id.or(next)?;
@@ -574,8 +608,15 @@ impl Catalog {
         Some(id)
     }
 
-    /// Creates the child of a split on the hosts of its parent, with the same leader. Returns `None` unless the parent is at rest and the name is free.
-    fn add_child(&mut self, parent_id: GroupId, parent: &Record, name: String, commands: [Bytes; 2]) -> Option<GroupId> {
+    /// Creates the child of a split on the hosts of its parent, with the same leader. Returns
+    /// `None` unless the parent is at rest and the name is free.
+    fn add_child(
+        &mut self,
+        parent_id: GroupId,
+        parent: &Record,
+        name: String,
+        commands: [Bytes; 2],
+    ) -> Option<GroupId> {
         if !parent.is_at_rest() {
             return None;
         }
@@ -588,8 +629,8 @@ impl Catalog {
         self.add(None, child)
     }
 
-    /// Applies a change to the record of a group, and raises its epoch. Returns the id of the group, or that of the child of a new split.
-    /// Returns `None` if the change is refused.
+    /// Applies a change to the record of a group, and raises its epoch. Returns the id of the
+    /// group, or that of the child of a new split. Returns `None` if the change is refused.
     fn change_group(
         &mut self,
         id: GroupId,
@@ -636,7 +677,8 @@ impl Catalog {
                 }
                 self.set(child, is_done.then(|| Arc::new(begun)));
             }
-            // The child of a split needs the commands in its source until its parent has completed the split.
+            // The child of a split needs the commands in its source until its parent has completed
+            // the split.
             GroupChange::Began if record.parent().is_some() => return None,
             GroupChange::Began => record.initial_source = None,
             GroupChange::Recover(replica) => {

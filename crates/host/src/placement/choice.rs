@@ -1,4 +1,5 @@
-//! Which hosts are best for a group. Zones come first, and then what the hosts already store and lead.
+//! Which hosts are best for a group. Zones come first, and then what the hosts already store and
+//! lead.
 
 use std::cmp::Reverse;
 
@@ -8,8 +9,8 @@ use super::weight::Weight;
 use crate::membership::HostId;
 use crate::small::sort_by_key;
 
-/// Returns a number that orders equally good hosts differently for each group. Otherwise the same hosts would always share groups, and the
-/// replicas of a lost host would all come from two others.
+/// Returns a number that orders equally good hosts differently for each group. Otherwise the same
+/// hosts would always share groups, and the replicas of a lost host would all come from two others.
 const fn shuffle(group: u64, host: HostId) -> u64 {
     let mixed =
         (group.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ host.0).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -24,7 +25,8 @@ pub(super) struct HostChooser<'a> {
     pub(super) salt: u64,
 }
 
-/// How a replica on a host would break the zone rules, with the worst violation first. The default breaks none.
+/// How a replica on a host would break the zone rules, with the worst violation first. The default
+/// breaks none.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ZonePenalty {
     /// The number of the other hosts of the group in its zone.
@@ -42,13 +44,15 @@ pub(super) struct LeaderPenalty {
 }
 
 impl HostChooser<'_> {
-    /// Returns whether a host is in the zone that the policy wants for the leader. Without such a zone, each host qualifies.
+    /// Returns whether a host is in the zone that the policy wants for the leader. Without such a
+    /// zone, each host qualifies.
     fn is_for_leader(&self, host: HostId) -> bool {
         let zone = self.policy.leader_zone.as_ref();
         zone.is_none_or(|it| self.view.is_in_zone(host, it))
     }
 
-    /// Rates how badly a replica on `host` would meet the zone rules, if the group also has replicas on `hosts`. Lower is better.
+    /// Rates how badly a replica on `host` would meet the zone rules, if the group also has
+    /// replicas on `hosts`. Lower is better.
     pub(super) fn zone_penalty(&self, host: HostId, hosts: &[HostId]) -> ZonePenalty {
         let zone = self.view.zone(host);
         let is_neighbor = |&&it: &&HostId| it != host && self.view.is_in_zone(it, zone);
@@ -71,12 +75,24 @@ impl HostChooser<'_> {
         others.min_by_key(|&it| {
             let is_ineligible = !self.view.is_eligible(it);
             let zone_penalty = self.zone_penalty(it, hosts);
-            let is_partitioned = self.view.health.partitions.misses(it, hosts.iter().copied()) > 0;
-            (is_ineligible, is_partitioned, zone_penalty, cost(it), shuffle(self.salt, it))
+            let is_partitioned = self
+                .view
+                .health
+                .partitions
+                .misses(it, hosts.iter().copied())
+                > 0;
+            (
+                is_ineligible,
+                is_partitioned,
+                zone_penalty,
+                cost(it),
+                shuffle(self.salt, it),
+            )
         })
     }
 
-    /// Adds or removes hosts until their number is that of the policy, as far as there are candidates.
+    /// Adds or removes hosts until their number is that of the policy, as far as there are
+    /// candidates.
     pub(super) fn resize<C: Ord>(
         &self,
         hosts: &mut Vec<HostId>,
@@ -104,8 +120,9 @@ impl HostChooser<'_> {
         }
     }
 
-    /// Returns the hosts of a new group, with its leader first. Nothing repairs a group that never starts. So a majority has to be on
-    /// hosts that open its kind, even if the zones suffer. `first` is a host that must be included, and that then leads.
+    /// Returns the hosts of a new group, with its leader first. Nothing repairs a group that never
+    /// starts. So a majority has to be on hosts that open its kind, even if the zones suffer.
+    /// `first` is a host that must be included, and that then leads.
     pub(super) fn founders(
         &self,
         kind: &str,
@@ -150,11 +167,13 @@ impl HostChooser<'_> {
     /// Puts the best leader first. The `current` one stays unless another one is clearly better.
     pub(super) fn put_leader_first(&self, hosts: &mut [HostId], current: Option<HostId>) {
         let all = hosts.to_vec();
-        // The number of led groups does not move a leader that has had load, nor any leader while balancing is off.
+        // The number of led groups does not move a leader that has had load, nor any leader while
+        // balancing is off.
         let ignores_numbers = self.weight.was_busy || !self.view.catalog.head.is_balancing();
         sort_by_key(hosts, |&it| {
             let is_current = Some(it) == current;
-            // The current leader is replaced only when its host is lost, but a new one must be eligible.
+            // The current leader is replaced only when its host is lost, but a new one must be
+            // eligible.
             let is_away = if is_current {
                 self.view.is_lost(it)
             } else {

@@ -1,6 +1,9 @@
-//! What only the replicas know: which of them lead, how far their learners are, and where their logs end. Asking wakes no group.
+//! What only the replicas know: which of them lead, how far their learners are, and where their
+//! logs end. Asking wakes no group.
 //!
-//! The collector gathers this status from the hosts. `begin` and `receive` run on the asking host, and `describe` and `answer` on the asked ones. In place of a group, `CATALOG` means all placed groups.
+//! The collector gathers this status from the hosts. `begin` and `receive` run on the asking host,
+//! and `describe` and `answer` on the asked ones. In place of a group, `CATALOG` means all placed
+//! groups.
 
 use std::sync::Arc;
 
@@ -46,7 +49,11 @@ struct StatusResponse {
 impl StatusResponse {
     /// Adds the measured sizes, and returns the message for the asking host.
     fn with(self, sizes: &SortedMap<GroupId, u64>) -> Outgoing {
-        let Self { to, rpc_id, mut summaries } = self;
+        let Self {
+            to,
+            rpc_id,
+            mut summaries,
+        } = self;
         for summary in &mut summaries {
             summary.size_bytes = sizes.get(&summary.group).copied();
         }
@@ -72,8 +79,8 @@ pub(crate) struct StatusCollector {
 /// What a host knows about the other replicas of its groups.
 type KnownReplicas<'a> = (&'a Liveness, &'a Transport, &'a CatalogCopy);
 
-/// Returns `done` as a percentage of `all`. For a stream, `all` is 0 because its size is unknown. The result then refers to `estimate`,
-/// and stays below 100.
+/// Returns `done` as a percentage of `all`. For a stream, `all` is 0 because its size is unknown.
+/// The result then refers to `estimate`, and stays below 100.
 fn percent_of(done: u64, all: u64, estimate: u64) -> u8 {
     let (done, all) = match all {
         0 => (done.min(estimate / 100 * 99), estimate),
@@ -87,7 +94,8 @@ fn summarize(
     group: &RunningGroup,
     (hosts, transport, catalog): KnownReplicas<'_>,
 ) -> ReplicaSummary {
-    // During the transfer of a snapshot, its bytes count. Otherwise the learner's share of the log does.
+    // During the transfer of a snapshot, its bytes count. Otherwise the learner's share of the log
+    // does.
     let percent = |&learner: &NodeId| {
         let name = (group.id().0, learner.get());
         let transfer = transport
@@ -125,8 +133,8 @@ impl StatusCollector {
         }
     }
 
-    /// Starts to collect the status for `caller`. Asks only the hosts of the group `of`, if they all support that request (`is_known`). Otherwise asks
-    /// all running hosts about all groups.
+    /// Starts to collect the status for `caller`. Asks only the hosts of the group `of`, if they
+    /// all support that request (`is_known`). Otherwise asks all running hosts about all groups.
     pub(crate) fn begin(
         &mut self,
         of: GroupId,
@@ -146,10 +154,12 @@ impl StatusCollector {
         self.follow_up(outbox);
     }
 
-    /// Adds a part of the answer of a host to its collection, and answers the caller if that is complete.
+    /// Adds a part of the answer of a host to its collection, and answers the caller if that is
+    /// complete.
     pub(crate) fn receive(&mut self, rpc_id: RpcId, part: ResponsePart, outbox: &mut RelayOutbox) {
         let is_last = matches!(part, ResponsePart::Summaries(_));
-        // Only the leader describes a single group. After its answer, the collector waits only briefly for the other hosts.
+        // Only the leader describes a single group. After its answer, the collector waits only
+        // briefly for the other hosts.
         if matches!(&part, ResponsePart::Summaries(it) if !it.is_empty()) {
             self.calls.shorten_timeout(rpc_id, |&of| of != CATALOG);
         }
@@ -157,7 +167,8 @@ impl StatusCollector {
         self.follow_up(outbox);
     }
 
-    /// Sends the requests that are due. Passes the merged answers of each complete or expired collection to its caller.
+    /// Sends the requests that are due. Passes the merged answers of each complete or expired
+    /// collection to its caller.
     fn follow_up(&mut self, outbox: &mut RelayOutbox) {
         while let Some((host, rpc_id, of)) = self.calls.next_request() {
             let request = match of {
@@ -182,8 +193,8 @@ impl StatusCollector {
         }
     }
 
-    /// Retries or ends the requests of this host. If the job that measures sizes hangs, sends the answers that wait for it without sizes.
-    /// Then starts the next such job, if one is due.
+    /// Retries or ends the requests of this host. If the job that measures sizes hangs, sends the
+    /// answers that wait for it without sizes. Then starts the next such job, if one is due.
     pub(crate) fn tick(
         &mut self,
         reconciler: &Reconciler,
@@ -197,8 +208,9 @@ impl StatusCollector {
         self.measure(reconciler, groups);
     }
 
-    /// Answers `Relay::Describe`, with which the host `from` asks about one group. The answer is empty unless the local replica leads. A
-    /// job adds the size of the state, unless the state machine is slow or stuck and would delay the answer.
+    /// Answers `Relay::Describe`, with which the host `from` asks about one group. The answer is
+    /// empty unless the local replica leads. A job adds the size of the state, unless the state
+    /// machine is slow or stuck and would delay the answer.
     pub(crate) fn describe(
         &mut self,
         (from, rpc_id, id): (HostId, RpcId, GroupId),
@@ -211,7 +223,11 @@ impl StatusCollector {
             .running(id, groups)
             .find(|(_, it)| it.is_leader());
         let summaries = leader.map(|(_, group)| summarize(group, others));
-        let answer = StatusResponse { to: from, rpc_id, summaries: summaries.into_iter().collect() };
+        let answer = StatusResponse {
+            to: from,
+            rpc_id,
+            summaries: summaries.into_iter().collect(),
+        };
         let working = leader.filter(|(_, it)| !it.is_machine_slow() && !it.is_machine_stuck());
         let Some((kind, group)) =
             working.and_then(|(metadata, group)| Some((reconciler.kind_of(metadata)?, group)))
@@ -228,8 +244,9 @@ impl StatusCollector {
             }));
     }
 
-    /// Answers `Relay::Status` of the host `from`. For one group, describes its local replica, and a job reads from `log` where it ends.
-    /// If `log` is that of the catalog, describes all placed groups that this host leads, with their sizes.
+    /// Answers `Relay::Status` of the host `from`. For one group, describes its local replica, and
+    /// a job reads from `log` where it ends. If `log` is that of the catalog, describes all placed
+    /// groups that this host leads, with their sizes.
     pub(crate) fn answer(
         &mut self,
         (from, rpc_id, log): (HostId, RpcId, GroupLog<AnyFiles>),
@@ -242,9 +259,11 @@ impl StatusCollector {
         let running = running.filter(|(_, group)| of != CATALOG || group.is_leader());
         let mut summaries = Vec::from_iter(running.map(|(_, group)| summarize(group, others)));
         if of == CATALOG {
-            self.sizes
-                .waiting
-                .push(StatusResponse { to: from, rpc_id, summaries });
+            self.sizes.waiting.push(StatusResponse {
+                to: from,
+                rpc_id,
+                summaries,
+            });
             return self.measure(reconciler, groups);
         }
         self.jobs.push(TypedJob::background(move || {
@@ -259,7 +278,8 @@ impl StatusCollector {
         }));
     }
 
-    /// Starts a job that measures the groups that this host leads, if answers wait for sizes and no such job is running.
+    /// Starts a job that measures the groups that this host leads, if answers wait for sizes and no
+    /// such job is running.
     fn measure(&mut self, reconciler: &Reconciler, groups: &GroupsView) {
         if self.sizes.waiting.is_empty() {
             return;
@@ -276,8 +296,8 @@ impl StatusCollector {
         );
     }
 
-    /// Sends the answer that a job has completed, or all answers that have waited for its sizes. In the latter case, starts the next
-    /// measurement.
+    /// Sends the answer that a job has completed, or all answers that have waited for its sizes. In
+    /// the latter case, starts the next measurement.
     pub(crate) fn done(
         &mut self,
         done: CollectorDone,
@@ -295,7 +315,8 @@ impl StatusCollector {
         }
     }
 
-    /// Reads a backup in a job, and reports to the caller whether it is marked as inert: its group runs no timers and no effects.
+    /// Reads a backup in a job, and reports to the caller whether it is marked as inert: its group
+    /// runs no timers and no effects.
     pub(crate) fn read_inert_flag(&mut self, backup: Backup, caller: Sender<bool>) {
         self.jobs.push(TypedJob::background(|| {
             reply(caller, backup().is_ok_and(is_inert));
@@ -303,8 +324,9 @@ impl StatusCollector {
         }));
     }
 
-    /// Builds the report from the collected status in a job, for the group `of`, or for all groups if that is the catalog.
-    /// `is_current` means that the leader of the catalog has confirmed the local copy.
+    /// Builds the report from the collected status in a job, for the group `of`, or for all groups
+    /// if that is the catalog. `is_current` means that the leader of the catalog has confirmed the
+    /// local copy.
     pub(crate) fn report(
         &mut self,
         (of, status, is_current): (GroupId, CollectedStatus, bool),
@@ -322,8 +344,9 @@ impl StatusCollector {
     }
 }
 
-/// Returns the placed replicas that run on this host, and those that have failed.
-/// Each comes with its description, whether it leads, its state machine, and its status. A failed one has no state machine.
+/// Returns the placed replicas that run on this host, and those that have failed. Each comes with
+/// its description, whether it leads, its state machine, and its status. A failed one has no state
+/// machine.
 pub(crate) fn local_replicas(reconciler: &Reconciler, groups: &GroupsView) -> Vec<LocalParts> {
     let describe = |(metadata, it): (&ReplicaMetadata, &RunningGroup)| {
         let replica = Arc::clone(&it.applier.replica);

@@ -1,4 +1,5 @@
-//! What each host reports to the catalog, and the work of its leader: it copies the members, runs the planner, and ends drains.
+//! What each host reports to the catalog, and the work of its leader: it copies the members, runs
+//! the planner, and ends drains.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -72,12 +73,14 @@ pub(crate) struct Coordinator {
     problems: Vec<Problem>,
     /// The input from which `problems` was computed.
     recorded: Option<ProblemInput>,
-    /// The members that worked when the problems were recorded. Empty if a changed group has become the first one that lacks a replica.
+    /// The members that worked when the problems were recorded. Empty if a changed group has become
+    /// the first one that lacks a replica.
     working: Vec<HostId>,
     pub(crate) jobs: Jobs<CoordinatorDone>,
 }
 
-/// Collects the members that are silent, lost or unable to lead now, and the partial partitions. `Observations::judge` adds the rest.
+/// Collects the members that are silent, lost or unable to lead now, and the partial partitions.
+/// `Observations::judge` adds the rest.
 fn health(
     member_list: &MemberList,
     hosts: &Liveness,
@@ -133,10 +136,13 @@ fn new_member_list(
         // A host can have placed replicas only if its id fits into the id of a replica.
         .filter(|(id, name)| wanted.members.wanted.contains(name) && id.masked() == *id)
         .collect();
-    // The first group can drop the successor of a lost directory, and add it again. Its placed replicas work meanwhile.
+    // The first group can drop the successor of a lost directory, and add it again. Its placed
+    // replicas work meanwhile.
     let PlacementHealth { silent, lost, .. } = &view.health;
     for (id, name) in known.names.iter().filter(|(id, _)| !silent.contains(id)) {
-        let has_lost_namesake = names.iter().any(|(other, other_name)| other_name == name && lost.contains(other));
+        let has_lost_namesake = names
+            .iter()
+            .any(|(other, other_name)| other_name == name && lost.contains(other));
         if !names.contains_key(id) && has_lost_namesake {
             names.insert(*id, name.clone());
         }
@@ -150,8 +156,9 @@ fn new_member_list(
 }
 
 impl Coordinator {
-    /// Judges the health of the hosts, reports the profile of this host, and updates its problems. On the leader of the catalog, it also
-    /// copies the members and starts the planner. Returns the commands for the first group that end drains.
+    /// Judges the health of the hosts, reports the profile of this host, and updates its problems.
+    /// On the leader of the catalog, it also copies the members and starts the planner. Returns the
+    /// commands for the first group that end drains.
     pub(crate) fn tick(
         &mut self,
         catalog: &mut CatalogCopy,
@@ -188,14 +195,16 @@ impl Coordinator {
             self.stable_from = now + BALANCE_DELAY_TICKS;
         }
         let records = view.catalog.records.len();
-        // Many groups are examined seldom. But an operator who sees no problem stops the next host, so bad news cannot wait.
+        // Many groups are examined seldom. But an operator who sees no problem stops the next host,
+        // so bad news cannot wait.
         let has_news = now % ELECTION_TICKS == 0 && !view.working_hosts().eq(&self.working);
         planted!(PlacedLateNews => let has_news = false);
         if has_news || settings.limits.is_time_for(records, ELECTION_TICKS, now) {
             self.working = view.working_hosts().copied().collect();
             let is_heard = |id| id == storage.me() || hosts.is_alive(id);
             let members = groups.first().map(|first| first.members());
-            let is_isolated = members.is_some_and(|it| !it.has_quorum(|id| is_heard(HostId::of_member(id))));
+            let is_isolated =
+                members.is_some_and(|it| !it.has_quorum(|id| is_heard(HostId::of_member(id))));
             self.update_problems(view, groups, is_isolated);
         }
         if !leads {
@@ -205,7 +214,10 @@ impl Coordinator {
             return Vec::new();
         }
         if let Some(member_list) = new_member_list(view, groups, storage) {
-            catalog.propose(Proposer::Planner, vec![CatalogChange::MemberList(member_list)]);
+            catalog.propose(
+                Proposer::Planner,
+                vec![CatalogChange::MemberList(member_list)],
+            );
         }
         // The interval between plans grows with the number of groups.
         if settings.limits.is_time_for(records, PLAN_TICKS, now) {
@@ -214,19 +226,31 @@ impl Coordinator {
         self.drains.tick(catalog, groups)
     }
 
-    /// Judges the hosts by their keepalives, their restarts and their failed replicas, and stores the result in `view`.
-    fn update_health(&mut self, view: &mut ClusterView, hosts: &Liveness, transport: &Transport, groups: &GroupsView, storage: &Storage) {
+    /// Judges the hosts by their keepalives, their restarts and their failed replicas, and stores
+    /// the result in `view`.
+    fn update_health(
+        &mut self,
+        view: &mut ClusterView,
+        hosts: &Liveness,
+        transport: &Transport,
+        groups: &GroupsView,
+        storage: &Storage,
+    ) {
         let now = groups.now();
         let mut health = health(&view.catalog.head.member_list, hosts, groups, storage);
         let members = view.catalog.members().keys();
-        let starts = members.map(|&host| (host, transport.starts.count(host))).collect();
+        let starts = members
+            .map(|&host| (host, transport.starts.count(host)))
+            .collect();
         self.observations.note_starts(&starts, &mut health, now);
         let repair_ticks = groups.settings.repair_ticks();
-        view.health = self.observations.judge(health, &view.catalog, repair_ticks, now);
+        view.health = self
+            .observations
+            .judge(health, &view.catalog, repair_ticks, now);
     }
 
-    /// Notes the replicas that a changed record reports as broken. If no problem is known yet and the group lacks a replica, it makes
-    /// `tick` update the problems early.
+    /// Notes the replicas that a changed record reports as broken. If no problem is known yet and
+    /// the group lacks a replica, it makes `tick` update the problems early.
     pub(crate) fn record_changed(&mut self, id: GroupId, catalog: &CatalogCopy, now: Tick) {
         if !catalog.is_usable() {
             return;
@@ -240,7 +264,14 @@ impl Coordinator {
     }
 
     /// Proposes the profile of this host (zone, kinds, free space), if the catalog has another one.
-    fn report_profile(&self, catalog: &mut CatalogCopy, reconciler: &Reconciler, transport: &Transport, groups: &GroupsView, me: HostId) {
+    fn report_profile(
+        &self,
+        catalog: &mut CatalogCopy,
+        reconciler: &Reconciler,
+        transport: &Transport,
+        groups: &GroupsView,
+        me: HostId,
+    ) {
         let Some(is_nearly_full) = self.is_nearly_full else {
             return;
         };
@@ -251,7 +282,8 @@ impl Coordinator {
             is_nearly_full,
             ..Profile::default()
         };
-        // Earlier releases refuse the other fields. So each one stays empty until all members know it, or the catalog already has such data.
+        // Earlier releases refuse the other fields. So each one stays empty until all members know
+        // it, or the catalog already has such data.
         let all_have = |feature| groups.all_members_have(feature, transport);
         if all_have(Features::VERSIONS) || head.has_versions() {
             profile.programs = reconciler.programs().clone();
@@ -263,15 +295,21 @@ impl Coordinator {
             profile.room_bytes = self.room_bytes;
         }
         if head.member_list.names.contains_key(&me) && head.profiles.get(&me) != Some(&profile) {
-            catalog.propose(Proposer::Profile, vec![CatalogChange::Register(me, profile)]);
+            catalog.propose(
+                Proposer::Profile,
+                vec![CatalogChange::Register(me, profile)],
+            );
         }
     }
 
-    /// Starts the planner in a background job, unless its input is unchanged, or the last plan is still being computed or committed.
+    /// Starts the planner in a background job, unless its input is unchanged, or the last plan is
+    /// still being computed or committed.
     fn start_plan(&mut self, catalog: &CatalogCopy, settings: &Settings, now: Tick) {
-        // The hosts report at different times, so an imbalance counts only when it has lasted for several periods of the meter.
+        // The hosts report at different times, so an imbalance counts only when it has lasted for
+        // several periods of the meter.
         let least_ticks = UNEVEN_PERIODS * settings.limits.meter_ticks;
-        let has_lasted = |since: Option<Tick>| since.is_some_and(|since| now - since >= least_ticks);
+        let has_lasted =
+            |since: Option<Tick>| since.is_some_and(|since| now - since >= least_ticks);
         let scope = BalanceScope {
             is_stable: now >= self.stable_from,
             lasting: Imbalance {
@@ -300,7 +338,8 @@ impl Coordinator {
         }
     }
 
-    /// Takes the result of a job: stores the measured disk space, or proposes the planned changes to the catalog.
+    /// Takes the result of a job: stores the measured disk space, or proposes the planned changes
+    /// to the catalog.
     pub(crate) fn done(
         &mut self,
         done: CoordinatorDone,
@@ -342,8 +381,9 @@ impl Coordinator {
         }
     }
 
-    /// Updates the problems and the metrics about groups that lack replicas or a majority. A host that hears no majority of the cluster
-    /// (`is_isolated`) may be the one that is cut off, so it reports no such problem.
+    /// Updates the problems and the metrics about groups that lack replicas or a majority. A host
+    /// that hears no majority of the cluster (`is_isolated`) may be the one that is cut off, so it
+    /// reports no such problem.
     fn update_problems(&mut self, view: &ClusterView, groups: &GroupsView, is_isolated: bool) {
         let input = ProblemInput {
             catalog_index: view.catalog.head.index,
@@ -355,7 +395,8 @@ impl Coordinator {
             return;
         }
         self.recorded = input;
-        // During a move, the local replica can show that the voters which the move has added do not work.
+        // During a move, the local replica can show that the voters which the move has added do not
+        // work.
         let own = |id, record: &Record| record.moving.as_ref().and_then(|_| groups.get(id));
         let without_majority = view.catalog.groups().filter(|&(id, record)| {
             // A restore replaces its unfinished groups, so they need no operator.
@@ -379,7 +420,8 @@ impl Coordinator {
         let names = Vec::from_iter(names.map(|(_, record)| record.description.name.clone()));
         let count = names.len() + lacking.count();
         if count > 0 && !is_isolated {
-            self.problems.push(Problem::ReplicasMissing { count, names });
+            self.problems
+                .push(Problem::ReplicasMissing { count, names });
         }
         gauge!("almadia_placed_groups").set(view.catalog.names.len() as f64);
         gauge!("almadia_placed_groups_lacking").set(count as f64);

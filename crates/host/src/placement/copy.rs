@@ -1,7 +1,8 @@
 //! The copy of the catalog on this host, and the commands that this host sends to the catalog.
 //!
-//! After a restart, the catalog applies old commands again. They would bring destroyed replicas back, and destroy new ones. So the host
-//! stores the index on which it acts, and does nothing before the copy has reached this index again.
+//! After a restart, the catalog applies old commands again. They would bring destroyed replicas
+//! back, and destroy new ones. So the host stores the index on which it acts, and does nothing
+//! before the copy has reached this index again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -37,7 +38,8 @@ use crate::status::published::Published;
 use crate::storage::{Storage, Written, read_acted_index, write_acted_index};
 use crate::tuning::ELECTION_TICKS;
 
-/// The part of the engine that sends a command. It decides again only when all its commands have their results.
+/// The part of the engine that sends a command. It decides again only when all its commands have
+/// their results.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Proposer {
     Planner,
@@ -55,7 +57,8 @@ struct Proposal {
 
 pub(crate) struct CatalogCopy {
     pub(super) view: ClusterView,
-    /// The version of each kind of services. Until all members report their programs, this is the highest one of a replica on this host.
+    /// The version of each kind of services. Until all members report their programs, this is the
+    /// highest one of a replica on this host.
     pub(crate) versions: BTreeMap<String, u32>,
     published: Arc<Published>,
     /// Whether the replica of the catalog runs, and whether it has stopped for good.
@@ -78,12 +81,14 @@ pub(crate) struct CatalogCopy {
     pub(crate) changed: Vec<GroupId>,
     /// Whether the orders of splits wait for a backup.
     pub(crate) delays_splits: bool,
-    /// The number of the snapshots with which the running replica has skipped commands. It misses the splits that these have given up.
+    /// The number of the snapshots with which the running replica has skipped commands. It misses
+    /// the splits that these have given up.
     pub(crate) snapshots: u64,
 }
 
 impl CatalogCopy {
-    /// Continues placement if this directory has had it. The first group may learn only from a leader that it is enabled.
+    /// Continues placement if this directory has had it. The first group may learn only from a
+    /// leader that it is enabled.
     pub(crate) fn new(storage: &Storage, published: Arc<Published>) -> Self {
         let acted = read_acted_index(&storage.log(CATALOG));
         if acted.is_some() {
@@ -122,7 +127,8 @@ impl CatalogCopy {
         self.is_lost
     }
 
-    /// Returns whether the replica of the catalog has stopped, cannot be opened, or is broken. A short lack of room in the log is no failure.
+    /// Returns whether the replica of the catalog has stopped, cannot be opened, or is broken. A
+    /// short lack of room in the log is no failure.
     pub(crate) fn has_failed(&self, groups: &GroupsView) -> bool {
         let is_stalled = self.is_running
             && groups
@@ -131,7 +137,8 @@ impl CatalogCopy {
         self.is_lost || self.error.is_some() || is_stalled
     }
 
-    /// Returns whether this host may act on its copy: the replica runs, and has again reached the index on which the host has last acted.
+    /// Returns whether this host may act on its copy: the replica runs, and has again reached the
+    /// index on which the host has last acted.
     pub(super) fn is_usable(&self) -> bool {
         planted!(PlacedReplay => return self.is_running);
         self.is_running && self.view.catalog.head.index >= self.acted_index
@@ -188,28 +195,31 @@ impl CatalogCopy {
         self.view.records_retirements = formats.has(Features::RETIREMENTS);
     }
 
-    /// Writes the current index of the catalog to the WAL, so that this host never acts on an older catalog after a restart. `written` is
-    /// the event that reports when this is durable.
+    /// Writes the current index of the catalog to the WAL, so that this host never acts on an older
+    /// catalog after a restart. `written` is the event that reports when this is durable.
     pub(super) fn store_acted(&mut self, written: Written, storage: &mut Storage) {
         self.acted_index = self.view.catalog.head.index;
         write_acted_index(storage.report(written), self.acted_index);
     }
 
-    /// Persists the current index of the catalog, if the copy has reached one of these `indexes` and has not stored it yet. Returns the
-    /// durable index: even after a restart, this host never acts on an older catalog.
+    /// Persists the current index of the catalog, if the copy has reached one of these `indexes`
+    /// and has not stored it yet. Returns the durable index: even after a restart, this host never
+    /// acts on an older catalog.
     pub(super) fn persist_index(
         &mut self,
         mut indexes: impl Iterator<Item = u64>,
         storage: &mut Storage,
     ) -> u64 {
-        if self.is_usable() && indexes.any(|it| it > self.acted_index && it <= self.catalog().index()) {
+        if self.is_usable()
+            && indexes.any(|it| it > self.acted_index && it <= self.catalog().index())
+        {
             self.store_acted(Written::Nothing, storage);
         }
         read_acted_index(&storage.log(CATALOG)).unwrap_or(0)
     }
 
-    /// Notes whether the replica of the catalog runs, and whether it is lost: removed, paused, or ended. When the replica begins to run,
-    /// the copy takes its state.
+    /// Notes whether the replica of the catalog runs, and whether it is lost: removed, paused, or
+    /// ended. When the replica begins to run, the copy takes its state.
     pub(crate) fn observe(&mut self, groups: &GroupsView, life_cycle: &LifeCycle) {
         if self.is_enabled() {
             let is_out = groups
@@ -224,8 +234,8 @@ impl CatalogCopy {
         }
     }
 
-    /// Returns the request that opens the replica of the catalog, if an attempt is due. Also takes the result of the last attempt, and
-    /// schedules a retry one election timeout after a failure.
+    /// Returns the request that opens the replica of the catalog, if an attempt is due. Also takes
+    /// the result of the last attempt, and schedules a retry one election timeout after a failure.
     pub(crate) fn next_opening(&mut self, now: Tick) -> Option<OpenRequest> {
         match self.opening.as_mut().map(Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => {}
@@ -266,7 +276,8 @@ impl CatalogCopy {
             }
         }
         updates.apply_to(&mut self.view.catalog);
-        // Only the state machine needs the changed reservations. The engine takes the changed groups.
+        // Only the state machine needs the changed reservations. The engine takes the changed
+        // groups.
         self.view.catalog.changed_names.clear();
         self.changed.append(&mut self.view.catalog.changed);
         for WriteResult { number, result } in results {
@@ -277,8 +288,9 @@ impl CatalogCopy {
         }
     }
 
-    /// Lets further decisions see a group that is being created. Otherwise many creations at once would choose the same hosts. `sign` is 1
-    /// when the command is proposed, and -1 when it has ended.
+    /// Lets further decisions see a group that is being created. Otherwise many creations at once
+    /// would choose the same hosts. `sign` is 1 when the command is proposed, and -1 when it has
+    /// ended.
     fn count_planned(&mut self, change: &CatalogChange, sign: isize) {
         if let CatalogChange::Create(_, hosts, _)
         | CatalogChange::Restore(_, hosts, ..)
@@ -327,7 +339,8 @@ impl CatalogCopy {
         }
     }
 
-    /// Proposes a change of a group for its local replica. Does nothing while an earlier change of that replica has no result.
+    /// Proposes a change of a group for its local replica. Does nothing while an earlier change of
+    /// that replica has no result.
     pub(super) fn propose_for(&mut self, id: GroupId, change: GroupChange) {
         self.propose(
             Proposer::Replica(id),
@@ -340,7 +353,8 @@ impl CatalogCopy {
         self.add(CatalogChange::Retired(name, began_after), None, None);
     }
 
-    /// Turns the call of a user into a command, and proposes it. If the call has to wait, the caller receives `Ok(None)` and retries.
+    /// Turns the call of a user into a command, and proposes it. If the call has to wait, the
+    /// caller receives `Ok(None)` and retries.
     pub(crate) fn order(&mut self, order: Order, caller: OrderSender) {
         match self.view.decide(order) {
             Ok(Some(CatalogChange::Group(.., GroupChange::Split(..)))) if self.delays_splits => {
@@ -354,7 +368,8 @@ impl CatalogCopy {
         }
     }
 
-    /// Proposes that a group on all hosts becomes a placed group, beginning with its current voters.
+    /// Proposes that a group on all hosts becomes a placed group, beginning with its current
+    /// voters.
     pub(crate) fn adopt(
         &mut self,
         description: Description,
@@ -374,7 +389,8 @@ impl CatalogCopy {
         );
     }
 
-    /// Passes the waiting commands to the catalog. Ends them if this host no longer takes part in it.
+    /// Passes the waiting commands to the catalog. Ends them if this host no longer takes part in
+    /// it.
     pub(crate) fn send(&mut self, groups: &mut Groups) {
         if self.is_lost {
             for proposal in self.proposals.give_up() {
@@ -388,8 +404,9 @@ impl CatalogCopy {
         });
     }
 
-    /// Runs a watcher that has begun at the tick `since`, and keeps it unless it is done. While placement is enabled, it runs only on a
-    /// usable copy. A lost catalog drops it, which ends its call.
+    /// Runs a watcher that has begun at the tick `since`, and keeps it unless it is done. While
+    /// placement is enabled, it runs only on a usable copy. A lost catalog drops it, which ends its
+    /// call.
     pub(crate) fn watch(&mut self, mut watcher: Watcher, since: Tick, groups: &GroupsView) {
         let replica = groups.get(CATALOG);
         let context = WatchContext {
@@ -434,8 +451,9 @@ impl CatalogCopy {
         encode(&self.view.catalog.records).len()
     }
 
-    /// Asserts that no proposer waits for a command that has ended, and that each group has at most one replica on a host. Also asserts that
-    /// each voter is a listed replica, and that only a restored group has a reserved name.
+    /// Asserts that no proposer waits for a command that has ended, and that each group has at most
+    /// one replica on a host. Also asserts that each voter is a listed replica, and that only a
+    /// restored group has a reserved name.
     pub(crate) fn check_invariants(&self) {
         let are_sent = self.proposers.len() <= self.proposals.len();
         assert!(are_sent, "an author never decides again");
@@ -454,16 +472,20 @@ impl CatalogCopy {
 }
 
 impl PlacedGroups for CatalogCopy {
-    /// Returns whether a group needs the member `name`, because too few of the `remaining` members could take its replicas.
+    /// Returns whether a group needs the member `name`, because too few of the `remaining` members
+    /// could take its replicas.
     fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool {
         self.view.needs(name, remaining)
     }
 
-    /// Counts the replicas on all hosts with this member name. Each unfinished adoption may also have a voter on any host, so the result
-    /// is at least their number.
+    /// Counts the replicas on all hosts with this member name. Each unfinished adoption may also
+    /// have a voter on any host, so the result is at least their number.
     fn replicas_of(&self, name: &str, members: &Members) -> usize {
         let catalog = &self.view.catalog;
-        let hosts = members.known.iter().filter(|(_, member)| member.name == name);
+        let hosts = members
+            .known
+            .iter()
+            .filter(|(_, member)| member.name == name);
         let stored: isize = hosts.map(|(&id, _)| catalog.loads.of(id).stored).sum();
         let moving = catalog.moving.iter();
         let adoptions = moving.filter(|id| catalog.records[id].is_adopting);
@@ -471,8 +493,9 @@ impl PlacedGroups for CatalogCopy {
         stored.unsigned_abs().max(adoptions.count())
     }
 
-    /// Returns whether placement lets a change of the members complete: each added member has reported its profile to the catalog, and
-    /// each removed one has no replicas left. Without placement, or with a stopped catalog, there is nothing to wait for.
+    /// Returns whether placement lets a change of the members complete: each added member has
+    /// reported its profile to the catalog, and each removed one has no replicas left. Without
+    /// placement, or with a stopped catalog, there is nothing to wait for.
     fn is_ready_for(&self, change: &NamesChange, members: &Members) -> bool {
         let Head {
             member_list,

@@ -1,6 +1,8 @@
-//! How the leader of the catalog ends the drain of a removed member: it releases the member, or takes the removal back.
+//! How the leader of the catalog ends the drain of a removed member: it releases the member, or
+//! takes the removal back.
 //!
-//! A drain moves the placed replicas away from that member. The first group records the members, so it has to commit both outcomes.
+//! A drain moves the placed replicas away from that member. The first group records the members, so
+//! it has to commit both outcomes.
 
 use super::copy::CatalogCopy;
 use super::view::ClusterView;
@@ -16,8 +18,8 @@ pub(super) struct Drains {
 }
 
 impl Drains {
-    /// Returns the commands for the first group that release drained members. Once in each election timeout, it also checks whether a
-    /// removal has to be taken back.
+    /// Returns the commands for the first group that release drained members. Once in each election
+    /// timeout, it also checks whether a removal has to be taken back.
     pub(super) fn tick(
         &mut self,
         catalog: &CatalogCopy,
@@ -30,8 +32,9 @@ impl Drains {
         changes
     }
 
-    /// Returns the command that takes back the last removal of a member, if too few hosts have remained for some time. The call that
-    /// removes the member does this in half of that time, but may have ended with its host.
+    /// Returns the command that takes back the last removal of a member, if too few hosts have
+    /// remained for some time. The call that removes the member does this in half of that time, but
+    /// may have ended with its host.
     fn withdrawal(&mut self, view: &ClusterView, groups: &GroupsView) -> Option<ClusterChange> {
         let wanted = groups.wanted();
         let roles = wanted.roles();
@@ -59,7 +62,8 @@ impl Drains {
     }
 }
 
-/// Returns whether a group both needs and occupies more members than remain. So a replacement continues while a policy is not met.
+/// Returns whether a group both needs and occupies more members than remain. So a replacement
+/// continues while a policy is not met.
 fn lacks_receivers(view: &ClusterView, wanted: &Wanted) -> bool {
     let remaining = wanted.staying().count();
     view.catalog.groups().any(|(_, record)| {
@@ -73,11 +77,12 @@ fn lacks_receivers(view: &ClusterView, wanted: &Wanted) -> bool {
     })
 }
 
-/// Returns the commands that remove the draining members without replicas.
-/// The catalog gives no replicas to a host that it knows as draining. So a host that has none now stays without any.
+/// Returns the commands that remove the draining members without replicas. The catalog gives no
+/// replicas to a host that it knows as draining. So a host that has none now stays without any.
 fn releases(catalog: &CatalogCopy, wanted: &Wanted) -> Vec<ClusterChange> {
     let mut draining = catalog.view.catalog.head.member_list.draining.clone();
-    // The catalog and the first group must mean the same removal, because the member may have been added and removed again.
+    // The catalog and the first group must mean the same removal, because the member may have been
+    // added and removed again.
     draining.retain(|name, index| wanted.roles().draining.get(name) == Some(index));
     draining.retain(|name, _| catalog.replicas_of(name, &wanted.members) == 0);
     let release = |(name, index)| ClusterChange::Release(name, index);

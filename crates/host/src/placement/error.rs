@@ -12,8 +12,8 @@ pub(super) const MAX_SPLIT_BYTES: usize = 256 << 10;
 
 /// Why a call of [`Placement`](crate::Placement) or [`Placed`](crate::Placed) has failed.
 ///
-/// The call has changed nothing, except possibly after [`Stopped`](Self::Stopped), [`TimedOut`](Self::TimedOut), [`Recovery`](Self::Recovery) and
-/// [`Superseded`](Self::Superseded).
+/// The call has changed nothing, except possibly after [`Stopped`](Self::Stopped),
+/// [`TimedOut`](Self::TimedOut), [`Recovery`](Self::Recovery) and [`Superseded`](Self::Superseded).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum PlacementError {
@@ -80,8 +80,9 @@ pub enum PlacementError {
         "the split was given up, because the new group did not start in time, or because an upgrade is not complete. Check the status of its hosts, and try again"
     )]
     SplitAborted,
-    /// A move got another target before it was complete, or the outcome of a split is unknown: its new group is gone, or a recovery
-    /// has continued it without its parent. A host that catches up from a snapshot of the catalog also returns this for a split that was given up.
+    /// A move got another target before it was complete, or the outcome of a split is unknown: its
+    /// new group is gone, or a recovery has continued it without its parent. A host that catches up
+    /// from a snapshot of the catalog also returns this for a split that was given up.
     #[error(
         "the move got another target, for example because a host was lost, or the outcome of the split is unknown. `Placement::report` shows the result"
     )]
@@ -102,10 +103,12 @@ pub enum PlacementError {
         "the time limit has passed. `status` and `Placement::report` show what the call waits for"
     )]
     TimedOut,
-    /// [`Placement::recover`](crate::Placement::recover) was interrupted for this reason. The group waits until you retry the call.
+    /// [`Placement::recover`](crate::Placement::recover) was interrupted for this reason. The group
+    /// waits until you retry the call.
     #[error(transparent)]
     Recovery(RecoveryError),
-    /// A [`Watch`](crate::Watch) of a group that is not placed, or a fenced split, cannot read its replica.
+    /// A [`Watch`](crate::Watch) of a group that is not placed, or a fenced split, cannot read its
+    /// replica.
     #[error(transparent)]
     Read(ReadError),
     /// The name belongs to a group that a restore has not completed.
@@ -113,12 +116,14 @@ pub enum PlacementError {
         "the group {0:?} is being restored from a backup. Try again when the restore is complete"
     )]
     Restoring(String),
-    /// One group cannot be [recovered](crate::Admin::recover_group), because this host reaches no leader of the cluster itself.
+    /// One group cannot be [recovered](crate::Admin::recover_group), because this host reaches no
+    /// leader of the cluster itself.
     #[error(
         "the cluster itself has no leader, or this host cannot reach it. Try another host. If the majority is lost forever, recover all groups (`almadiactl recover`, without --group)"
     )]
     NoMajority,
-    /// The [`Fence`](crate::Fence) of a split is outdated, or comes from another group or another host.
+    /// The [`Fence`](crate::Fence) of a split is outdated, or comes from another group or another
+    /// host.
     #[error(
         "not split: the group has had another split or another leader since the read, or this host does not lead it. Read its bounds again on the leader"
     )]

@@ -1,7 +1,9 @@
-//! Which hosts and moves make progress, and where replicas have failed. The planner, the report and the status share this judgement.
+//! Which hosts and moves make progress, and where replicas have failed. The planner, the report and
+//! the status share this judgement.
 //!
-//! Each host judges for itself, from the keepalives of the others and from its copy of the catalog. The result can be wrong, so safety never
-//! depends on it. A single replica is judged by its own host, which [reports](super::catalog::GroupChange::Broken) it to the catalog.
+//! Each host judges for itself, from the keepalives of the others and from its copy of the catalog.
+//! The result can be wrong, so safety never depends on it. A single replica is judged by its own
+//! host, which [reports](super::catalog::GroupChange::Broken) it to the catalog.
 
 use std::collections::BTreeSet;
 
@@ -15,22 +17,27 @@ use crate::tuning::{ELECTION_TICKS, MAX_BACKOFF_DOUBLINGS, MAX_RESTARTS, STABLE_
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PlacementHealth {
-    /// The members that have been silent for an election timeout, and for the time after which they are repaired.
+    /// The members that have been silent for an election timeout, and for the time after which they
+    /// are repaired.
     pub(crate) silent: BTreeSet<HostId>,
     pub(crate) lost: BTreeSet<HostId>,
-    /// The members that store nothing, do not follow the catalog, keep restarting, or are about to stop.
+    /// The members that store nothing, do not follow the catalog, keep restarting, or are about to
+    /// stop.
     pub(crate) ineligible: BTreeSet<HostId>,
     pub(crate) partitions: PartialPartitions,
-    /// The ineligible members that have been so for an election timeout, and for the time after which they are repaired.
+    /// The ineligible members that have been so for an election timeout, and for the time after
+    /// which they are repaired.
     pub(super) unhealthy: BTreeSet<HostId>,
     pub(super) given_up: BTreeSet<HostId>,
     /// The groups whose moves have already taken the time after which replicas are repaired.
     pub(super) overdue: BTreeSet<GroupId>,
-    /// The hosts on which a replica has failed recently. They receive replicas only if no other host can.
+    /// The hosts on which a replica has failed recently. They receive replicas only if no other
+    /// host can.
     pub(super) avoided: BTreeSet<HostId>,
     /// The groups that have failed repeatedly on one of these hosts, each with that host.
     pub(super) barred: BTreeSet<(GroupId, HostId)>,
-    /// The groups in which a replica was just reported. If the program is at fault, the reports of the others follow.
+    /// The groups in which a replica was just reported. If the program is at fault, the reports of
+    /// the others follow.
     pub(super) suspect: BTreeSet<GroupId>,
 }
 
@@ -89,7 +96,8 @@ fn lasting<K: Ord + Copy>(since: &SortedMap<K, Tick>, ticks: u64, now: Tick) -> 
 }
 
 impl Observations {
-    /// Counts each newly broken replica as a failure of its group on its host, so that the planner avoids this host for a while.
+    /// Counts each newly broken replica as a failure of its group on its host, so that the planner
+    /// avoids this host for a while.
     pub(super) fn record_changed(&mut self, id: GroupId, record: &Record, now: Tick) {
         for &replica in &record.broken {
             let last = self.failures.entry((id, replica.host())).or_default();
@@ -101,7 +109,8 @@ impl Observations {
         }
     }
 
-    /// Adds the hosts that keep restarting to the ineligible ones, because they are never silent for long. `starts` has a number for each member.
+    /// Adds the hosts that keep restarting to the ineligible ones, because they are never silent
+    /// for long. `starts` has a number for each member.
     pub(super) fn note_starts(
         &mut self,
         starts: &SortedMap<HostId, u32>,
@@ -116,7 +125,8 @@ impl Observations {
                 stable_since: now,
             });
             if starts != last.starts || health.silent.contains(&host) {
-                // A count of 0 means that the host was unknown, so its first reported start is no restart.
+                // A count of 0 means that the host was unknown, so its first reported start is no
+                // restart.
                 last.in_row += u32::from(starts != last.starts && last.starts > 0);
                 last.starts = starts;
                 last.stable_since = now;
@@ -129,8 +139,9 @@ impl Observations {
         }
     }
 
-    /// Completes `health` with all that depends on time: lasting faults of hosts, overdue moves, and hosts with recently failed replicas.
-    /// The backoff for such a host doubles with each failure of the same group.
+    /// Completes `health` with all that depends on time: lasting faults of hosts, overdue moves,
+    /// and hosts with recently failed replicas. The backoff for such a host doubles with each
+    /// failure of the same group.
     pub(super) fn judge(
         &mut self,
         mut health: PlacementHealth,
@@ -152,12 +163,14 @@ impl Observations {
             }
             if age < backoff {
                 health.avoided.insert(host);
-                // A new replica on the same host often helps, for example against a damaged file. So one failure does not bar the host.
+                // A new replica on the same host often helps, for example against a damaged file.
+                // So one failure does not bar the host.
                 if failure.count > 1 {
                     health.barred.insert((group, host));
                 }
             }
-            // A failure is remembered for four times its backoff, so that a further one can double it.
+            // A failure is remembered for four times its backoff, so that a further one can double
+            // it.
             age / 4 < backoff
         });
         health

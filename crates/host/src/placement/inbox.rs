@@ -34,7 +34,8 @@ impl Inbox {
         self.filled.notify_one();
     }
 
-    /// Waits until a replica was added, and takes all of them. The result can be empty if an earlier call has taken that replica.
+    /// Waits until a replica was added, and takes all of them. The result can be empty if an
+    /// earlier call has taken that replica.
     pub(crate) async fn take(&self) -> BTreeMap<GroupId, EffectSource> {
         self.filled.notified().await;
         mem::take(&mut self.sources.lock())

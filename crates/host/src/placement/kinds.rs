@@ -1,4 +1,5 @@
-//! The kinds of placed groups: the functions with which a host opens, asks and removes their state machines.
+//! The kinds of placed groups: the functions with which a host opens, asks and removes their state
+//! machines.
 
 use std::any::{Any, TypeId, type_name};
 use std::sync::Arc;
@@ -86,7 +87,8 @@ pub fn decode_answer<M: Placeable>(answer: &[u8]) -> Result<M::Answer, String> {
 }
 
 impl Kinds {
-    /// Makes a kind a service with this version. The simulator needs this, because its state machines hide their types.
+    /// Makes a kind a service with this version. The simulator needs this, because its state
+    /// machines hide their types.
     pub fn set_version(&mut self, name: &str, version: u32) {
         if let Some(kind) = self.0.get_mut(name) {
             Arc::make_mut(kind).version = version;
@@ -104,7 +106,8 @@ impl Kinds {
         self.0.get(name).map_or(0, |it| it.version)
     }
 
-    /// Registers a kind, and wraps the functions of its state machine `M` so that the engine can call them without knowing the type.
+    /// Registers a kind, and wraps the functions of its state machine `M` so that the engine can
+    /// call them without knowing the type.
     pub(crate) fn add<M: Machine + Placeable>(
         &mut self,
         name: String,
@@ -119,7 +122,8 @@ impl Kinds {
             if !M::HAS_DISK {
                 return replica.stored_snapshot();
             }
-            // A state machine that fails to open can still have its data, so the error must not look like damage.
+            // A state machine that fails to open can still have its data, so the error must not
+            // look like damage.
             guarded(|| replica.write_snapshot(reopen(group).map_err(io::Error::other)?))
         };
         let instance = move |group: GroupInfo| -> Instance {
@@ -175,15 +179,16 @@ impl Kind {
         Some(answer?.map_err(|error| error.to_string()))
     }
 
-    /// Returns for how many milliseconds a service still has all idempotency keys. `limits` are the time and the memory for these keys.
-    /// Returns `None` if the replica has ended.
+    /// Returns for how many milliseconds a service still has all idempotency keys. `limits` are the
+    /// time and the memory for these keys. Returns `None` if the replica has ended.
     pub(super) fn key_span(&self, replica: &dyn AnyReplica, limits: (u64, u64)) -> Option<u64> {
         let mut span = None;
         replica.inspect(&mut |machine| span = (self.key_span)(machine, limits));
         span
     }
 
-    /// Returns the size that the state machine reports. Returns `None` if it reports none, has panicked, or has ended.
+    /// Returns the size that the state machine reports. Returns `None` if it reports none, has
+    /// panicked, or has ended.
     pub(crate) fn size_bytes(&self, replica: &dyn AnyReplica) -> Option<u64> {
         let mut size = None;
         replica.inspect(&mut |machine| size = guarded(|| Ok((self.size_bytes)(machine))).ok());

@@ -1,6 +1,7 @@
 //! Informs the user's program when this host begins or ceases to lead a group of any sort.
 //!
-//! A listener keeps only the difference between what its program knows and the present. So a slow program needs no growing queue.
+//! A listener keeps only the difference between what its program knows and the present. So a slow
+//! program needs no growing queue.
 
 use std::sync::Arc;
 
@@ -19,17 +20,21 @@ use crate::small::SortedMap;
 pub struct LeadershipEvent {
     /// The id of the group. The first group has the id 1.
     pub group: u64,
-    /// The name of a placed group. An [adoption](crate::Placement::adopt) repeats the last event with the new name.
+    /// The name of a placed group. An [adoption](crate::Placement::adopt) repeats the last event
+    /// with the new name.
     pub name: Option<String>,
-    /// The term in which this host leads the group, or `None` if it no longer does. Another host can have led between two terms.
+    /// The term in which this host leads the group, or `None` if it no longer does. Another host
+    /// can have led between two terms.
     pub term: Option<u64>,
 }
 
-/// The changes of the groups that a host leads. [`Replicated::leadership_events`](crate::Replicated::leadership_events) returns this.
+/// The changes of the groups that a host leads.
+/// [`Replicated::leadership_events`](crate::Replicated::leadership_events) returns this.
 ///
-/// Use them to start and stop the work of a leader, and to drop its caches. Never drop locks at an event, because a transaction of the
-/// new term can already hold them. A host can learn late that it was replaced, so only a
-/// [`Fence`](crate::Fence) protects writes. Unlike a handle, this value does not keep its host running.
+/// Use them to start and stop the work of a leader, and to drop its caches. Never drop locks at an
+/// event, because a transaction of the new term can already hold them. A host can learn late that
+/// it was replaced, so only a [`Fence`](crate::Fence) protects writes. Unlike a handle, this value
+/// does not keep its host running.
 #[derive(Debug)]
 pub struct LeadershipEvents {
     lists: Arc<Mutex<Lists>>,
@@ -53,8 +58,8 @@ pub(crate) struct Listener {
 pub(crate) struct Leaderships(Vec<Listener>);
 
 impl Lists {
-    /// Records how this host leads a group now. Returns whether an event is due. `led` is `None` if it does not lead. A change back to the
-    /// state that the program knows cancels the due event.
+    /// Records how this host leads a group now. Returns whether an event is due. `led` is `None` if
+    /// it does not lead. A change back to the state that the program knows cancels the due event.
     fn set(&mut self, group: GroupId, led: Option<LeadershipEvent>) -> bool {
         let known = self.known.get(&group);
         if known == led.as_ref() {
@@ -93,8 +98,9 @@ impl LeadershipEvents {
         (Self { lists, signals }, listener)
     }
 
-    /// Waits for the next change. The first events name the groups that the host already leads. If a group has changed several times
-    /// meanwhile, only its present state counts. Dropping the future loses no event.
+    /// Waits for the next change. The first events name the groups that the host already leads. If
+    /// a group has changed several times meanwhile, only its present state counts. Dropping the
+    /// future loses no event.
     ///
     /// When the host stops, each led group gets its last event. Then the call returns `None`.
     pub async fn next(&mut self) -> Option<LeadershipEvent> {
@@ -110,8 +116,9 @@ impl LeadershipEvents {
     }
 }
 
-/// Returns the event that describes how this host leads a group, or `None` if it does not.
-/// A placed group counts only when its name leads to a handle, and so not in the middle of its split or its restore.
+/// Returns the event that describes how this host leads a group, or `None` if it does not. A placed
+/// group counts only when its name leads to a handle, and so not in the middle of its split or its
+/// restore.
 fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) -> Option<LeadershipEvent> {
     let group = groups.get(id).filter(|it| it.is_leader())?;
     let name = match catalog.record(id).map(|it| &it.description.name) {
@@ -130,7 +137,8 @@ fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) -> Option
 }
 
 impl Listener {
-    /// Compares the leadership of a group with what the program knows, and wakes the program if they differ.
+    /// Compares the leadership of a group with what the program knows, and wakes the program if
+    /// they differ.
     fn review(&self, id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) {
         if self.lists.lock().set(id, leadership(id, catalog, groups)) {
             // One waiting signal is enough.
@@ -140,7 +148,8 @@ impl Listener {
 }
 
 impl Leaderships {
-    /// Registers a listener, and queues an event for each group that this host already leads. Forgets the closed listeners.
+    /// Registers a listener, and queues an event for each group that this host already leads.
+    /// Forgets the closed listeners.
     pub(crate) fn add(&mut self, listener: Listener, catalog: &CatalogCopy, groups: &GroupsView) {
         groups
             .all()
@@ -149,8 +158,8 @@ impl Leaderships {
         self.0.push(listener);
     }
 
-    /// Informs each listener if the leadership of a group has changed. Call this when the role or the record of the group may have
-    /// changed, and when it has ended.
+    /// Informs each listener if the leadership of a group has changed. Call this when the role or
+    /// the record of the group may have changed, and when it has ended.
     pub(crate) fn review(&self, id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) {
         self.0.iter().for_each(|it| it.review(id, catalog, groups));
     }

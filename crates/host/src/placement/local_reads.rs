@@ -1,4 +1,5 @@
-//! Decides whether the replica on this host serves a read. The handle then runs the closure of its caller.
+//! Decides whether the replica on this host serves a read. The handle then runs the closure of its
+//! caller.
 
 use std::sync::Arc;
 
@@ -32,9 +33,10 @@ impl LocalRead {
         reply(self.finder, Ok(None));
     }
 
-    /// Starts the read on the local replica, and sends that replica to `finder`. `host` is this host. If the read needs the leader and
-    /// this host does not lead, the error names the probable leader. Any other read has to retry if a voter belongs here but is not open
-    /// yet, and otherwise fails without a replica.
+    /// Starts the read on the local replica, and sends that replica to `finder`. `host` is this
+    /// host. If the read needs the leader and this host does not lead, the error names the probable
+    /// leader. Any other read has to retry if a voter belongs here but is not open yet, and
+    /// otherwise fails without a replica.
     pub(crate) fn begin(
         self,
         host: HostId,
@@ -49,7 +51,8 @@ impl LocalRead {
         let serves = |it: &&RunningGroup| {
             let own = it.replica();
             let members = it.members();
-            // A recovery can have replaced this replica. A new one may need a long transfer before it votes.
+            // A recovery can have replaced this replica. A new one may need a long transfer before
+            // it votes.
             record.is_some_and(|it| it.replicas.contains(&ReplicaId::of(own)))
                 && (votes_here || members.is_voter(own))
                 && (it.is_leader() || !self.must_lead)

@@ -1,6 +1,8 @@
-//! The catalog as a state machine. It passes its changes to the engine, which so reads its own copy without a lock.
+//! The catalog as a state machine. It passes its changes to the engine, which so reads its own copy
+//! without a lock.
 //!
-//! Commands and snapshots begin with the version of their format (1 byte), and continue with MessagePack.
+//! Commands and snapshots begin with the version of their format (1 byte), and continue with
+//! MessagePack.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
@@ -35,7 +37,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     decode_own(bytes.strip_prefix(&[VERSION])?).ok()
 }
 
-/// Returns the value of [`Catalog::apply`] from the result of a command. A refused command has an empty result, which gives `None`.
+/// Returns the value of [`Catalog::apply`] from the result of a command. A refused command has an
+/// empty result, which gives `None`.
 pub(super) fn decode_result(mut result: &[u8]) -> Option<u64> {
     result.try_get_u64_le().ok()
 }
@@ -50,7 +53,8 @@ pub(crate) struct Updates {
     aborted: Vec<GroupId>,
 }
 
-/// The content of a snapshot. Without reservations and retirements, it has the format of earlier releases.
+/// The content of a snapshot. Without reservations and retirements, it has the format of earlier
+/// releases.
 #[derive(Deserialize)]
 struct StoredCatalog(
     Head,
@@ -74,7 +78,8 @@ fn differences<K: Ord + Clone, V: PartialEq + Clone>(
 }
 
 impl Updates {
-    /// Applies the changes to a catalog. Of the children of aborted splits, it keeps only those with the highest ids.
+    /// Applies the changes to a catalog. Of the children of aborted splits, it keeps only those
+    /// with the highest ids.
     pub(super) fn apply_to(self, catalog: &mut Catalog) {
         if let Some(head) = self.head {
             catalog.head = head;
@@ -102,7 +107,8 @@ pub(crate) struct CatalogMachine {
 }
 
 impl CatalogMachine {
-    /// Moves the changes of the last command or snapshot into `updates`, from which the engine updates its copy.
+    /// Moves the changes of the last command or snapshot into `updates`, from which the engine
+    /// updates its copy.
     fn publish(&mut self) {
         let mut updates = self.updates.lock();
         let catalog = &mut self.catalog;
@@ -125,10 +131,12 @@ impl CatalogMachine {
 impl StateMachine for CatalogMachine {
     type Output = Bytes;
 
-    /// Applies a command, and passes its changes to the engine. The result is the number from `Catalog::apply`, or empty after a refusal.
+    /// Applies a command, and passes its changes to the engine. The result is the number from
+    /// `Catalog::apply`, or empty after a refusal.
     fn apply(&mut self, command: &Command<'_>) -> Bytes {
         let change = decode(command.data);
-        // An aborted split leaves no record of its child, so the engine learns of the abort separately.
+        // An aborted split leaves no record of its child, so the engine learns of the abort
+        // separately.
         if let Some(CatalogChange::Group(.., GroupChange::SplitEnded(child, false))) = change {
             self.updates.lock().aborted.push(child);
         }
@@ -160,7 +168,8 @@ impl StateMachine for CatalogMachine {
         Ok(Box::new(Cursor::new(bytes)))
     }
 
-    /// Replaces the catalog by a snapshot. It applies only the differences, so the engine reviews only the groups that have changed.
+    /// Replaces the catalog by a snapshot. It applies only the differences, so the engine reviews
+    /// only the groups that have changed.
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;

@@ -1,7 +1,9 @@
-//! The meter measures the active groups that this host leads, and sends their changed weights to the catalog.
+//! The meter measures the active groups that this host leads, and sends their changed weights to
+//! the catalog.
 //!
-//! A group is active from a call, an applied entry or a change of its record, until it is idle and the catalog has its weight. Each new
-//! leader applies an entry. So the current leader corrects each lost or late report, and idle groups cost nothing.
+//! A group is active from a call, an applied entry or a change of its record, until it is idle and
+//! the catalog has its weight. Each new leader applies an entry. So the current leader corrects
+//! each lost or late report, and idle groups cost nothing.
 
 use std::mem;
 use std::sync::Arc;
@@ -52,7 +54,8 @@ impl Meter {
         }
     }
 
-    /// Returns the counters of a group, and marks it as active. Returns `None` if the meter is off, or this host does not lead the group.
+    /// Returns the counters of a group, and marks it as active. Returns `None` if the meter is off,
+    /// or this host does not lead the group.
     fn activity(&mut self, id: GroupId, groups: &GroupsView) -> Option<&mut MeteredUse> {
         if self.period_start.is_none() || leader(id, groups).is_none() {
             return None;
@@ -101,8 +104,8 @@ impl Meter {
         self.measure(reconciler, groups);
     }
 
-    /// Ends a period of this length, and proposes the weights that have clearly changed. Forgets the groups that are idle or led
-    /// elsewhere.
+    /// Ends a period of this length, and proposes the weights that have clearly changed. Forgets
+    /// the groups that are idle or led elsewhere.
     fn report(&mut self, seconds: f64, catalog: &mut CatalogCopy, groups: &GroupsView) {
         // Ticks that were late can follow each other at once.
         let seconds = seconds.max(groups.settings.tick().as_secs_f64());
@@ -133,7 +136,8 @@ impl Meter {
         catalog.propose(Proposer::Meter, changes.collect());
     }
 
-    /// Starts a job that measures the sizes of the active groups whose states have changed, unless one is running.
+    /// Starts a job that measures the sizes of the active groups whose states have changed, unless
+    /// one is running.
     fn measure(&mut self, reconciler: &Reconciler, groups: &GroupsView) {
         // This abandons a job that hangs in a state machine, so that the next one can begin.
         self.sizes.tick(groups.now());
@@ -154,7 +158,8 @@ impl Meter {
         });
         let subjects = Vec::from_iter(subjects);
         if !subjects.is_empty() {
-            // `Sizes` starts a job only for a waiting request, and that of the meter has no content.
+            // `Sizes` starts a job only for a waiting request, and that of the meter has no
+            // content.
             self.sizes.waiting.push(());
             self.jobs.extend(
                 self.sizes

@@ -1,4 +1,5 @@
-//! The calls of users as commands of the catalog. An impossible call ends here, before it has changed anything.
+//! The calls of users as commands of the catalog. An impossible call ends here, before it has
+//! changed anything.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::Included;
@@ -24,7 +25,8 @@ pub(crate) enum Order {
     Create(Description),
     /// Creates a group on this host from the backup with this token.
     Restore(Description, HostId, BackupToken),
-    /// Like `Restore`, for a reserved name. The group leaves this host unless it belongs there, and need not meet its policy.
+    /// Like `Restore`, for a reserved name. The group leaves this host unless it belongs there, and
+    /// need not meet its policy.
     RestoreSaved(Description, HostId, BackupToken),
     /// Adopts a group with these first voters, whose current voters are on these hosts.
     Adopt(Description, GroupId, Vec<ReplicaId>, Vec<HostId>),
@@ -36,7 +38,8 @@ pub(crate) enum Order {
     AmendUnfenced(Amendment),
     /// A command that a restore has chosen.
     Decided(CatalogChange),
-    /// Changes the group with this name. With an id, a later group with the same name does not count.
+    /// Changes the group with this name. With an id, a later group with the same name does not
+    /// count.
     Group(String, Option<GroupId>, GroupOrder),
 }
 
@@ -58,7 +61,8 @@ pub(crate) enum GroupOrder {
 }
 
 impl ClusterView {
-    /// Looks a group up by its name. Fails if it does not exist, or if an unfinished restore has reserved the name.
+    /// Looks a group up by its name. Fails if it does not exist, or if an unfinished restore has
+    /// reserved the name.
     pub(crate) fn find(&self, name: &str) -> Result<(GroupId, &Record), PlacementError> {
         if self.catalog.reserved.contains_key(name) {
             return Err(PlacementError::Restoring(name.to_owned()));
@@ -67,7 +71,8 @@ impl ClusterView {
         found.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))
     }
 
-    /// Returns the last name up to `key` that begins with `prefix`. The new group of a split counts when its parent has completed the split.
+    /// Returns the last name up to `key` that begins with `prefix`. The new group of a split counts
+    /// when its parent has completed the split.
     pub(crate) fn name_up_to(&self, prefix: &str, key: &str) -> Option<&str> {
         let catalog = &self.catalog;
         let names = (Included(prefix), Included(key));
@@ -98,7 +103,8 @@ impl ClusterView {
                 .first_hosts(&description, None, true)?
                 .map(|it| CatalogChange::Create(description, it, None)),
             Order::Restore(description, host, token) => {
-                // This only validates the name and the policy. A restore then chooses among the working hosts.
+                // This only validates the name and the policy. A restore then chooses among the
+                // working hosts.
                 let is_possible = self.first_hosts(&description, Some(host), true)?.is_some();
                 let hosts = self.restoring_hosts(&description, Some(host))?;
                 if !is_possible {
@@ -110,7 +116,9 @@ impl ClusterView {
                 .restoring_hosts(&description, None)?
                 .map(|it| CatalogChange::Restore(description, it, host, token)),
             Order::Decided(change) => Some(change),
-            Order::Adopt(description, id, founders, voters) => self.decide_adoption(description, id, founders, voters)?,
+            Order::Adopt(description, id, founders, voters) => {
+                self.decide_adoption(description, id, founders, voters)?
+            }
             Order::AmendUnfenced(amendment) if self.records_retirements => {
                 Some(CatalogChange::AmendAndRetire(amendment))
             }
@@ -120,8 +128,8 @@ impl ClusterView {
             Order::Pause(is_paused) => Some(CatalogChange::Pause(is_paused)),
             Order::Balance(is_on) => Some(CatalogChange::Balance(is_on)),
             Order::Group(name, known, order) => {
-                // No restore replaces a reserved group that has outlasted a recovery. So a user may delete it, although `find` refuses its
-                // name.
+                // No restore replaces a reserved group that has outlasted a recovery. So a user may
+                // delete it, although `find` refuses its name.
                 let is_kept = self
                     .catalog
                     .reserved
@@ -144,24 +152,41 @@ impl ClusterView {
         })
     }
 
-    /// Returns the command that turns a group on all hosts into a placed one, or `None` if the order has to wait.
-    fn decide_adoption(&self, description: Description, id: GroupId, founders: Vec<ReplicaId>, voters: Vec<HostId>) -> Result<Option<CatalogChange>, PlacementError> {
+    /// Returns the command that turns a group on all hosts into a placed one, or `None` if the
+    /// order has to wait.
+    fn decide_adoption(
+        &self,
+        description: Description,
+        id: GroupId,
+        founders: Vec<ReplicaId>,
+        voters: Vec<HostId>,
+    ) -> Result<Option<CatalogChange>, PlacementError> {
         if self.catalog.records.contains_key(&id) {
             return Err(PlacementError::Group(id.to_string(), "is placed already"));
         }
-        if !voters.iter().all(|&it| self.catalog.head.member_list.stays(it)) {
+        if !voters
+            .iter()
+            .all(|&it| self.catalog.head.member_list.stays(it))
+        {
             let reason = "is changing its members. Try again afterwards";
             return Err(PlacementError::Group(description.name, reason));
         }
         // All voters have to open the group again before it can move.
-        if let Some(&host) = voters.iter().find(|&&it| self.lacks_kind(it, &description.kind)) {
+        if let Some(&host) = voters
+            .iter()
+            .find(|&&it| self.lacks_kind(it, &description.kind))
+        {
             let reason = "votes in the group, so it must register the kind first";
             return Err(PlacementError::Member(self.name(host), reason));
         }
         let Some(target) = self.first_hosts(&description, None, false)? else {
             return Ok(None);
         };
-        let adoption = Adoption { founders, voters, target };
+        let adoption = Adoption {
+            founders,
+            voters,
+            target,
+        };
         Ok(Some(CatalogChange::Adopt(description, id, adoption)))
     }
 
@@ -177,7 +202,8 @@ impl ClusterView {
         }
     }
 
-    /// Fails unless the `usable` number of hosts can store the replicas of a policy, and some host is in its leader zone.
+    /// Fails unless the `usable` number of hosts can store the replicas of a policy, and some host
+    /// is in its leader zone.
     fn check_policy(&self, policy: &Policy, usable: usize) -> Result<(), PlacementError> {
         if !(1..=usable).contains(&policy.replicas) {
             return Err(PlacementError::Replicas {
@@ -191,8 +217,9 @@ impl ClusterView {
         }
     }
 
-    /// Checks the name and the policy of a new group, and chooses its hosts, beginning with `first`. With `may_lack`, a minority of them
-    /// can be lost members. Returns `Ok(None)` in place of an error about hosts while some have not reported their profiles.
+    /// Checks the name and the policy of a new group, and chooses its hosts, beginning with
+    /// `first`. With `may_lack`, a minority of them can be lost members. Returns `Ok(None)` in
+    /// place of an error about hosts while some have not reported their profiles.
     pub(super) fn first_hosts(
         &self,
         description: &Description,
@@ -222,7 +249,8 @@ impl ClusterView {
         checked.map(|()| Some(self.choose_hosts(description, first, &usable)))
     }
 
-    /// Chooses the hosts of a new group among the `usable` ones, with its leader first. That is `first`, if it is given.
+    /// Chooses the hosts of a new group among the `usable` ones, with its leader first. That is
+    /// `first`, if it is given.
     pub(super) fn choose_hosts(
         &self,
         description: &Description,
@@ -238,7 +266,8 @@ impl ClusterView {
         choice.founders(&description.kind, first, usable)
     }
 
-    /// Returns the change for an order about one group. Returns `Ok(None)` if the order has to wait, for example for a move or a split.
+    /// Returns the change for an order about one group. Returns `Ok(None)` if the order has to
+    /// wait, for example for a move or a split.
     fn decide_for(
         &self,
         record: &Record,
@@ -255,7 +284,8 @@ impl ClusterView {
                 let reason = "is being split. Try again afterwards. If it has no copy, recover the new group first, which may have its data";
                 return refuse(reason);
             }
-            // The parent may already have decided to drop its half. If it works, it ends the split by itself.
+            // The parent may already have decided to drop its half. If it works, it ends the split
+            // by itself.
             GroupOrder::Delete(_)
                 if record
                     .parent()
@@ -281,7 +311,8 @@ impl ClusterView {
                 let change = self.move_leader(record, to)?;
                 record.is_at_rest().then_some(change)
             }
-            // The record has changed since the caller has checked its fence, so the caller has to check again.
+            // The record has changed since the caller has checked its fence, so the caller has to
+            // check again.
             GroupOrder::Split {
                 epoch: Some(epoch), ..
             } if epoch != record.epoch => None,
@@ -290,7 +321,9 @@ impl ClusterView {
                 if commands.iter().any(|it| it.len() > MAX_SPLIT_BYTES) {
                     return Err(PlacementError::TooLarge);
                 }
-                record.is_at_rest().then_some(GroupChange::Split(name, commands))
+                record
+                    .is_at_rest()
+                    .then_some(GroupChange::Split(name, commands))
             }
         })
     }
@@ -311,7 +344,8 @@ impl ClusterView {
         Ok(GroupChange::Lead(hosts[0]))
     }
 
-    /// Returns the change that moves a replica from the member `from` to the member `to`. If `from` leads, `to` becomes the leader.
+    /// Returns the change that moves a replica from the member `from` to the member `to`. If `from`
+    /// leads, `to` becomes the leader.
     fn move_replica(
         &self,
         record: &Record,

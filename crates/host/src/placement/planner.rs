@@ -1,8 +1,10 @@
 //! The planner: a pure function that returns the next moves. It runs on the leader of the catalog.
 //!
-//! It repairs, drains, spreads over zones, and relieves nearly full hosts. Then it balances the replicas by size and by number, and the leaders
-//! by load and by number. From the zones on, each step improves its own measure without harming an earlier one: only groups without a size or
-//! a load move for the numbers. So the planner comes to rest. `weights` has the steps that need measurements.
+//! It repairs, drains, spreads over zones, and relieves nearly full hosts. Then it balances the
+//! replicas by size and by number, and the leaders by load and by number. From the zones on, each
+//! step improves its own measure without harming an earlier one: only groups without a size or a
+//! load move for the numbers. So the planner comes to rest. `weights` has the steps that need
+//! measurements.
 
 #[cfg(test)]
 mod tests;
@@ -64,8 +66,8 @@ struct Planner {
     candidates: SortedMap<String, Vec<HostId>>,
 }
 
-/// Returns the next changes, and the imbalance before them. `max_moves` limits the moves in which one host takes part at a time. While the
-/// catalog is paused, the plan only ends stuck moves.
+/// Returns the next changes, and the imbalance before them. `max_moves` limits the moves in which
+/// one host takes part at a time. While the catalog is paused, the plan only ends stuck moves.
 pub(super) fn plan(
     mut view: ClusterView,
     max_moves: usize,
@@ -74,7 +76,10 @@ pub(super) fn plan(
     let mut records = Vec::from_iter(std::mem::take(&mut view.catalog.records));
     records.retain(|(_, it)| !it.is_deleted() && !it.is_splitting());
     let is_paused = view.catalog.head.is_paused;
-    let kinds: BTreeSet<&String> = records.iter().map(|(_, record)| &record.description.kind).collect();
+    let kinds: BTreeSet<&String> = records
+        .iter()
+        .map(|(_, record)| &record.description.kind)
+        .collect();
     let candidates = |kind: &String| {
         let hosts = view
             .usable(kind)
@@ -93,11 +98,16 @@ pub(super) fn plan(
         candidates,
     };
     if is_paused {
-        planner.decide(&mut records, |planner, id, record| planner.end_stuck_move(id, record));
+        planner.decide(&mut records, |planner, id, record| {
+            planner.end_stuck_move(id, record)
+        });
         return (planner.changes, planner.uneven);
     }
     // A move that does not end must not keep other groups from being repaired.
-    let moving = records.iter().filter(|(_, record)| record.moving.is_some()).cloned();
+    let moving = records
+        .iter()
+        .filter(|(_, record)| record.moving.is_some())
+        .cloned();
     let (overdue, recent): (Vec<_>, Vec<_>) =
         moving.partition(|(id, _)| planner.view.health.overdue.contains(id));
     for (_, record) in recent {
@@ -139,8 +149,8 @@ pub(super) fn plan(
 }
 
 impl Planner {
-    /// Adds the result of `change` for each group to the plan. Removes these groups from `records`, because a plan changes each only
-    /// once.
+    /// Adds the result of `change` for each group to the plan. Removes these groups from `records`,
+    /// because a plan changes each only once.
     fn decide(
         &mut self,
         records: &mut Records,
@@ -156,14 +166,18 @@ impl Planner {
         });
     }
 
-    /// Plans the moves for one reason. For each other group, completes a move that only waits for an absent voter.
+    /// Plans the moves for one reason. For each other group, completes a move that only waits for
+    /// an absent voter.
     fn step(&mut self, records: &mut Records, reason: MoveReason) {
         self.decide(records, |planner, id, record| {
-            planner.retarget(id, record, reason).or_else(|| planner.confirm_for_absent(id, record))
+            planner
+                .retarget(id, record, reason)
+                .or_else(|| planner.confirm_for_absent(id, record))
         });
     }
 
-    /// Returns the chooser of hosts for a group. The id of the group breaks ties between equal hosts.
+    /// Returns the chooser of hosts for a group. The id of the group breaks ties between equal
+    /// hosts.
     fn choice<'a>(&'a self, id: GroupId, record: &'a Record) -> HostChooser<'a> {
         HostChooser {
             view: &self.view,
@@ -187,8 +201,8 @@ impl Planner {
             .collect()
     }
 
-    /// Counts a move to `target` against the limits of its hosts. A move that waits for a host does not count, because it must not keep
-    /// other groups from being repaired.
+    /// Counts a move to `target` against the limits of its hosts. A move that waits for a host does
+    /// not count, because it must not keep other groups from being repaired.
     fn count_move(&mut self, record: &Record, target: &[HostId]) {
         if self.view.has_majority(record) && target.iter().all(|&it| self.view.is_running(it)) {
             for host in self.involved(record, target) {
@@ -200,8 +214,9 @@ impl Planner {
         }
     }
 
-    /// Returns the hosts that may be in the next target of a group: healthy hosts for its kind, and its voters that can stay. Omits the
-    /// hosts on which its replica is broken, is cut off, or has failed repeatedly.
+    /// Returns the hosts that may be in the next target of a group: healthy hosts for its kind, and
+    /// its voters that can stay. Omits the hosts on which its replica is broken, is cut off, or has
+    /// failed repeatedly.
     fn candidates(&self, id: GroupId, record: &Record) -> Vec<HostId> {
         let is_possible = |&host: &HostId| match record.replica_on(host) {
             Some(replica) => {
@@ -222,8 +237,9 @@ impl Planner {
         hosts
     }
 
-    /// Returns whether a move does not end because of a partial partition at this replica: another host cannot reach a new replica, or none of the
-    /// voters that remain of a shrinking group reaches all others.
+    /// Returns whether a move does not end because of a partial partition at this replica: another
+    /// host cannot reach a new replica, or none of the voters that remain of a shrinking group
+    /// reaches all others.
     fn is_cut_off(&self, id: GroupId, record: &Record, replica: ReplicaId) -> bool {
         let health = &self.view.health;
         let target = record.target();
@@ -244,7 +260,9 @@ impl Planner {
         }
     }
 
-    /// Returns why a replica has to leave the target. It needs a repair if it is lost, broken or cut off, or if its host has long been ineligible. So does a new replica on a nearly full host. Otherwise it is drained if its host is being removed.
+    /// Returns why a replica has to leave the target. It needs a repair if it is lost, broken or
+    /// cut off, or if its host has long been ineligible. So does a new replica on a nearly full
+    /// host. Otherwise it is drained if its host is being removed.
     fn fault(&self, id: GroupId, record: &Record, replica: ReplicaId) -> Option<MoveReason> {
         let view = &self.view;
         let host = replica.host();
@@ -260,8 +278,9 @@ impl Planner {
         (!view.catalog.head.member_list.stays(host)).then_some(MoveReason::Drain)
     }
 
-    /// Plans a move of a group for this reason, and counts it for the further decisions. Returns `None` if the group needs no such move,
-    /// or if one of the hosts already takes part in `max_moves` moves.
+    /// Plans a move of a group for this reason, and counts it for the further decisions. Returns
+    /// `None` if the group needs no such move, or if one of the hosts already takes part in
+    /// `max_moves` moves.
     fn retarget(
         &mut self,
         id: GroupId,
@@ -304,7 +323,8 @@ impl Planner {
         Some(GroupChange::Retarget(hosts, reason))
     }
 
-    /// Ends a move that waits for a replica with a fault, while the planner is paused. The group gets no further replica.
+    /// Ends a move that waits for a replica with a fault, while the planner is paused. The group
+    /// gets no further replica.
     fn end_stuck_move(&self, id: GroupId, record: &Record) -> Option<GroupChange> {
         let is_faulty = |&it: &ReplicaId| self.fault(id, record, it) == Some(MoveReason::Repair);
         let moving = record.moving.as_ref()?;
@@ -323,7 +343,8 @@ impl Planner {
         })
     }
 
-    /// Returns a voter that has to be repaired, if a majority has confirmed the move and it waits only for such voters.
+    /// Returns a voter that has to be repaired, if a majority has confirmed the move and it waits
+    /// only for such voters.
     fn absent_voter(&self, id: GroupId, record: &Record) -> Option<ReplicaId> {
         let target = record.target();
         let confirmed = &record.moving.as_ref()?.confirmed;
@@ -333,7 +354,8 @@ impl Planner {
             .then_some(*awaited.first()?)
     }
 
-    /// Returns whether the end of a move drops no replica that could still vote. One on a former member cannot.
+    /// Returns whether the end of a move drops no replica that could still vote. One on a former
+    /// member cannot.
     fn keeps_replicas(&self, record: &Record) -> bool {
         let mut leaving = record
             .replicas
@@ -342,7 +364,8 @@ impl Planner {
         !record.is_adopting && !leaving.any(|&it| self.view.is_member(it.host()))
     }
 
-    /// Confirms a move in the place of an absent voter. This is possible only if no replica leaves, because that voter could still need it.
+    /// Confirms a move in the place of an absent voter. This is possible only if no replica leaves,
+    /// because that voter could still need it.
     fn confirm_for_absent(&self, id: GroupId, record: &Record) -> Option<GroupChange> {
         let epoch = record.moving.as_ref()?.target.epoch;
         let absent = self.absent_voter(id, record)?;
@@ -352,7 +375,8 @@ impl Planner {
         Some(GroupChange::Confirm(absent, epoch))
     }
 
-    /// Updates the planned totals of the hosts as if the group already were on `hosts`, with the first one as its leader.
+    /// Updates the planned totals of the hosts as if the group already were on `hosts`, with the
+    /// first one as its leader.
     fn count_change(&mut self, record: &Record, hosts: &[HostId]) {
         self.view
             .planned
@@ -360,8 +384,9 @@ impl Planner {
         self.view.planned.count_hosts(hosts, record.weight, 1);
     }
 
-    /// Returns new hosts for a group, which replace its faulty replicas and correct their number. Returns `None` if the hosts would stay
-    /// the same or be too few, or if a move must not begin now.
+    /// Returns new hosts for a group, which replace its faulty replicas and correct their number.
+    /// Returns `None` if the hosts would stay the same or be too few, or if a move must not begin
+    /// now.
     fn repaired_hosts(
         &self,
         id: GroupId,
@@ -370,7 +395,8 @@ impl Planner {
     ) -> Option<Vec<HostId>> {
         let view = &self.view;
         let target = record.target();
-        // A replica of a suspect group has just failed. If the program is at fault, the others follow, and a move would not help.
+        // A replica of a suspect group has just failed. If the program is at fault, the others
+        // follow, and a move would not help.
         let is_suspect = view.health.suspect.contains(&id);
         if record.moving.is_none() && (is_suspect || !view.has_majority(record)) {
             return None;
@@ -396,13 +422,15 @@ impl Planner {
         planted!(PlacedSpareIgnored => candidates.retain(|_| record.moving.is_none()));
         self.choice(id, record)
             .resize(&mut hosts, &candidates, cost);
-        // Without a replacement, a voter stays if it works or may come back. A broken one makes room for a new incarnation on its host.
+        // Without a replacement, a voter stays if it works or may come back. A broken one makes
+        // room for a new incarnation on its host.
         let may_return = |it| {
             !record.broken.contains(&it)
                 && (view.catalog.head.member_list.stays(it.host()) || !view.is_lost(it.host()))
         };
         let is_leaving = |&&it: &&ReplicaId| !target.contains(&it) && !hosts.contains(&it.host());
-        // But the move would never end with a voter that cannot confirm it. Once the target is without faults, no such voter returns.
+        // But the move would never end with a voter that cannot confirm it. Once the target is
+        // without faults, no such voter returns.
         let is_stuck = self.absent_voter(id, record).is_some() && !self.keeps_replicas(record);
         let needs_work = is_stuck || faulty.is_empty();
         faulty.extend(record.voters.iter().filter(is_leaving));
@@ -412,7 +440,8 @@ impl Planner {
         hosts.truncate(record.description.policy.replicas);
         let is_same =
             hosts.len() == target.len() && target.iter().all(|&it| hosts.contains(&it.host()));
-        // The target becomes too small only if the rest is a running majority, or if the group keeps all its voters.
+        // The target becomes too small only if the rest is a running majority, or if the group
+        // keeps all its voters.
         let wanted = record.description.policy.replicas;
         let is_enough = hosts.len() >= wanted.min(target.len())
             || hosts.len() > wanted / 2 && hosts.iter().all(|&it| view.is_running(it))
@@ -420,8 +449,8 @@ impl Planner {
         (!is_same && is_enough).then_some(hosts)
     }
 
-    /// Returns whether a group may move for an optimization: no move, split or restore runs, and it has exactly the wanted voters, all
-    /// working.
+    /// Returns whether a group may move for an optimization: no move, split or restore runs, and it
+    /// has exactly the wanted voters, all working.
     fn is_healthy(&self, id: GroupId, record: &Record) -> bool {
         let works = |&it: &ReplicaId| {
             self.fault(id, record, it).is_none() && self.view.is_eligible(it.host())
@@ -431,8 +460,9 @@ impl Planner {
             && record.voters.iter().all(works)
     }
 
-    /// Returns the further hosts to which a replica of a healthy group can move. Only the zones matter more than the room. So a move for
-    /// the zones may go to a host without room for the replica. Hosts with partial partitions or recent failures never qualify.
+    /// Returns the further hosts to which a replica of a healthy group can move. Only the zones
+    /// matter more than the room. So a move for the zones may go to a host without room for the
+    /// replica. Hosts with partial partitions or recent failures never qualify.
     fn receivers(&self, id: GroupId, record: &Record, reason: MoveReason) -> Vec<HostId> {
         let health = &self.view.health;
         let voters = hosts_of(&record.voters);
@@ -447,8 +477,9 @@ impl Planner {
         hosts
     }
 
-    /// Exchanges one host of a healthy group, for the zones or for the numbers of replicas. Returns the new hosts, or `None` if no
-    /// exchange helps. For the numbers, only groups without a measured size move, and the two hosts must differ by at least two replicas.
+    /// Exchanges one host of a healthy group, for the zones or for the numbers of replicas. Returns
+    /// the new hosts, or `None` if no exchange helps. For the numbers, only groups without a
+    /// measured size move, and the two hosts must differ by at least two replicas.
     fn improve(&self, id: GroupId, record: &Record, reason: MoveReason) -> Option<Vec<HostId>> {
         let view = &self.view;
         let choice = self.choice(id, record);
@@ -479,11 +510,15 @@ impl Planner {
             others.push(new);
             is_better.then_some(((gain, Reverse(self.is_busy(old))), others))
         };
-        let best = hosts.iter().filter_map(exchange).max_by_key(|&(rank, _)| rank);
+        let best = hosts
+            .iter()
+            .filter_map(exchange)
+            .max_by_key(|&(rank, _)| rank);
         best.map(|(_, hosts)| hosts)
     }
 
-    /// Plans a change of the leader, if the group is at rest and another healthy replica is clearly better.
+    /// Plans a change of the leader, if the group is at rest and another healthy replica is clearly
+    /// better.
     fn change_leader(&mut self, id: GroupId, record: &Record) -> Option<GroupChange> {
         let mut hosts = hosts_of(record.target());
         self.choice(id, record)

@@ -1,15 +1,20 @@
-//! The reconciler makes the placed replicas on this host match the catalog. Only it creates and destroys them.
+//! The reconciler makes the placed replicas on this host match the catalog. Only it creates and
+//! destroys them.
 //!
-//! Each review compares one replica with its record, and takes one step. The life cycle of groups does the blocking work of these steps.
+//! Each review compares one replica with its record, and takes one step. The life cycle of groups
+//! does the blocking work of these steps.
 //!
 //! ```text
 //! WritingMetadata -> Closed -> Opening -> Running -> Closing -> Closed
 //!                    Closed -> PersistingRemoval -> RemovalPending -> RemovingData -> RemovingMetadata
 //! ```
 //!
-//! The metadata of a replica is written to the WAL first and removed last, so a restart finds all data, and finishes an interrupted destruction. The next incarnation begins only when the metadata is gone.
+//! The metadata of a replica is written to the WAL first and removed last, so a restart finds all
+//! data, and finishes an interrupted destruction. The next incarnation begins only when the
+//! metadata is gone.
 //!
-//! Before it creates or destroys a replica, the host persists the index of the catalog that demands this. So a restart, in which the catalog applies old commands again, cannot undo the decision.
+//! Before it creates or destroys a replica, the host persists the index of the catalog that demands
+//! this. So a restart, in which the catalog applies old commands again, cannot undo the decision.
 
 mod children;
 mod opening;
@@ -62,7 +67,8 @@ pub(crate) struct ReplicaMetadata {
     pub(crate) replica: ReplicaId,
     pub(crate) name: String,
     pub(crate) kind: String,
-    /// A recovery can lose the record that says this. Without this flag, the metadata has the format of earlier releases.
+    /// A recovery can lose the record that says this. Without this flag, the metadata has the
+    /// format of earlier releases.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_inert: bool,
 }
@@ -76,7 +82,8 @@ pub(crate) fn write_replica_metadata(batch: &mut Batch, id: GroupId, metadata: &
 }
 
 impl ReconcilerContext<'_> {
-    /// Returns whether a recovery has frozen the local replica, and the copy of the catalog does not have its result yet.
+    /// Returns whether a recovery has frozen the local replica, and the copy of the catalog does
+    /// not have its result yet.
     fn awaits_recovery(&self, id: GroupId, record: &Record) -> bool {
         let freeze = self.storage.recovery_freeze(id);
         planted!(ChosenDestroyed => let freeze = freeze.filter(|freeze| {
@@ -103,7 +110,8 @@ enum ReplicaStage {
     Opening(Box<PendingOpen>),
     Running,
     Closing,
-    /// The destruction is decided, but the index of the catalog with this decision is not durable yet.
+    /// The destruction is decided, but the index of the catalog with this decision is not durable
+    /// yet.
     PersistingRemoval,
     RemovalPending,
     /// A job saves the writes that a recovery has dropped.
@@ -142,7 +150,8 @@ struct ReplicaFailure {
     retry_at: Tick,
 }
 
-/// A replica has just begun to work after a failure. Another failure before `until` continues the earlier one.
+/// A replica has just begun to work after a failure. Another failure before `until` continues the
+/// earlier one.
 struct Probation {
     failed_since: Tick,
     until: Tick,
@@ -161,9 +170,11 @@ pub(crate) struct Reconciler {
     /// The groups that have to be reviewed in this round, and at the next tick.
     pub(crate) due: BTreeSet<GroupId>,
     waiting: BTreeSet<GroupId>,
-    /// The groups whose openings wait for their turns. There can be very many, so they are rarely reviewed before they end.
+    /// The groups whose openings wait for their turns. There can be very many, so they are rarely
+    /// reviewed before they end.
     queued: BTreeSet<GroupId>,
-    /// The groups that may be frozen for a child, and the tick since which their commands wait for it.
+    /// The groups that may be frozen for a child, and the tick since which their commands wait for
+    /// it.
     parents: SortedMap<GroupId, Option<Tick>>,
     /// The backups from which groups will begin, by their tokens.
     backups: SortedMap<BackupToken, WaitingBackup>,
@@ -226,7 +237,10 @@ impl Reconciler {
             Some(
                 ReplicaStage::PersistingRemoval
                     | ReplicaStage::RemovalPending
-                    | ReplicaStage::SettingAside { is_removal_pending: true, .. }
+                    | ReplicaStage::SettingAside {
+                        is_removal_pending: true,
+                        ..
+                    }
                     | ReplicaStage::RemovingData
                     | ReplicaStage::RemovingMetadata
             )
@@ -236,7 +250,8 @@ impl Reconciler {
     /// Returns the groups whose last opening has needed a damaged snapshot.
     pub(crate) fn without_state(&self) -> impl Iterator<Item = GroupId> {
         let all = self.incarnations.iter();
-        all.filter(|(_, incarnation)| incarnation.lacks_state).map(|(&id, _)| id)
+        all.filter(|(_, incarnation)| incarnation.lacks_state)
+            .map(|(&id, _)| id)
     }
 
     pub(crate) fn metadata_of(&self, id: GroupId) -> Option<&ReplicaMetadata> {
@@ -269,21 +284,27 @@ impl Reconciler {
         all.filter_map(|(&id, it)| Some((&it.metadata, groups.get(id)?)))
     }
 
-    /// Returns the local replica of a group, in any stage. For the id of the catalog, returns those of all groups.
+    /// Returns the local replica of a group, in any stage. For the id of the catalog, returns those
+    /// of all groups.
     fn incarnations_of(&self, of: GroupId) -> impl Iterator<Item = (&GroupId, &Incarnation)> {
         let ids = match of {
             CATALOG => GroupId(0)..=GroupId(u64::MAX),
             _ => of..=of,
         };
         let all = self.incarnations.iter_from(*ids.start());
-        all.take_while(move |&(id, _)| ids.contains(id)).map(|(id, incarnation)| (id, &**incarnation))
+        all.take_while(move |&(id, _)| ids.contains(id))
+            .map(|(id, incarnation)| (id, &**incarnation))
     }
 
-    /// Records that a replica does not work. Without an error, it runs and reports its problem itself. The backoff before the next attempt
-    /// is as long as the failure has lasted, within limits. A failure during the probation continues the earlier one.
+    /// Records that a replica does not work. Without an error, it runs and reports its problem
+    /// itself. The backoff before the next attempt is as long as the failure has lasted, within
+    /// limits. A failure during the probation continues the earlier one.
     pub(crate) fn fail(&mut self, id: GroupId, error: Option<String>, now: Tick) {
         if self.incarnations.contains_key(&id) {
-            let earlier = self.on_probation.remove(&id).map_or(now, |it| it.failed_since);
+            let earlier = self
+                .on_probation
+                .remove(&id)
+                .map_or(now, |it| it.failed_since);
             let since = self.failures.get(&id).map_or(earlier, |it| it.since);
             let retry_at = now + (now - since).clamp(2, MAX_REOPEN_TICKS);
             let failure = ReplicaFailure {
@@ -296,8 +317,9 @@ impl Reconciler {
         }
     }
 
-    /// Records whether replicas of this kind open on this host. After a success, only the failure of an empty replica counts against the
-    /// kind, because any other one can fail because of its own data.
+    /// Records whether replicas of this kind open on this host. After a success, only the failure
+    /// of an empty replica counts against the kind, because any other one can fail because of its
+    /// own data.
     fn note_opening(&mut self, id: GroupId, has_opened: bool, local: &ReconcilerContext<'_>) {
         let is_empty = || {
             let record = local.catalog.record(id);
@@ -318,8 +340,8 @@ impl Reconciler {
         self.failures.get(&id).is_none_or(|it| now >= it.retry_at)
     }
 
-    /// Records broken replicas as failed, and schedules the groups that wait for another review. `arriving` are the groups whose
-    /// snapshots this host is receiving.
+    /// Records broken replicas as failed, and schedules the groups that wait for another review.
+    /// `arriving` are the groups whose snapshots this host is receiving.
     pub(crate) fn tick(&mut self, groups: &mut Groups, storage: &Storage, arriving: &[GroupId]) {
         self.limit_waiting_parents(groups, storage, arriving);
         if groups.now() % ELECTION_TICKS == 0 {
@@ -335,7 +357,8 @@ impl Reconciler {
         }
     }
 
-    /// Schedules the review of a queued replica, if this job of the life cycle has ended its opening.
+    /// Schedules the review of a queued replica, if this job of the life cycle has ended its
+    /// opening.
     pub(crate) fn note(&mut self, done: &LifeDone) {
         if let LifeDone::Opened(key, _) = done {
             self.due.extend(self.queued.take(&key.group));
@@ -355,8 +378,8 @@ impl Reconciler {
         }
     }
 
-    /// Compares the local replica of a group with the catalog, and takes the next step to create, open, close or destroy it. Returns
-    /// whether the next tick has to review the group again.
+    /// Compares the local replica of a group with the catalog, and takes the next step to create,
+    /// open, close or destroy it. Returns whether the next tick has to review the group again.
     fn review_one(&mut self, id: GroupId, local: &mut ReconcilerContext<'_>) -> bool {
         let record = local.catalog.view.catalog.records.get(&id).cloned();
         let record = record.as_deref();
@@ -366,13 +389,15 @@ impl Reconciler {
             metadata, stage, ..
         }) = self.incarnations.get(&id).map(Box::as_ref)
         else {
-            // Only an adopted group has an id outside the range of the catalog. It can already have data on this host.
+            // Only an adopted group has an id outside the range of the catalog. It can already have
+            // data on this host.
             if !RESERVED.contains(&id) {
                 if let Some(waits) = record.and_then(|it| self.take_over(id, it, local)) {
                     return waits;
                 }
             }
-            return assigned.is_some_and(|(replica, record)| self.create_replica(id, replica, record, local));
+            return assigned
+                .is_some_and(|(replica, record)| self.create_replica(id, replica, record, local));
         };
         let own = metadata.replica;
         let wanted = record.filter(|it| it.is_adopting || it.replicas.contains(&own));
@@ -416,13 +441,16 @@ impl Reconciler {
                 }
             }
             (ReplicaStage::Closed, None) => self.dispose(id, own, record, local),
-            (ReplicaStage::RemovalPending, _) if self.may_retry(id, now) => self.begin_removing_data(id, local),
+            (ReplicaStage::RemovalPending, _) if self.may_retry(id, now) => {
+                self.begin_removing_data(id, local)
+            }
             (ReplicaStage::RemovalPending | ReplicaStage::SettingAside { .. }, _) => {}
         }
         true
     }
 
-    /// Decides about the data of the closed replica `own`, which the catalog no longer lists. `record` is `None` for a deleted group.
+    /// Decides about the data of the closed replica `own`, which the catalog no longer lists.
+    /// `record` is `None` for a deleted group.
     fn dispose(
         &mut self,
         id: GroupId,
@@ -435,7 +463,8 @@ impl Reconciler {
             return;
         }
         match record.and_then(|it| Some((it.replica_on(local.storage.me())?, it))) {
-            // A host that was given up has returned. Its replica is the last copy if the recovered one gets lost too.
+            // A host that was given up has returned. Its replica is the last copy if the recovered
+            // one gets lost too.
             None if record.is_some_and(Record::lacks_voters_since_recovery) => {
                 self.begin_setting_aside(id, local);
             }
@@ -460,13 +489,15 @@ impl Reconciler {
         }
     }
 
-    /// Begins to remove the data of a replica. Only its kind knows the data of a state machine with its own disk, so the metadata stays until that is removed.
+    /// Begins to remove the data of a replica. Only its kind knows the data of a state machine with
+    /// its own disk, so the metadata stays until that is removed.
     fn begin_removing_data(&mut self, id: GroupId, local: &mut ReconcilerContext<'_>) {
         if self.begin_setting_aside(id, local).is_some() {
             return;
         }
         let metadata = &self.incarnations[&id].metadata;
-        // A recovery can forbid the removal, because the disk of the state machine may have the latest state.
+        // A recovery can forbid the removal, because the disk of the state machine may have the
+        // latest state.
         let keeps_data = local
             .storage
             .recovery_freeze(id)
@@ -485,9 +516,10 @@ impl Reconciler {
         self.enter(id, ReplicaStage::RemovingData);
     }
 
-    /// Turns the replica of a group on all hosts into a placed one. Returns `None` if there is none, or else whether to try again. The
-    /// first group records the adoption, the old replica closes, and then it gets its metadata. If the first group has deleted the group
-    /// meanwhile, the catalog is asked to delete it too.
+    /// Turns the replica of a group on all hosts into a placed one. Returns `None` if there is
+    /// none, or else whether to try again. The first group records the adoption, the old replica
+    /// closes, and then it gets its metadata. If the first group has deleted the group meanwhile,
+    /// the catalog is asked to delete it too.
     fn take_over(
         &mut self,
         id: GroupId,
@@ -501,7 +533,8 @@ impl Reconciler {
             return Some(!record.is_deleted());
         }
         if !local.life_cycle.is_adopted(id) {
-            // Afterwards, no call can open the group again on a host that has destroyed its replica.
+            // Afterwards, no call can open the group again on a host that has destroyed its
+            // replica.
             self.cluster_changes.push(ClusterChange::Adopt(id));
         } else if local.life_cycle.is_using(id, local.groups) {
             local.life_cycle.close_at_once(id, local.groups);
@@ -513,8 +546,8 @@ impl Reconciler {
         Some(true)
     }
 
-    /// Begins a new replica on this host by writing its metadata to the WAL. Returns true if this has to wait because the disk is full: the
-    /// remaining space is reserved for votes.
+    /// Begins a new replica on this host by writing its metadata to the WAL. Returns true if this
+    /// has to wait because the disk is full: the remaining space is reserved for votes.
     fn create_replica(
         &mut self,
         id: GroupId,
@@ -564,8 +597,9 @@ impl Reconciler {
         self.due.insert(id);
     }
 
-    /// Takes the result of the job that has removed the data of a replica, or has set it aside. After a removal, deletes the group from
-    /// the WAL, including its metadata. After an error, the reconciler retries later.
+    /// Takes the result of the job that has removed the data of a replica, or has set it aside.
+    /// After a removal, deletes the group from the WAL, including its metadata. After an error, the
+    /// reconciler retries later.
     pub(crate) fn cleared(
         &mut self,
         id: GroupId,
@@ -593,7 +627,8 @@ impl Reconciler {
         storage.report(Written::Incarnation(id)).remove(id);
     }
 
-    /// Returns a problem for each replica that has failed with an error, except those whose ended state machine the life cycle still has.
+    /// Returns a problem for each replica that has failed with an error, except those whose ended
+    /// state machine the life cycle still has.
     pub(crate) fn problems(&self, life_cycle: &LifeCycle) -> impl Iterator<Item = Problem> {
         let failures = self
             .failures
@@ -608,7 +643,8 @@ impl Reconciler {
         })
     }
 
-    /// Asserts that only replicas with metadata run, and that no replica loses its data while it runs.
+    /// Asserts that only replicas with metadata run, and that no replica loses its data while it
+    /// runs.
     pub(crate) fn check_invariants(&self, groups: &GroupsView) {
         for group in groups.all().filter(|it| it.is_placed()) {
             let id = group.id();

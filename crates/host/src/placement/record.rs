@@ -1,6 +1,7 @@
 //! What the catalog stores about one group.
 //!
-//! The id of a replica consists of its host and an incarnation number, which rises with each new replica there and stays below `ROUTE`.
+//! The id of a replica consists of its host and an incarnation number, which rises with each new
+//! replica there and stays below `ROUTE`.
 
 use almadia::LogId;
 use bytes::Bytes;
@@ -33,7 +34,8 @@ pub(crate) struct RestoreOrigin {
     pub(crate) is_inert: bool,
 }
 
-/// A random number under which a host keeps a backup, until the catalog has created the group for it.
+/// A random number under which a host keeps a backup, until the catalog has created the group for
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct BackupToken(pub(crate) u64);
@@ -52,8 +54,8 @@ impl Description {
         self.origin.is_some_and(|it| it.is_inert)
     }
 
-    /// Describes a group that is split off. It inherits the kind and the policy, and is inert if its parent is. It does not inherit the
-    /// backup of its parent.
+    /// Describes a group that is split off. It inherits the kind and the policy, and is inert if
+    /// its parent is. It does not inherit the backup of its parent.
     pub(super) fn of_child(&self, name: String) -> Self {
         let origin = self.is_inert().then_some(RestoreOrigin::INERT);
         Self {
@@ -74,7 +76,8 @@ pub(crate) struct Record {
     pub(crate) founders: Vec<ReplicaId>,
     /// The voters after the last complete move.
     pub(crate) voters: Vec<ReplicaId>,
-    /// All replicas that must exist, at most one on each host. Empty for an adopted group that was deleted.
+    /// All replicas that must exist, at most one on each host. Empty for an adopted group that was
+    /// deleted.
     pub(crate) replicas: Vec<ReplicaId>,
     pub(super) broken: Vec<ReplicaId>,
     /// The host that should lead.
@@ -88,7 +91,8 @@ pub(crate) struct Record {
     pub(crate) child: Option<GroupId>,
     /// The former id of the only founder, which continues with the data of that replica.
     pub(super) recovered_from: Option<ReplicaId>,
-    /// Whether the group was on all hosts before its current move. Any host may then have a voter with incarnation 0.
+    /// Whether the group was on all hosts before its current move. Any host may then have a voter
+    /// with incarnation 0.
     pub(crate) is_adopting: bool,
     #[serde(default)]
     recovery: Option<Recovered>,
@@ -105,7 +109,8 @@ serialize_trailing!(
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Recovered {
     term: u64,
-    /// Whether the group has lacked voters ever since. It then keeps the replicas that leave it, as spare copies.
+    /// Whether the group has lacked voters ever since. It then keeps the replicas that leave it, as
+    /// spare copies.
     is_short: bool,
     /// See [`Continuation::kept`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -125,9 +130,11 @@ pub(crate) struct Move {
 pub(crate) enum InitialSource {
     /// The only founder has a backup under this token.
     Backup(BackupToken),
-    /// The parent until it has completed the split, and the commands for the parent and for the child.
+    /// The parent until it has completed the split, and the commands for the parent and for the
+    /// child.
     Split(Option<GroupId>, [Bytes; 2]),
-    /// A split that cannot end, because its commands or its parent are lost. The child keeps all data of the parent.
+    /// A split that cannot end, because its commands or its parent are lost. The child keeps all
+    /// data of the parent.
     LostSplit,
 }
 
@@ -163,7 +170,8 @@ impl Record {
         Some(record)
     }
 
-    /// Replaces all replicas by new ones on these hosts, which become the first voters. Returns `None` without hosts or without free ids.
+    /// Replaces all replicas by new ones on these hosts, which become the first voters. Returns
+    /// `None` without hosts or without free ids.
     pub(super) fn found_on(&mut self, hosts: &[HostId]) -> Option<()> {
         self.replicas = Vec::new();
         self.broken = Vec::new();
@@ -188,7 +196,8 @@ impl Record {
         moving.map_or(&self.voters, |it| &it.target.voters)
     }
 
-    /// Returns the group from which this one is being split off, until the catalog knows that this parent has completed the split.
+    /// Returns the group from which this one is being split off, until the catalog knows that this
+    /// parent has completed the split.
     pub(crate) fn parent(&self) -> Option<GroupId> {
         match self.initial_source.as_deref()? {
             InitialSource::Split(parent, _) => *parent,
@@ -196,8 +205,8 @@ impl Record {
         }
     }
 
-    /// Returns whether a child may have continued without its command. That is so if its split is lost, or if it has no source any more but
-    /// was recovered.
+    /// Returns whether a child may have continued without its command. That is so if its split is
+    /// lost, or if it has no source any more but was recovered.
     pub(crate) fn has_lost_split(&self) -> bool {
         let initial_source = self.initial_source.as_deref();
         initial_source.map_or(self.recovery.is_some(), |it| {
@@ -205,7 +214,8 @@ impl Record {
         })
     }
 
-    /// Returns whether the replica on a host begins with the state that the group had at its creation.
+    /// Returns whether the replica on a host begins with the state that the group had at its
+    /// creation.
     pub(super) fn begins_on(&self, host: HostId) -> bool {
         let is_founder = |it| self.founders.contains(&it);
         self.recovery.is_none()
@@ -213,7 +223,8 @@ impl Record {
             && self.replica_on(host).is_some_and(is_founder)
     }
 
-    /// Returns whether the group is the parent or the child of a running split. It must not move then, because both need the same hosts.
+    /// Returns whether the group is the parent or the child of a running split. It must not move
+    /// then, because both need the same hosts.
     pub(crate) fn is_splitting(&self) -> bool {
         self.child.is_some() || self.parent().is_some()
     }
@@ -227,7 +238,8 @@ impl Record {
             )
     }
 
-    /// Returns whether the group has its first state, and does not move. For a group from a backup, all its voters then have the data.
+    /// Returns whether the group has its first state, and does not move. For a group from a backup,
+    /// all its voters then have the data.
     pub(crate) const fn is_restored(&self) -> bool {
         self.initial_source.is_none() && self.moving.is_none()
     }
@@ -245,7 +257,8 @@ impl Record {
         self.moving.is_none() && self.voters.len() > self.description.policy.replicas / 2
     }
 
-    /// Returns whether the data of a restored group can still be on its first host only. Its restore is not complete until this ends.
+    /// Returns whether the data of a restored group can still be on its first host only. Its
+    /// restore is not complete until this ends.
     pub(super) fn depends_on_founder(&self) -> bool {
         let is_alone = self.voters.len() == 1 && self.voters == self.founders;
         // The move that spreads a restored group is set at its creation, so it has the epoch 0.
@@ -263,14 +276,16 @@ impl Record {
         self.incarnations.get(&host).copied().unwrap_or(0)
     }
 
-    /// Returns the number that distinguishes the next replica on a host from its earlier ones, or `None` if the numbers are used up.
-    /// During an adoption it is 0, because the existing replicas keep their ids.
+    /// Returns the number that distinguishes the next replica on a host from its earlier ones, or
+    /// `None` if the numbers are used up. During an adoption it is 0, because the existing replicas
+    /// keep their ids.
     pub(crate) fn next_incarnation(&self, host: HostId) -> Option<u16> {
         let next = self.last_incarnation(host) + 1;
         (next < ROUTE).then_some(if self.is_adopting { 0 } else { next })
     }
 
-    /// Returns the replicas on these hosts, after creating the missing ones. The first host becomes the wanted leader.
+    /// Returns the replicas on these hosts, after creating the missing ones. The first host becomes
+    /// the wanted leader.
     fn replicas_on(&mut self, hosts: &[HostId]) -> Option<Vec<ReplicaId>> {
         self.leader = *hosts.first()?;
         for &host in hosts {
@@ -283,7 +298,8 @@ impl Record {
         hosts.iter().map(|&it| self.replica_on(it)).collect()
     }
 
-    /// Begins a move to these hosts, in place of any current one. Returns `None` without hosts, or if one has no replica id left.
+    /// Begins a move to these hosts, in place of any current one. Returns `None` without hosts, or
+    /// if one has no replica id left.
     pub(super) fn retarget(&mut self, hosts: &[HostId], reason: MoveReason) -> Option<()> {
         let target = Target {
             epoch: self.epoch,
@@ -297,8 +313,9 @@ impl Record {
         Some(())
     }
 
-    /// Records that a voter has reached the target, and completes the move when all have. A voter that does not know the new members
-    /// would still need the old ones. Returns `None` if the group has no move with this epoch.
+    /// Records that a voter has reached the target, and completes the move when all have. A voter
+    /// that does not know the new members would still need the old ones. Returns `None` if the
+    /// group has no move with this epoch.
     pub(super) fn confirm(&mut self, replica: ReplicaId, epoch: u64) -> Option<()> {
         let moving = self.moving.as_mut().filter(|it| it.target.epoch == epoch)?;
         moving.confirmed.push(replica);
@@ -313,8 +330,8 @@ impl Record {
         Some(())
     }
 
-    /// Drops the replicas that do not vote, unless the group moves or still lacks voters after a recovery. A broken one always makes room
-    /// for a new incarnation.
+    /// Drops the replicas that do not vote, unless the group moves or still lacks voters after a
+    /// recovery. A broken one always makes room for a new incarnation.
     pub(super) fn drop_spares(&mut self) {
         if self.moving.is_some() {
             return;
@@ -346,7 +363,8 @@ impl Record {
         self.recovery.map_or(0, |it| it.term)
     }
 
-    /// Stores the term of a recovery that the catalog has missed. Returns `None` if the record already has this term or a later one.
+    /// Stores the term of a recovery that the catalog has missed. Returns `None` if the record
+    /// already has this term or a later one.
     pub(super) fn note_recovery(&mut self, term: u64) -> Option<()> {
         if term <= self.recovery_term() {
             return None;
@@ -359,26 +377,34 @@ impl Record {
         Some(())
     }
 
-    /// Returns whether the recovery that has frozen a replica has not reached this copy of the catalog yet. The replica can already have continued.
+    /// Returns whether the recovery that has frozen a replica has not reached this copy of the
+    /// catalog yet. The replica can already have continued.
     pub(super) fn awaits(&self, freeze: Option<RecoveryFreeze>) -> bool {
         !self.is_deleted() && freeze.is_some_and(|it| it.term > self.recovery_term())
     }
 
-    /// Returns whether the group continues as this recovery has decided, and not as a rival has. Ask before the survivor has its reset.
+    /// Returns whether the group continues as this recovery has decided, and not as a rival has.
+    /// Ask before the survivor has its reset.
     pub(crate) fn follows(&self, recovery: &Continuation) -> bool {
         self.recovery_term() == recovery.term && self.voters.first() == recovery.target.first()
     }
 
-    /// Returns the entry after which a log that ends with `last` may have writes that a recovery has dropped. `None` if it has none.
-    /// `LogId::ZERO` means that any of its entries may be affected.
-    pub(super) fn dropped_after(&self, last: LogId, freeze: Option<RecoveryFreeze>) -> Option<LogId> {
+    /// Returns the entry after which a log that ends with `last` may have writes that a recovery
+    /// has dropped. `None` if it has none. `LogId::ZERO` means that any of its entries may be
+    /// affected.
+    pub(super) fn dropped_after(
+        &self,
+        last: LogId,
+        freeze: Option<RecoveryFreeze>,
+    ) -> Option<LogId> {
         let recovery = self.recovery?;
         let has_missed = last.index.0 > 0 && last.term.0 < recovery.term;
         if !has_missed || self.is_deleted() {
             return None;
         }
         match recovery.kept {
-            // Raft 5.4.1: a log that is at least as up to date has all entries that the other one has committed.
+            // Raft 5.4.1: a log that is at least as up to date has all entries that the other one
+            // has committed.
             Some(kept) if recovery_term_of(kept.term) == recovery_term_of(last.term.0) => {
                 Some(kept.log_id()).filter(|&it| it < last)
             }
@@ -398,15 +424,15 @@ impl Record {
         !self.is_adopting && !self.replicas.contains(&replica) && replica.incarnation() <= last
     }
 
-    /// Returns the id for a replica that a recovery creates on a host. An existing replica keeps its id. If the incarnation numbers are
-    /// used up, the last one is used again.
+    /// Returns the id for a replica that a recovery creates on a host. An existing replica keeps
+    /// its id. If the incarnation numbers are used up, the last one is used again.
     pub(crate) fn next_replica_on(&self, host: HostId) -> ReplicaId {
         let next = (self.last_incarnation(host) + 1).min(ROUTE - 1);
         self.replica_on(host).unwrap_or(host.replica(next))
     }
 
-    /// Rewrites the record after an unsafe recovery: the surviving replica is the only voter, and a move adds the others. Returns `None`
-    /// if the target is empty.
+    /// Rewrites the record after an unsafe recovery: the surviving replica is the only voter, and a
+    /// move adds the others. Returns `None` if the target is empty.
     pub(super) fn continue_as(&mut self, group: Continuation) -> Option<()> {
         let Continuation {
             term,
@@ -470,7 +496,8 @@ pub(crate) struct Continuation {
     pub(crate) barred: Vec<HostId>,
     /// Whether the group is being split off from one that has no copy.
     pub(crate) has_lost_parent: bool,
-    /// The last entry that the recovery of one group has kept. `None` beside members of earlier releases.
+    /// The last entry that the recovery of one group has kept. `None` beside members of earlier
+    /// releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kept: Option<EntryId>,
 }

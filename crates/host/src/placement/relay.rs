@@ -1,6 +1,7 @@
 //! The messages between the host of a caller and the replicas of a placed group, as MessagePack.
 //!
-//! A host that calls a group sends `Calls` to its leader, and gets `Results` for writes and an `Answer` for each read request.
+//! A host that calls a group sends `Calls` to its leader, and gets `Results` for writes and an
+//! `Answer` for each read request.
 
 use std::collections::VecDeque;
 
@@ -19,7 +20,8 @@ pub(super) const CHECKS_CHUNKS: u8 = 2;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Relay {
-    /// Commands and read requests for the replica with this id. Without any, this asks whether the replica leads.
+    /// Commands and read requests for the replica with this id. Without any, this asks whether the
+    /// replica leads.
     Calls(ReplicaId, Vec<Bytes>, Vec<(RpcId, ReadRequest)>),
     /// This replica leads.
     Leads(ReplicaId),
@@ -33,11 +35,13 @@ pub(crate) enum Relay {
     Status(RpcId),
     #[serde(rename = "Sightings")]
     Summaries(RpcId, Vec<ReplicaSummary>),
-    /// Precedes `Summaries`, and lists groups with their replicas that make no progress. Earlier releases ignore it, like the next one.
+    /// Precedes `Summaries`, and lists groups with their replicas that make no progress. Earlier
+    /// releases ignore it, like the next one.
     Stalled(RpcId, Vec<(GroupId, ReplicaId)>),
     /// A message from the first host for the second one, which a third one passes on.
     Via(HostId, HostId, Bytes),
-    /// This replica keeps a read request open as a long poll. Unless it sends `Dropped`, it will answer.
+    /// This replica keeps a read request open as a long poll. Unless it sends `Dropped`, it will
+    /// answer.
     #[serde(rename = "Held")]
     LongPolling(ReplicaId, RpcId),
     /// The callers of these long polls have given up.
@@ -45,7 +49,8 @@ pub(crate) enum Relay {
     Cancel(Vec<RpcId>),
     /// Like `Status` for the catalog, but only about this group.
     Describe(RpcId),
-    /// Asks the receiver to stop using the replicas of the group that the catalog has dropped before this index.
+    /// Asks the receiver to stop using the replicas of the group that the catalog has dropped
+    /// before this index.
     Retire(RpcId, u64),
     Retired(RpcId),
     /// This replica leads, and keeps large results of the writes of the receiver.
@@ -57,10 +62,12 @@ pub(crate) enum ReadRequest {
     Query(Bytes),
     /// Asks for a chunk of the copy with this id, by its number. Chunk 0 takes the copy.
     ///
-    /// The answer is empty if the leader no longer has the copy. Otherwise it ends with one byte, which is 1 after the last chunk.
+    /// The answer is empty if the leader no longer has the copy. Otherwise it ends with one byte,
+    /// which is 1 after the last chunk.
     ///
-    /// A request that is sent again can take a second copy, with other bytes. So if that byte is [`CHECKS_CHUNKS`], the upper half of the next
-    /// number is the CRC-32 of this answer. Earlier releases end the answer with 0.
+    /// A request that is sent again can take a second copy, with other bytes. So if that byte is
+    /// [`CHECKS_CHUNKS`], the upper half of the next number is the CRC-32 of this answer. Earlier
+    /// releases end the answer with 0.
     #[serde(rename = "Piece")]
     Chunk(u64, u64),
     /// Like `Query`, but the leader does not rely on its lease.
@@ -71,12 +78,14 @@ pub(crate) enum ReadRequest {
     Ready,
     /// A long poll that ends when the leader has compared the replicas.
     Verify,
-    /// Asks for the [span of the keys](crate::Machine::key_span) with these limits. The answer has 8 bytes, and is little-endian.
+    /// Asks for the [span of the keys](crate::Machine::key_span) with these limits. The answer has
+    /// 8 bytes, and is little-endian.
     KeySpan((u64, u64)),
 }
 
 impl ReadRequest {
-    /// Returns whether a release without [watches](crate::membership::Features::WATCHES) drops a whole message with this request.
+    /// Returns whether a release without [watches](crate::membership::Features::WATCHES) drops a
+    /// whole message with this request.
     pub(super) const fn needs_watches(&self) -> bool {
         matches!(
             self,
@@ -88,12 +97,14 @@ impl ReadRequest {
         matches!(self, Self::Query(_) | Self::Confirmed(_))
     }
 
-    /// Returns whether the leader has to confirm its leadership with a majority for this request, even if it has a lease.
+    /// Returns whether the leader has to confirm its leadership with a majority for this request,
+    /// even if it has a lease.
     pub(super) const fn needs_majority(&self) -> bool {
         matches!(self, Self::Confirmed(_) | Self::Watch(..) | Self::Ready)
     }
 
-    /// Estimates the size of this request in a message, with a flat 32 bytes for everything but the query.
+    /// Estimates the size of this request in a message, with a flat 32 bytes for everything but the
+    /// query.
     pub(super) fn size_bytes(&self) -> u64 {
         32 + match self {
             Self::Query(it) | Self::Confirmed(it) | Self::Watch(it, _) => it.len() as u64,
@@ -101,8 +112,9 @@ impl ReadRequest {
         }
     }
 
-    /// Returns the number of the [chunk](Self::Chunk) after the one with this number and this answer.
-    /// The lower half counts the chunks. The upper half is the CRC-32 of `answer` if the leader has asked for it, and otherwise 0.
+    /// Returns the number of the [chunk](Self::Chunk) after the one with this number and this
+    /// answer. The lower half counts the chunks. The upper half is the CRC-32 of `answer` if the
+    /// leader has asked for it, and otherwise 0.
     pub(crate) fn next_chunk(number: u64, answer: &[u8]) -> u64 {
         let checksum = match answer.last() {
             Some(&CHECKS_CHUNKS) => crc32fast::hash(answer),
@@ -111,8 +123,9 @@ impl ReadRequest {
         u64::from(checksum) << 32 | u64::from(number as u32 + 1)
     }
 
-    /// Returns whether `next` asks for the chunk after the one with this number and this answer.
-    /// A number without a checksum is accepted too, because a caller with an earlier release sends none.
+    /// Returns whether `next` asks for the chunk after the one with this number and this answer. A
+    /// number without a checksum is accepted too, because a caller with an earlier release sends
+    /// none.
     pub(super) fn continues(next: u64, number: u64, answer: &[u8]) -> bool {
         next == Self::next_chunk(number, answer) || next == u64::from(number as u32 + 1)
     }

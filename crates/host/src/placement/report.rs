@@ -13,7 +13,8 @@ use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
 use crate::small::{SortedMap, sort_by, sort_by_key};
 
-/// The result of [`Placement::report`](crate::Placement::report). `Display` writes the hosts, and the groups that move or have a problem.
+/// The result of [`Placement::report`](crate::Placement::report). `Display` writes the hosts, and
+/// the groups that move or have a problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct PlacementReport {
@@ -23,12 +24,14 @@ pub struct PlacementReport {
     pub groups: Vec<GroupReport>,
     /// Whether the planner is [paused](crate::Placement::pause).
     pub is_paused: bool,
-    /// Whether each group has a leader, nothing moves, no host is away for the moment, and the planner has nothing to do.
-    /// Groups can still [lack replicas](GroupReport::missing).
+    /// Whether each group has a leader, nothing moves, no host is away for the moment, and the
+    /// planner has nothing to do. Groups can still [lack replicas](GroupReport::missing).
     pub is_at_rest: bool,
-    /// Whether the leader of the catalog has confirmed this data. If not, it is from the copy on this host.
+    /// Whether the leader of the catalog has confirmed this data. If not, it is from the copy on
+    /// this host.
     pub is_current: bool,
-    /// The names of the groups that a [restore](crate::Admin::restore) has not completed, in ascending order. `groups` lists those that have begun.
+    /// The names of the groups that a [restore](crate::Admin::restore) has not completed, in
+    /// ascending order. `groups` lists those that have begun.
     pub restoring: Vec<String>,
     /// Whether [balancing](crate::Placement::set_balancing) is on.
     pub is_balancing: bool,
@@ -50,17 +53,21 @@ pub struct HostReport {
     pub is_reachable: bool,
     /// Whether the member is being removed.
     pub is_draining: bool,
-    /// Whether the host has too little [free space](crate::HostBuilder::min_free_bytes) for further replicas.
+    /// Whether the host has too little [free space](crate::HostBuilder::min_free_bytes) for further
+    /// replicas.
     pub is_nearly_full: bool,
-    /// Whether the host answers, but its replicas count as missing: it has stored nothing for an election timeout, cannot follow the
-    /// catalog, keeps restarting, or has handed over its groups. Its own status names the cause.
+    /// Whether the host answers, but its replicas count as missing: it has stored nothing for an
+    /// election timeout, cannot follow the catalog, keeps restarting, or has handed over its
+    /// groups. Its own status names the cause.
     #[doc(alias = "unhealthy")]
     pub is_sick: bool,
-    /// The size of its replicas after the current moves, as the planner sees it. This is coarse, and omits groups below 1 MiB.
+    /// The size of its replicas after the current moves, as the planner sees it. This is coarse,
+    /// and omits groups below 1 MiB.
     pub size_bytes: u64,
     /// The sum of [`GroupReport::calls_per_second`] for the groups that the host should lead.
     pub calls_per_second: u64,
-    /// About how many bytes balancing may still add. `None` until the cluster has had a size, a load or a nearly full host.
+    /// About how many bytes balancing may still add. `None` until the cluster has had a size, a
+    /// load or a nearly full host.
     pub room_bytes: Option<u64>,
 }
 
@@ -80,8 +87,9 @@ pub struct GroupReport {
     pub replicas: Vec<String>,
     /// The member that leads. `None` if no leader has answered.
     pub leader: Option<String>,
-    /// The number of working replicas that the group lacks for its policy. A replica works while it is open, and stores and applies
-    /// what its leader sends. A surplus voter that does not work also counts, if the group therefore bears fewer failures.
+    /// The number of working replicas that the group lacks for its policy. A replica works while it
+    /// is open, and stores and applies what its leader sends. A surplus voter that does not work
+    /// also counts, if the group therefore bears fewer failures.
     pub missing: usize,
     /// The [size](crate::Placeable::size_bytes) of the state on the leader.
     pub size_bytes: Option<u64>,
@@ -91,7 +99,8 @@ pub struct GroupReport {
     pub moving: Option<MoveReport>,
     /// Whether the group is a copy that [runs no timers and no effects](crate::Restore::inert).
     pub is_inert: bool,
-    /// The writes and reads of its leader, as a coarse mean over about 64 election timeouts. 0 for fewer than four in a second.
+    /// The writes and reads of its leader, as a coarse mean over about 64 election timeouts. 0 for
+    /// fewer than four in a second.
     pub calls_per_second: u64,
 }
 
@@ -105,18 +114,21 @@ pub struct MoveReport {
     pub from: Vec<String>,
     /// The members that receive replicas.
     pub to: Vec<String>,
-    /// How much of the snapshot or of the log the slowest new replica has, in percent. For a stream, this is an estimate from
-    /// [`size_bytes`](crate::Placeable::size_bytes), or 0 without one.
+    /// How much of the snapshot or of the log the slowest new replica has, in percent. For a
+    /// stream, this is an estimate from [`size_bytes`](crate::Placeable::size_bytes), or 0 without
+    /// one.
     pub percent: u8,
-    /// The remaining members that have not confirmed the end of the move. The old replicas stay until all have.
+    /// The remaining members that have not confirmed the end of the move. The old replicas stay
+    /// until all have.
     pub waits_for: Vec<String>,
     /// The member that leads afterwards. If `from` and `to` are empty, only the leader moves.
     pub leader: String,
 }
 
 impl ClusterView {
-    /// Builds the report from the catalog and from the answers of the hosts. If two replicas claim to lead, the higher term counts.
-    /// `is_current` says whether the leader of the catalog has confirmed this copy.
+    /// Builds the report from the catalog and from the answers of the hosts. If two replicas claim
+    /// to lead, the higher term counts. `is_current` says whether the leader of the catalog has
+    /// confirmed this copy.
     pub(crate) fn report(mut self, status: CollectedStatus, is_current: bool) -> PlacementReport {
         let CollectedStatus {
             mut summaries,
@@ -145,7 +157,9 @@ impl ClusterView {
         let describe = |&host| self.describe_host(host, leading(host));
         let mut hosts: Vec<_> = head.member_list.names.keys().map(describe).collect();
         sort_by(&mut hosts, |first, second| first.name.cmp(&second.name));
-        // A group is stable if its record is at rest and it has a leader. That must be the planned leader, unless the planned one is ineligible. While the planner is paused, a partial partition of the planned leader is an excuse too.
+        // A group is stable if its record is at rest and it has a leader. That must be the planned
+        // leader, unless the planned one is ineligible. While the planner is paused, a partial
+        // partition of the planned leader is an excuse too.
         let is_stable = |(id, it): (GroupId, &Record)| {
             let is_led = leaders.get(&id).is_some_and(|leader| {
                 leader.replica.host() == it.leader
@@ -157,7 +171,8 @@ impl ClusterView {
         let is_paused = head.is_paused;
         let is_balancing = head.is_balancing();
         let is_stable = self.has_profiles() && self.catalog.groups().all(is_stable);
-        // Recent failures and partial partitions only postpone moves. The trial run of the planner ignores them, and must find no change.
+        // Recent failures and partial partitions only postpone moves. The trial run of the planner
+        // ignores them, and must find no change.
         self.health.avoided.clear();
         self.health.barred.clear();
         self.health.suspect.clear();
@@ -176,7 +191,8 @@ impl ClusterView {
         }
     }
 
-    /// Builds the report of one member from the catalog. `leaders` is the number of groups that it leads according to its own answer.
+    /// Builds the report of one member from the catalog. `leaders` is the number of groups that it
+    /// leads according to its own answer.
     fn describe_host(&self, host: HostId, leaders: usize) -> HostReport {
         HostReport {
             name: self.name(host),
@@ -201,7 +217,8 @@ impl ClusterView {
         names
     }
 
-    /// Builds the report of one group from its record, the answer of its leader, and its replicas that make no progress.
+    /// Builds the report of one group from its record, the answer of its leader, and its replicas
+    /// that make no progress.
     fn describe(
         &self,
         id: GroupId,
@@ -209,7 +226,8 @@ impl ClusterView {
         leader: Option<&ReplicaSummary>,
         stalled: &[ReplicaId],
     ) -> GroupReport {
-        // A learner has the progress that the leader reports, and a current voter is complete. Any other replica counts as 0.
+        // A learner has the progress that the leader reports, and a current voter is complete. Any
+        // other replica counts as 0.
         let percent = |replica: &ReplicaId| {
             let learner = leader?.learners.iter().find(|(id, _)| id == replica);
             let as_voter = leader?.voters[0].contains(replica).then_some(100);
@@ -282,7 +300,11 @@ impl fmt::Display for PlacementReport {
             let missing = format!("lacks {} of {} replicas", it.missing, it.policy.replicas);
             let moving = it.moving.as_ref().map(|it| {
                 let (from, to, reason, percent) = (&it.from, &it.to, it.reason, it.percent);
-                if from.is_empty() && to.is_empty() { format!("its leader moves to {:?} ({reason})", it.leader) } else { format!("moves from {from:?} to {to:?} ({reason}, {percent} %)") }
+                if from.is_empty() && to.is_empty() {
+                    format!("its leader moves to {:?} ({reason})", it.leader)
+                } else {
+                    format!("moves from {from:?} to {to:?} ({reason}, {percent} %)")
+                }
             });
             let state = remarks([
                 (it.leader.is_none(), "no leader"),

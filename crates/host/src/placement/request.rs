@@ -19,7 +19,8 @@ use crate::machine::{AnyReplica, Backup, Reader};
 use crate::membership::{HostId, Wanted};
 use crate::status::published::GroupStatus;
 
-/// Receives the id of the group that an order has created or changed. `None` if the order has to be given again.
+/// Receives the id of the group that an order has created or changed. `None` if the order has to be
+/// given again.
 pub(crate) type OrderSender = Sender<Result<Option<u64>, PlacementError>>;
 
 /// Runs at once and then at each tick, until it returns true.
@@ -52,11 +53,13 @@ pub(crate) enum PlacementRequest {
     Read(Reader),
     Watch(Watcher),
     Order(Order, OrderSender),
-    /// Answer when these hosts no longer use the replicas of a group that a deletion or a recovery has dropped.
+    /// Answer when these hosts no longer use the replicas of a group that a deletion or a recovery
+    /// has dropped.
     Retire(GroupId, Vec<HostId>, Sender<()>),
     /// Returns whether this is the backup of an inert group.
     IsInert(Backup, Sender<bool>),
-    /// The function gets this host and the token of the backup. The first sender receives the reason if the backup cannot be restored.
+    /// The function gets this host and the token of the backup. The first sender receives the
+    /// reason if the backup cannot be restored.
     Restore(
         Box<dyn FnOnce(HostId, BackupToken) -> Order + Send>,
         Backup,
@@ -66,7 +69,8 @@ pub(crate) enum PlacementRequest {
     /// Returns whether all members know reservations.
     CanReserve(Sender<bool>),
     Adopt(Description, GroupId, OrderSender),
-    /// These two concern one placed group, or all for the catalog. The flag is true if the copy of the catalog is current.
+    /// These two concern one placed group, or all for the catalog. The flag is true if the copy of
+    /// the catalog is current.
     Status(GroupId, Sender<CollectedStatus>),
     Report((GroupId, CollectedStatus, bool), Sender<PlacementReport>),
     Locals(Sender<Vec<LocalParts>>),

@@ -1,6 +1,8 @@
-//! The decisions of a restore. They follow from the catalog, so any host can continue the restore of another one.
+//! The decisions of a restore. They follow from the catalog, so any host can continue the restore
+//! of another one.
 //!
-//! A restore first reserves the names of its groups in the catalog, and each reservation ends when its group is complete.
+//! A restore first reserves the names of its groups in the catalog, and each reservation ends when
+//! its group is complete.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +50,8 @@ impl ClusterView {
         groups.iter().any(|it| reserved(&it.name) == it.origin)
     }
 
-    /// Returns why there is no restore of these groups to continue, or `None` if one has begun and has not ended.
+    /// Returns why there is no restore of these groups to continue, or `None` if one has begun and
+    /// has not ended.
     pub(crate) fn why_not_unfinished(&self, groups: &[Description]) -> Option<String> {
         (!self.awaits_any(groups)).then(|| match self.restore_problem() {
             Some(problem) => format!("{problem}. It needs that backup, and the same options"),
@@ -56,8 +59,8 @@ impl ClusterView {
         })
     }
 
-    /// Checks all groups of a restore before it changes anything, and returns what exists under each name. With `skips`, an existing
-    /// group is left alone instead of being an error.
+    /// Checks all groups of a restore before it changes anything, and returns what exists under
+    /// each name. With `skips`, an existing group is left alone instead of being an error.
     pub(crate) fn name_uses(
         &self,
         groups: &[Description],
@@ -85,12 +88,9 @@ impl ClusterView {
             planted!(RestoreUnfinished => let has_one_copy = false);
             match (reserved(description), existing) {
                 (Some(_), _) => Ok(NameUse::Own),
-                (None, Some(_)) if has_one_copy =>
-                {
-                    refuse(
-                        "is being restored from the backup of one group. Wait for that, or delete it",
-                    )
-                }
+                (None, Some(_)) if has_one_copy => refuse(
+                    "is being restored from the backup of one group. Wait for that, or delete it",
+                ),
                 (None, Some(_)) if skips => Ok(NameUse::Skipped),
                 (None, Some((_, it)))
                     if continues && it.description.origin == description.origin =>
@@ -117,7 +117,8 @@ impl ClusterView {
             .count()
     }
 
-    /// Returns the size of a majority of the replicas that a group can have in this cluster. Fails if too few hosts can take one.
+    /// Returns the size of a majority of the replicas that a group can have in this cluster. Fails
+    /// if too few hosts can take one.
     fn needed_hosts(&self, description: &Description) -> Result<usize, PlacementError> {
         let wanted = description.policy.replicas;
         let usable = self.suitable(&description.kind).count();
@@ -140,8 +141,8 @@ impl ClusterView {
         self.is_running(host) && !self.health.unhealthy.contains(&host)
     }
 
-    /// Chooses working hosts for a restored group. The planner adds the other replicas later. Returns `None` while no majority works.
-    /// `first` is a host that has to be among them.
+    /// Chooses working hosts for a restored group. The planner adds the other replicas later.
+    /// Returns `None` while no majority works. `first` is a host that has to be among them.
     pub(super) fn restoring_hosts(
         &self,
         description: &Description,
@@ -152,7 +153,8 @@ impl ClusterView {
             self.usable(&description.kind)
                 .filter(|&it| self.can_store(it)),
         );
-        // Hosts on which a replica of this kind may well fail are used only if the others are no majority.
+        // Hosts on which a replica of this kind may well fail are used only if the others are no
+        // majority.
         let can_open = |&it: &HostId| !self.is_avoided(it, &description.kind);
         if working.iter().copied().filter(can_open).count() >= needed {
             working.retain(can_open);
@@ -166,8 +168,9 @@ impl ClusterView {
         self.profile(host).is_some_and(|it| !it.is_nearly_full)
     }
 
-    /// Returns whether the attempt to restore a group with a reserved name cannot complete: its move has ended with too few voters, it
-    /// has no majority, or it waits for a host that cannot store it.
+    /// Returns whether the attempt to restore a group with a reserved name cannot complete: its
+    /// move has ended with too few voters, it has no majority, or it waits for a host that cannot
+    /// store it.
     fn is_stuck(&self, record: &Record) -> bool {
         let is_unable = |it: &ReplicaId| {
             !self.can_store(it.host()) || !record.voters.contains(it) && !self.has_room(it.host())
@@ -184,9 +187,9 @@ impl ClusterView {
             .filter(|(_, record)| record.description.origin == description.origin)
     }
 
-    /// Returns the groups from this backup that have lost their majority since they were complete. Fails if one of them is gone, or if a
-    /// recovery has taken back its completion.
-    /// The groups in `skipped` were left alone by the restore, so they need not come from this backup.
+    /// Returns the groups from this backup that have lost their majority since they were complete.
+    /// Fails if one of them is gone, or if a recovery has taken back its completion. The groups in
+    /// `skipped` were left alone by the restore, so they need not come from this backup.
     pub(crate) fn lost_since(
         &self,
         groups: &[Description],
@@ -208,7 +211,8 @@ impl ClusterView {
         Ok(lost)
     }
 
-    /// Returns the next step with which the host `me` restores one group, or `Ok(None)` if it has to wait.
+    /// Returns the next step with which the host `me` restores one group, or `Ok(None)` if it has
+    /// to wait.
     pub(crate) fn restore_step(
         &self,
         description: &Description,
@@ -219,8 +223,8 @@ impl ClusterView {
             .reserved
             .get(&description.name)
             .filter(|it| Some(it.origin) == description.origin);
-        // A recovery may have brought back a reservation that had ended (`is_kept`). Such a group can have new writes, so it is never
-        // discarded.
+        // A recovery may have brought back a reservation that had ended (`is_kept`). Such a group
+        // can have new writes, so it is never discarded.
         match (reserved, self.own_group(description)) {
             (None, Some((_, record))) => {
                 Ok((!record.depends_on_founder()).then_some(RestoreStep::Done))
@@ -266,13 +270,14 @@ impl ClusterView {
             .any(|(&host, it)| it == name && self.can_store(host) && self.profile(host).is_some())
     }
 
-    /// Describes the unfinished restore for the status, with the members that cannot store a group. Returns `None` if no name is
-    /// reserved.
+    /// Describes the unfinished restore for the status, with the members that cannot store a group.
+    /// Returns `None` if no name is reserved.
     pub(super) fn restore_problem(&self) -> Option<Problem> {
         let reserved = &self.catalog.reserved;
         let members = self.catalog.members().iter();
         let absent = members
-            .filter(|&(&host, _)| !self.can_store(host) || !self.has_room(host)).map(|(_, name)| name);
+            .filter(|&(&host, _)| !self.can_store(host) || !self.has_room(host))
+            .map(|(_, name)| name);
         Some(Problem::RestoreUnfinished {
             backup_unix_millis: reserved.values().next()?.unix_millis,
             count: reserved.len(),
@@ -290,7 +295,8 @@ mod tests {
     use crate::placement::catalog::MemberListVersion;
     use crate::placement::{Policy, Reservation, ReservationPurpose, RestoreOrigin};
 
-    /// Returns a cluster with one host, which has reserved the name of a group of the backup 7. Also returns this group.
+    /// Returns a cluster with one host, which has reserved the name of a group of the backup 7.
+    /// Also returns this group.
     fn reserved() -> (ClusterView, Description) {
         let origin = RestoreOrigin {
             backup: 7,

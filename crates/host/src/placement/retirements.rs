@@ -1,13 +1,17 @@
-//! The wait for the hosts after the catalog has dropped replicas at once: by a deletion, or by the recovery of one group. Without it, these
-//! replicas could acknowledge a call that is meant for a new group with their name, or for the recovered group.
+//! The wait for the hosts after the catalog has dropped replicas at once: by a deletion, or by the
+//! recovery of one group. Without it, these replicas could acknowledge a call that is meant for a
+//! new group with their name, or for the recovered group.
 //!
-//! 1. The command that drops the replicas begins a retirement in the catalog. Meanwhile, no group takes the name of a deleted one, and a
-//!    recovered group serves no call.
-//! 2. The leader of the catalog asks the hosts. A host answers when it has this catalog durably, and runs no dropped replica. It then routes
-//!    no new call to one, and a restart would not open one again. This needs no work of the group's state machine.
-//! 3. When all have answered, or have had `SCATTER_GATHER_TICKS` for it, the leader commits the end of the retirement.
+//! 1. The command that drops the replicas begins a retirement in the catalog. Meanwhile, no group
+//!    takes the name of a deleted one, and a recovered group serves no call.
+//! 2. The leader of the catalog asks the hosts. A host answers when it has this catalog durably,
+//!    and runs no dropped replica. It then routes no new call to one, and a restart would not open
+//!    one again. This needs no work of the group's state machine.
+//! 3. When all have answered, or have had `SCATTER_GATHER_TICKS` for it, the leader commits the end
+//!    of the retirement.
 //!
-//! A new leader of the catalog repeats the second step. Until an upgrade has ended, the catalog has no retirements, and only the caller asks.
+//! A new leader of the catalog repeats the second step. Until an upgrade has ended, the catalog has
+//! no retirements, and only the caller asks.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -57,7 +61,8 @@ struct PendingRetirement {
     group: GroupId,
     /// The tick at which this host has learned of it.
     since: Tick,
-    /// Whether a recovered group has to wait. That ends in time even without a leader of the catalog, which no group needs to work.
+    /// Whether a recovered group has to wait. That ends in time even without a leader of the
+    /// catalog, which no group needs to work.
     delays_calls: bool,
     next_request: Tick,
 }
@@ -78,7 +83,8 @@ struct ReceivedRetirement {
 }
 
 impl Retirements {
-    /// Answers the caller when these hosts no longer use the dropped replicas of a group, or have been silent for some time.
+    /// Answers the caller when these hosts no longer use the dropped replicas of a group, or have
+    /// been silent for some time.
     pub(crate) fn begin(
         &mut self,
         id: GroupId,
@@ -108,19 +114,22 @@ impl Retirements {
         liveness: &Liveness,
         storage: &Storage,
     ) {
-        // A host that has long been silent is not asked, because it would only delay the waiter until the timeout.
+        // A host that has long been silent is not asked, because it would only delay the waiter
+        // until the timeout.
         let may_answer =
             |it| liveness.is_alive(it) || liveness.silence(it) <= 2 * SCATTER_GATHER_TICKS;
         hosts.retain(|&it| it == storage.me() || it.non_zero().is_some_and(may_answer));
         let requests = hosts
             .into_iter()
             .map(|it| (it, (id, catalog.catalog().index())));
-        // The number of this start of the host keeps the request ids apart from those of earlier processes.
+        // The number of this start of the host keeps the request ids apart from those of earlier
+        // processes.
         self.calls
             .begin(storage.metadata.starts, requests, (id, waiter));
     }
 
-    /// Returns whether a recovered group must not serve calls yet. Its callers would take it for the only one.
+    /// Returns whether a recovered group must not serve calls yet. Its callers would take it for
+    /// the only one.
     pub(crate) fn delays_calls(&self, id: GroupId, catalog: &CatalogCopy) -> bool {
         if self.pending.is_empty() {
             return false;
@@ -174,19 +183,38 @@ impl Retirements {
         }
     }
 
-    /// Stores the request of a host to confirm that this host no longer uses such replicas. `advance` answers it.
-    pub(crate) fn asked(&mut self, from: HostId, rpc_id: RpcId, group: GroupId, index: u64, now: Tick) {
-        let request = RetireRequest { index, from, rpc_id };
-        self.asked.insert(request, ReceivedRetirement { group, arrived: now });
+    /// Stores the request of a host to confirm that this host no longer uses such replicas.
+    /// `advance` answers it.
+    pub(crate) fn asked(
+        &mut self,
+        from: HostId,
+        rpc_id: RpcId,
+        group: GroupId,
+        index: u64,
+        now: Tick,
+    ) {
+        let request = RetireRequest {
+            index,
+            from,
+            rpc_id,
+        };
+        self.asked.insert(
+            request,
+            ReceivedRetirement {
+                group,
+                arrived: now,
+            },
+        );
     }
 
-    /// Records that a host has confirmed the request `rpc_id`. `advance` ends the wait when all hosts have.
+    /// Records that a host has confirmed the request `rpc_id`. `advance` ends the wait when all
+    /// hosts have.
     pub(crate) fn answered(&mut self, rpc_id: RpcId) {
         self.calls.receive(rpc_id, (), |_| true);
     }
 
-    /// Retries or ends the unanswered requests of this host, and drops the received ones whose senders have stopped waiting.
-    /// A new leader of the catalog continues the retirements.
+    /// Retries or ends the unanswered requests of this host, and drops the received ones whose
+    /// senders have stopped waiting. A new leader of the catalog continues the retirements.
     pub(crate) fn tick(&mut self, groups: &GroupsView) {
         let now = groups.now();
         let leads = groups.get(CATALOG).is_some_and(|it| it.is_leader());
@@ -204,8 +232,9 @@ impl Retirements {
         }
     }
 
-    /// Sends the requests of this host, and answers its callers. Confirms each received request if no dropped replica runs or can return
-    /// after a restart. Call this after the reconciler has reviewed its replicas.
+    /// Sends the requests of this host, and answers its callers. Confirms each received request if
+    /// no dropped replica runs or can return after a restart. Call this after the reconciler has
+    /// reviewed its replicas.
     pub(crate) fn advance(
         &mut self,
         local: &mut ReconcilerContext<'_>,
@@ -214,7 +243,8 @@ impl Retirements {
         outbox: &mut RelayOutbox,
     ) {
         while let Some((host, rpc_id, (id, index))) = self.calls.next_request() {
-            // A host without this feature does not know the request. It is not asked, so the caller waits until the timeout.
+            // A host without this feature does not know the request. It is not asked, so the caller
+            // waits until the timeout.
             if transport.all_have(host.non_zero().as_slice(), Features::BOUNDS) {
                 outbox.push_back((host, id, Relay::Retire(rpc_id, index)));
             }
@@ -232,7 +262,8 @@ impl Retirements {
         let Some(lowest_index) = self.asked.keys().next().map(|request| request.index) else {
             return;
         };
-        // Without the durable index, a restart could act on an older catalog, and open a dropped replica again.
+        // Without the durable index, a restart could act on an older catalog, and open a dropped
+        // replica again.
         let indexes = self.asked.keys().map(|request| request.index);
         let durable = local.catalog.persist_index(indexes, local.storage);
         if lowest_index > durable {
@@ -241,7 +272,8 @@ impl Retirements {
         self.asked.retain(|request, received| {
             let id = received.group;
             let own = local.catalog.record(id).zip(reconciler.metadata_of(id));
-            let is_dropped = own.is_none_or(|(record, own)| !record.replicas.contains(&own.replica));
+            let is_dropped =
+                own.is_none_or(|(record, own)| !record.replicas.contains(&own.replica));
             let is_open = local.groups.contains(id)
                 || local.life_cycle.is_opening(id)
                 || local.life_cycle.is_queued(id);

@@ -1,6 +1,8 @@
-//! The router passes the calls of this host to the leaders of placed groups. `route` keeps the calls to one group.
+//! The router passes the calls of this host to the leaders of placed groups. `route` keeps the
+//! calls to one group.
 //!
-//! A route sends only as much as the connection to its leader and the budget of flow control allow. The rest waits for the next turn of the route.
+//! A route sends only as much as the connection to its leader and the budget of flow control allow.
+//! The rest waits for the next turn of the route.
 
 mod route;
 
@@ -36,13 +38,15 @@ pub(crate) struct Router {
     /// The number of calls since the start.
     calls: u64,
     finished: FinishedWrites,
-    /// The bytes that the send queue to each host still takes, during one call of [`send`](Self::send).
+    /// The bytes that the send queue to each host still takes, during one call of
+    /// [`send`](Self::send).
     lane_bytes: SortedMap<HostId, u64>,
 }
 
 impl Router {
-    /// Creates the router of the host `me`. Its writes name a reserved replica id (`ROUTE`) as their origin. `start` counts the starts of
-    /// this host, and separates these writes from those of earlier processes.
+    /// Creates the router of the host `me`. Its writes name a reserved replica id (`ROUTE`) as
+    /// their origin. `start` counts the starts of this host, and separates these writes from those
+    /// of earlier processes.
     pub(crate) const fn new(me: HostId, start: u32) -> Self {
         Self {
             origin: Origin::of(me.replica(ROUTE), start),
@@ -76,8 +80,9 @@ impl Router {
         !self.touched.is_empty()
     }
 
-    /// Returns the route for a new call, and schedules it for sending and for ticks. A new route begins with the leader from the catalog.
-    /// Its writes are numbered from the count of all calls, so it never reuses a number of an earlier route.
+    /// Returns the route for a new call, and schedules it for sending and for ticks. A new route
+    /// begins with the leader from the catalog. Its writes are numbered from the count of all
+    /// calls, so it never reuses a number of an earlier route.
     fn route(&mut self, id: GroupId, catalog: &CatalogCopy, now: Tick) -> &mut Route {
         self.calls += 1;
         self.touched.insert(id);
@@ -90,14 +95,16 @@ impl Router {
             Box::new(Route::new(Writes::new(self.origin, first), leader, now))
         });
         if route.resume(now) {
-            // The route has just become active. Its timeout begins later if many other routes are active.
+            // The route has just become active. Its timeout begins later if many other routes are
+            // active.
             route.queue_behind(self.active.len(), now);
             self.active.push_back(id);
         }
         route
     }
 
-    /// Queues a write for the leader of a group. Returns the number that the next write to this group gets.
+    /// Queues a write for the leader of a group. Returns the number that the next write to this
+    /// group gets.
     pub(crate) fn write(
         &mut self,
         id: GroupId,
@@ -111,8 +118,8 @@ impl Router {
         writes.numbers().end
     }
 
-    /// Returns the host of the leader and the number of the oldest unfinished write, for flow control. Returns `None` if the writes to
-    /// the group fail.
+    /// Returns the host of the leader and the number of the oldest unfinished write, for flow
+    /// control. Returns `None` if the writes to the group fail.
     pub(crate) fn state(&self, id: GroupId, catalog: &CatalogCopy) -> Option<GroupState> {
         // Without a route, no write is unfinished.
         let (leader, oldest) = match self.routes.get(&id) {
@@ -157,7 +164,8 @@ impl Router {
         )
     }
 
-    /// Notes that a caller has given up. If this route has long polls, a later tick cancels those without a caller.
+    /// Notes that a caller has given up. If this route has long polls, a later tick cancels those
+    /// without a caller.
     pub(crate) fn cancel(&mut self, id: GroupId, now: Tick) {
         if let Some(route) = self.routes.get_mut(&id).filter(|it| it.has_long_polls()) {
             route.has_abandoned_polls = true;
@@ -165,15 +173,17 @@ impl Router {
         }
     }
 
-    /// Makes the next `send` visit the route of a group, if it has one. Call this when its record has changed, or its turn has come.
+    /// Makes the next `send` visit the route of a group, if it has one. Call this when its record
+    /// has changed, or its turn has come.
     pub(crate) fn touch(&mut self, id: GroupId) {
         self.touched
             .extend(self.routes.contains_key(&id).then_some(id));
     }
 
-    /// Passes the due messages of the touched routes to `outbox`, and fails the calls to deleted groups.
-    /// Sends only what the connections have room for. After a lost frame, all routes would send their calls again, in the same order. The
-    /// calls of a group that does not answer could then displace those of the later groups forever.
+    /// Passes the due messages of the touched routes to `outbox`, and fails the calls to deleted
+    /// groups. Sends only what the connections have room for. After a lost frame, all routes would
+    /// send their calls again, in the same order. The calls of a group that does not answer could
+    /// then displace those of the later groups forever.
     pub(crate) fn send(
         &mut self,
         catalog: &CatalogCopy,
@@ -194,7 +204,8 @@ impl Router {
             };
             if let Some(route) = self.routes.get_mut(&id) {
                 let send = |to: ReplicaId, relay| outbox.push_back((to.host(), id, relay));
-                // Only a known leader on another host limits the messages. Each route gets the room that the earlier ones have left in the send queue.
+                // Only a known leader on another host limits the messages. Each route gets the room
+                // that the earlier ones have left in the send queue.
                 let other = route.leader.map(ReplicaId::host).filter(|&it| it != me);
                 let other = other.and_then(HostId::non_zero);
                 let sender = Sender::Route(id);
@@ -218,7 +229,8 @@ impl Router {
                         transport.budget(host).wait(sender, Priority::Quorum);
                     }
                 }
-                // Without a leader, the route has queued its long polls again. They need ticks for their timeout.
+                // Without a leader, the route has queued its long polls again. They need ticks for
+                // their timeout.
                 if !route.is_empty() && route.resume(now) {
                     self.active.push_back(id);
                 }
@@ -226,7 +238,8 @@ impl Router {
         }
     }
 
-    /// Passes a message from a replica to the route of its group: news about the leader, results of writes, or answers to reads.
+    /// Passes a message from a replica to the route of its group: news about the leader, results of
+    /// writes, or answers to reads.
     pub(crate) fn receive(&mut self, id: GroupId, relay: Relay, now: Tick) {
         let Some(route) = self.routes.get_mut(&id) else {
             return;
@@ -237,7 +250,9 @@ impl Router {
             Relay::Dropped(replica) => drop(route.leader.take_if(|it| *it == replica)),
             // An earlier process of this host has used the same numbers.
             Relay::Results(results) => {
-                let own = results.into_iter().filter(|(rpc_id, _)| rpc_id.start == start);
+                let own = results
+                    .into_iter()
+                    .filter(|(rpc_id, _)| rpc_id.start == start);
                 route.finish(
                     own.map(|(rpc_id, result)| (rpc_id.number, result)),
                     &mut self.finished,
@@ -265,13 +280,15 @@ impl Router {
         self.touched.extend(route.may_send().then_some(id));
     }
 
-    /// Passes the received results to their callers. Doing so for many groups at once wakes the thread of the callers less often.
-    /// Each caller also gets the host that was the leader when its result arrived.
+    /// Passes the received results to their callers. Doing so for many groups at once wakes the
+    /// thread of the callers less often. Each caller also gets the host that was the leader when
+    /// its result arrived.
     pub(crate) fn deliver_results(&mut self) {
         answer(std::mem::take(&mut self.finished), Caller::deliver_from);
     }
 
-    /// Looks for the leaders again that are on this host, because frames from it or to it may be lost.
+    /// Looks for the leaders again that are on this host, because frames from it or to it may be
+    /// lost.
     pub(crate) fn suspect(&mut self, host: HostId) {
         for (&id, route) in self.routes.iter_mut() {
             if route.leader.take_if(|it| it.host() == host).is_some() {
@@ -280,8 +297,8 @@ impl Router {
         }
     }
 
-    /// Checks the timeouts of the active routes, fails the writes that wait for full disks, and drops idle routes. `is_full` returns
-    /// whether the disk of a host is full.
+    /// Checks the timeouts of the active routes, fails the writes that wait for full disks, and
+    /// drops idle routes. `is_full` returns whether the disk of a host is full.
     pub(crate) fn tick(
         &mut self,
         catalog: &CatalogCopy,
@@ -309,7 +326,8 @@ impl Router {
             {
                 route.fail_writes(WriteError::DiskHasFilled);
             }
-            // If the local catalog is outdated, the search may ask the wrong replicas forever. So the watches without a leader end.
+            // If the local catalog is outdated, the search may ask the wrong replicas forever. So
+            // the watches without a leader end.
             let is_outdated = catalog.is_outdated;
             planted!(WatchWithOldCatalog => let is_outdated = false);
             if route.waited(now) > CALL_WAITING_TICKS && is_outdated {
@@ -319,7 +337,8 @@ impl Router {
             self.touched.extend(route.may_send().then_some(id));
             self.active.extend(route.is_active.then_some(id));
         }
-        // If the catalog has stopped for good on this host, all routes are dropped, which ends their calls. The same pass renews the long polls, because their routes get no ticks.
+        // If the catalog has stopped for good on this host, all routes are dropped, which ends
+        // their calls. The same pass renews the long polls, because their routes get no ticks.
         if catalog.is_lost() || now % ROUTE_IDLE_TICKS == 0 {
             self.routes.retain(|&id, it| {
                 let is_used = it.is_active || it.may_send() || now - it.used < ROUTE_IDLE_TICKS;
@@ -329,7 +348,8 @@ impl Router {
         }
     }
 
-    /// Returns a problem for each group whose calls have waited too long: a slow split, or the members for which the calls wait.
+    /// Returns a problem for each group whose calls have waited too long: a slow split, or the
+    /// members for which the calls wait.
     pub(crate) fn problems(
         &self,
         catalog: &CatalogCopy,

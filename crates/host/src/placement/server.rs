@@ -1,6 +1,9 @@
-//! The server answers the calls that reach a placed replica from the router of any host, including its own.
+//! The server answers the calls that reach a placed replica from the router of any host, including
+//! its own.
 //!
-//! Only the leader serves them. It keeps nothing that matters: whenever it drops calls, it informs their hosts, which send them again. Watches and verifications stay open as long polls until they have an answer.
+//! Only the leader serves them. It keeps nothing that matters: whenever it drops calls, it informs
+//! their hosts, which send them again. Watches and verifications stay open as long polls until they
+//! have an answer.
 
 mod verifications;
 mod watches;
@@ -18,7 +21,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use self::verifications::Verifications;
 pub(crate) use self::verifications::decode_verification;
-use self::watches::{ChangedAnswer,ClientRpc, Changes, WatchedQuery, Watches};
+use self::watches::{ChangedAnswer, Changes, ClientRpc, WatchedQuery, Watches};
 use super::kinds::Kind;
 use super::reconciler::Reconciler;
 use super::relay::{CHECKS_CHUNKS, ReadRequest, Relay, RelayOutbox, RpcId};
@@ -55,8 +58,9 @@ struct WaitingQueries {
 }
 
 impl WaitingQueries {
-    /// Returns whether no request asks for a chunk of a backup. Only then does the job count as a query, which makes the leader hand over
-    /// if it hangs. The first chunk of a large state can take long on each replica.
+    /// Returns whether no request asks for a chunk of a backup. Only then does the job count as a
+    /// query, which makes the leader hand over if it hangs. The first chunk of a large state can
+    /// take long on each replica.
     fn has_only_queries(&self) -> bool {
         let mut requests = self.requests.iter();
         requests.all(|(_, request)| !matches!(request, ReadRequest::Chunk(..)))
@@ -73,18 +77,18 @@ struct BackupCopy {
     reader: Option<Box<dyn Read + Send>>,
     /// The last chunk, because its request can be retried.
     last: Option<SentChunk>,
-    }
+}
 
-    struct SentChunk {
-        number: u64,
-        bytes: Bytes,
-    }
+struct SentChunk {
+    number: u64,
+    bytes: Bytes,
+}
 
-    #[derive(Clone, Default)]
-    struct BackupSlot {
-        copy: Arc<Mutex<BackupCopy>>,
-        last_used: Tick,
-    }
+#[derive(Clone, Default)]
+struct BackupSlot {
+    copy: Arc<Mutex<BackupCopy>>,
+    last_used: Tick,
+}
 
 /// The hosts that call one replica, and their open requests.
 #[derive(Default)]
@@ -127,8 +131,9 @@ pub(crate) struct Server {
 }
 
 impl BackupCopy {
-    /// Returns the chunk with this number, with up to `size` bytes and a final marker byte. Chunk 0 takes the copy, and a retry gets the
-    /// last chunk again. The result is empty if the request does not continue this copy.
+    /// Returns the chunk with this number, with up to `size` bytes and a final marker byte. Chunk 0
+    /// takes the copy, and a retry gets the last chunk again. The result is empty if the request
+    /// does not continue this copy.
     fn chunk(
         &mut self,
         take_copy: impl FnOnce() -> io::Result<Box<dyn Read + Send>>,
@@ -149,17 +154,22 @@ impl BackupCopy {
         chunk.push(if is_last { 1 } else { CHECKS_CHUNKS });
         self.reader = (!is_last).then_some(reader);
         let bytes = Bytes::from(chunk);
-        self.last = Some(SentChunk { number, bytes: bytes.clone() });
+        self.last = Some(SentChunk {
+            number,
+            bytes: bytes.clone(),
+        });
         Ok(bytes)
     }
 }
 
-/// Returns the message with an answer. Without one, the replica has ended, and the message makes the caller's host retry.
+/// Returns the message with an answer. Without one, the replica has ended, and the message makes
+/// the caller's host retry.
 fn reply_of(replica: ReplicaId, rpc_id: RpcId, answer: Option<Result<Bytes, String>>) -> Relay {
     answer.map_or(Relay::Dropped(replica), |it| Relay::Answer(rpc_id, it))
 }
 
-/// Removes the requests of transactions from `commands`, and returns them. Returns `None` if there are none.
+/// Removes the requests of transactions from `commands`, and returns them. Returns `None` if there
+/// are none.
 fn take_transactions(commands: &mut Vec<Bytes>) -> Option<Vec<Bytes>> {
     if !commands.iter().any(|it| is_transaction_request(it)) {
         return None;
@@ -177,8 +187,9 @@ fn leading_term(id: GroupId, groups: &GroupsView) -> Option<Term> {
     Some(leader.term())
 }
 
-/// Sends the results of routed writes to their hosts, if this replica leads.
-/// `writes` were just applied. Those that no router has sent are skipped, and a result that is too large is sent as lost.
+/// Sends the results of routed writes to their hosts, if this replica leads. `writes` were just
+/// applied. Those that no router has sent are skipped, and a result that is too large is sent as
+/// lost.
 pub(crate) fn send_results(
     id: GroupId,
     writes: &[Applied],
@@ -201,26 +212,37 @@ pub(crate) fn send_results(
         });
         let to = origin.replica_id().host();
         let max_bytes = groups.settings.max_message_bytes();
-        for part in in_parts(results, max_bytes, |(_, result)| result.as_ref().map_or(0, Bytes::len)) {
+        for part in in_parts(results, max_bytes, |(_, result)| {
+            result.as_ref().map_or(0, Bytes::len)
+        }) {
             outbox.push_back((to, id, Relay::Results(part)));
         }
     }
 }
 
 impl Server {
-    /// Remembers a host that has called the local replica of a group, so that `make_clients_retry` informs it.
+    /// Remembers a host that has called the local replica of a group, so that `make_clients_retry`
+    /// informs it.
     fn note_client(&mut self, address: CallAddress, groups: &GroupsView) {
-        let clients = self.clients.get_or_insert_with(address.group, || ReplicaClients {
-            term: leading_term(address.group, groups),
-            ..ReplicaClients::default()
-        });
+        let clients = self
+            .clients
+            .get_or_insert_with(address.group, || ReplicaClients {
+                term: leading_term(address.group, groups),
+                ..ReplicaClients::default()
+            });
         clients.replica = address.replica;
         grow_map(&mut clients.hosts, address.from).insert(address.from, groups.now());
     }
 
-    /// Drops the calls of a host to a leader that must not serve yet. When it may, `make_clients_retry` makes that host send them again.
-    /// Returns false if the replica does not lead, so that `serve` has to refuse the calls.
-    pub(crate) fn delay(&mut self, address: CallAddress, reconciler: &Reconciler, groups: &GroupsView) -> bool {
+    /// Drops the calls of a host to a leader that must not serve yet. When it may,
+    /// `make_clients_retry` makes that host send them again. Returns false if the replica does not
+    /// lead, so that `serve` has to refuse the calls.
+    pub(crate) fn delay(
+        &mut self,
+        address: CallAddress,
+        reconciler: &Reconciler,
+        groups: &GroupsView,
+    ) -> bool {
         let metadata = reconciler.metadata_of(address.group);
         let is_own = metadata.is_some_and(|it| it.replica == address.replica);
         let leads = is_own && leading_term(address.group, groups).is_some();
@@ -230,9 +252,12 @@ impl Server {
         leads
     }
 
-    /// Serves a [`Relay::Calls`]. Returns the requests of transactions among the commands, if the replica leads.
+    /// Serves a [`Relay::Calls`]. Returns the requests of transactions among the commands, if the
+    /// replica leads.
     ///
-    /// A message without calls only asks for the leader. A replica that does not lead answers any other message with `Dropped`. The leader proposes the commands, and starts one linearizable read for all `requests`, which `answer` continues.
+    /// A message without calls only asks for the leader. A replica that does not lead answers any
+    /// other message with `Dropped`. The leader proposes the commands, and starts one linearizable
+    /// read for all `requests`, which `answer` continues.
     pub(crate) fn serve(
         &mut self,
         address: CallAddress,
@@ -242,8 +267,14 @@ impl Server {
         groups: &mut Groups,
         outbox: &mut RelayOutbox,
     ) -> Option<Vec<Bytes>> {
-        let CallAddress { from, group: id, replica } = address;
-        let metadata = reconciler.metadata_of(id).filter(|it| it.replica == replica);
+        let CallAddress {
+            from,
+            group: id,
+            replica,
+        } = address;
+        let metadata = reconciler
+            .metadata_of(id)
+            .filter(|it| it.replica == replica);
         let leads = metadata.is_some() && leading_term(id, groups).is_some();
         if metadata.is_some() {
             self.note_client(address, groups);
@@ -255,7 +286,8 @@ impl Server {
             return None;
         }
         if !leads {
-            // The group may still wait to be woken for its first election. A caller makes that more urgent.
+            // The group may still wait to be woken for its first election. A caller makes that more
+            // urgent.
             groups.prioritize_wake(id);
             outbox.push_back((from, id, Relay::Dropped(replica)));
             return None;
@@ -270,7 +302,8 @@ impl Server {
         requests.retain(|&(rpc_id, ref request)| {
             let is_verification = matches!(request, ReadRequest::Verify);
             if is_verification {
-                self.verifications.begin(ClientRpc { host: from, rpc_id }, group);
+                self.verifications
+                    .begin(ClientRpc { host: from, rpc_id }, group);
                 outbox.push_back((from, id, Relay::LongPolling(replica, rpc_id)));
             }
             !is_verification
@@ -283,10 +316,16 @@ impl Server {
             let (reader, read) = oneshot::channel();
             let kind = reconciler.kind_of(metadata?)?;
             let needs_majority = requests.iter().any(|(_, request)| request.needs_majority());
-            // The engine needs granted reads at once, so the group must not deliver them through another thread.
+            // The engine needs granted reads at once, so the group must not deliver them through
+            // another thread.
             group.serves_remote_reads = true;
             group.read(needs_majority, reader);
-            clients.waiting.push(WaitingQueries { read, from, requests, kind });
+            clients.waiting.push(WaitingQueries {
+                read,
+                from,
+                requests,
+                kind,
+            });
         }
         transactions
     }
@@ -302,7 +341,8 @@ impl Server {
         }
     }
 
-    /// Starts to check the open watches of a group, because it has applied commands that may change their answers.
+    /// Starts to check the open watches of a group, because it has applied commands that may change
+    /// their answers.
     pub(crate) fn applied(&mut self, id: GroupId, reconciler: &Reconciler, groups: &mut Groups) {
         if let Some(watches) = self.watches(id) {
             watches.note_change();
@@ -314,8 +354,9 @@ impl Server {
         self.clients.get_mut(&id)?.watches.as_deref_mut()
     }
 
-    /// Lets a job look for the watches whose answers have changed, if that is due.
-    /// It is due if the state has changed and no such job is running. The result only shows whether a job was started.
+    /// Lets a job look for the watches whose answers have changed, if that is due. It is due if the
+    /// state has changed and no such job is running. The result only shows whether a job was
+    /// started.
     fn review(&mut self, id: GroupId, reconciler: &Reconciler, groups: &mut Groups) -> Option<()> {
         let kind = reconciler.kind_of(reconciler.metadata_of(id)?)?;
         let group = groups.get_mut(id)?;
@@ -334,8 +375,9 @@ impl Server {
         Some(())
     }
 
-    /// Processes the result of a job. These results and those of the commands arrive in the order in which they have seen the state.
-    /// It sends an answer, keeps a watch open whose answer is unchanged, or answers the watches that have changed and starts the next check.
+    /// Processes the result of a job. These results and those of the commands arrive in the order
+    /// in which they have seen the state. It sends an answer, keeps a watch open whose answer is
+    /// unchanged, or answers the watches that have changed and starts the next check.
     pub(crate) fn done(
         &mut self,
         answered: Answered,
@@ -351,9 +393,15 @@ impl Server {
         }
         match answered.result {
             ServerJobResult::Reply(to, relay) => outbox.push_back((to, id, relay)),
-            ServerJobResult::Unchanged { replica, term, client, watched } => {
+            ServerJobResult::Unchanged {
+                replica,
+                term,
+                client,
+                watched,
+            } => {
                 let clients = self.clients.get_mut(&id)?;
-                // If the replica or its term has changed since the job began, `make_clients_retry` has already informed the host.
+                // If the replica or its term has changed since the job began, `make_clients_retry`
+                // has already informed the host.
                 if clients.replica != replica || clients.term != Some(term) {
                     return None;
                 }
@@ -373,8 +421,8 @@ impl Server {
         Some(())
     }
 
-    /// Runs after a group has produced output. If its leadership has changed, the calling hosts have to retry. Otherwise, if reads were
-    /// granted (`has_reads`), their requests are answered.
+    /// Runs after a group has produced output. If its leadership has changed, the calling hosts
+    /// have to retry. Otherwise, if reads were granted (`has_reads`), their requests are answered.
     pub(crate) fn handle_output(
         &mut self,
         id: GroupId,
@@ -391,8 +439,9 @@ impl Server {
         }
     }
 
-    /// Makes the calling hosts send their calls again, because the leader or a split has changed, or the replica has ended.
-    /// Drops their waiting reads, watches and verifications. A replica that leads announces this, and keeps the copies for backups.
+    /// Makes the calling hosts send their calls again, because the leader or a split has changed,
+    /// or the replica has ended. Drops their waiting reads, watches and verifications. A replica
+    /// that leads announces this, and keeps the copies for backups.
     pub(crate) fn make_clients_retry(
         &mut self,
         id: GroupId,
@@ -419,7 +468,8 @@ impl Server {
         }
     }
 
-    /// Starts a job that answers the requests of each granted read. Drops the requests of a failed read, which their host then retries.
+    /// Starts a job that answers the requests of each granted read. Drops the requests of a failed
+    /// read, which their host then retries.
     fn answer(&mut self, id: GroupId, groups: &mut Groups) {
         let Some((group, clients)) = groups.get(id).zip(self.clients.get_mut(&id)) else {
             return;
@@ -443,9 +493,11 @@ impl Server {
         }
     }
 
-    /// Sends the results of verifications, and forgets the watches, calling hosts and backup copies that were not used for some time.
+    /// Sends the results of verifications, and forgets the watches, calling hosts and backup copies
+    /// that were not used for some time.
     pub(crate) fn tick(&mut self, groups: &GroupsView, outbox: &mut RelayOutbox) {
-        // This frees the memory of a burst. It keeps room for one message from each of the groups that can wake at once (`turns`).
+        // This frees the memory of a burst. It keeps room for one message from each of the groups
+        // that can wake at once (`turns`).
         outbox.shrink_to(groups.settings.limits.turns);
         self.verifications.tick(groups, outbox);
         let now = groups.now();
@@ -469,8 +521,15 @@ impl Server {
 }
 
 impl ReplicaClients {
-    /// Removes the watches that are already open from `requests`, because they only renew them. Confirms each one again.
-    fn renew_watches(&mut self, address: CallAddress, requests: &mut Vec<(RpcId, ReadRequest)>, now: Tick, outbox: &mut RelayOutbox) {
+    /// Removes the watches that are already open from `requests`, because they only renew them.
+    /// Confirms each one again.
+    fn renew_watches(
+        &mut self,
+        address: CallAddress,
+        requests: &mut Vec<(RpcId, ReadRequest)>,
+        now: Tick,
+        outbox: &mut RelayOutbox,
+    ) {
         let Some(watches) = &mut self.watches else {
             return;
         };
@@ -478,14 +537,25 @@ impl ReplicaClients {
         requests.retain(|&(rpc_id, _)| {
             let is_open = watches.renew(ClientRpc { host, rpc_id }, now);
             if is_open {
-                outbox.push_back((host, address.group, Relay::LongPolling(address.replica, rpc_id)));
+                outbox.push_back((
+                    host,
+                    address.group,
+                    Relay::LongPolling(address.replica, rpc_id),
+                ));
             }
             !is_open
         });
     }
 
-    /// Returns the job that answers these requests on the apply thread of the group, after their read was granted. A watch whose answer is unchanged is reported as such, so that the server keeps it open.
-    fn answer_job(&mut self, waiting: WaitingQueries, group: &RunningGroup, groups: &GroupsView) -> TypedJob<Answered> {
+    /// Returns the job that answers these requests on the apply thread of the group, after their
+    /// read was granted. A watch whose answer is unchanged is reported as such, so that the server
+    /// keeps it open.
+    fn answer_job(
+        &mut self,
+        waiting: WaitingQueries,
+        group: &RunningGroup,
+        groups: &GroupsView,
+    ) -> TypedJob<Answered> {
         // The job cannot change `copies`, so each requested backup gets its slot now.
         for (_, request) in &waiting.requests {
             if let ReadRequest::Chunk(copy, _) = request {
@@ -520,7 +590,9 @@ impl ReplicaClients {
                 };
                 let host = waiting.from;
                 let result = match request {
-                    ReadRequest::Watch(query, Some(digest)) if watches::is_unchanged(&answer, digest) => {
+                    ReadRequest::Watch(query, Some(digest))
+                        if watches::is_unchanged(&answer, digest) =>
+                    {
                         ServerJobResult::Unchanged {
                             replica: own,
                             term,
@@ -534,7 +606,9 @@ impl ReplicaClients {
                     | ReadRequest::Watch(..)
                     | ReadRequest::Ready
                     | ReadRequest::KeySpan(_)
-                    | ReadRequest::Verify => ServerJobResult::Reply(host, reply_of(own, rpc_id, answer)),
+                    | ReadRequest::Verify => {
+                        ServerJobResult::Reply(host, reply_of(own, rpc_id, answer))
+                    }
                 };
                 (worker.report)(Answered {
                     group: id,

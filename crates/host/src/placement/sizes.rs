@@ -1,7 +1,9 @@
-//! The sizes of the states, for status requests and for the meter. They come from the code of the user, which can hang.
+//! The sizes of the states, for status requests and for the meter. They come from the code of the
+//! user, which can hang.
 //!
-//! One job at a time measures all leaders of this host, for all requests that wait. If it stays at one group, these requests get no sizes.
-//! Later jobs omit this group until that job has ended. So a group that hangs occupies one thread, however many reports are requested.
+//! One job at a time measures all leaders of this host, for all requests that wait. If it stays at
+//! one group, these requests get no sizes. Later jobs omit this group until that job has ended. So
+//! a group that hangs occupies one thread, however many reports are requested.
 
 use std::mem;
 use std::sync::Arc;
@@ -63,13 +65,14 @@ impl<T> Sizes<T> {
         self.running.is_none().then_some(next)
     }
 
-    /// Returns whether a job may ask a group for its size: no earlier job hangs in this group, and not too many hang in total.
+    /// Returns whether a job may ask a group for its size: no earlier job hangs in this group, and
+    /// not too many hang in total.
     pub(super) fn can_measure(&self, id: GroupId) -> bool {
         self.hanging.len() < MAX_HANGING_CALLS && self.hanging.values().all(|&it| it != id)
     }
 
-    /// Returns the job for the waiting requests, if it can begin.
-    /// It measures those `subjects` that `can_measure` allows, and `wrap` converts its result into the type of the owner's jobs.
+    /// Returns the job for the waiting requests, if it can begin. It measures those `subjects` that
+    /// `can_measure` allows, and `wrap` converts its result into the type of the owner's jobs.
     pub(super) fn start<R>(
         &mut self,
         subjects: impl Iterator<Item = MeasuredGroup>,
@@ -105,15 +108,17 @@ impl<T> Sizes<T> {
         }))
     }
 
-    /// Records the end of a job. Returns the requests that still wait for it, which are none if it was abandoned.
+    /// Records the end of a job. Returns the requests that still wait for it, which are none if it
+    /// was abandoned.
     pub(super) fn finish(&mut self, number: MeasurementNumber) -> Vec<T> {
         self.hanging.remove(&number);
         let running = self.running.take_if(|it| it.number == number);
         running.map_or_else(Vec::new, |it| it.waiters)
     }
 
-    /// Abandons a job that has stayed at one group for more than `MEASURE_TICKS`. Returns the requests that have to be answered without
-    /// sizes. If too many jobs hang already, this one keeps its place, so that no further one begins.
+    /// Abandons a job that has stayed at one group for more than `MEASURE_TICKS`. Returns the
+    /// requests that have to be answered without sizes. If too many jobs hang already, this one
+    /// keeps its place, so that no further one begins.
     pub(super) fn tick(&mut self, now: Tick) -> Vec<T> {
         let has_room = self.hanging.len() < MAX_HANGING_CALLS;
         let Some(running) = &mut self.running else {

@@ -1,4 +1,5 @@
-//! The lines of the event log for the steps of moves, splits, restores and recoveries. Each host derives them from the catalog.
+//! The lines of the event log for the steps of moves, splits, restores and recoveries. Each host
+//! derives them from the catalog.
 
 use std::fmt;
 
@@ -33,7 +34,8 @@ const fn explain(reason: MoveReason) -> &'static str {
     }
 }
 
-/// Logs how the `new` record of a group differs from the old one. Call this while `view` still has the old record.
+/// Logs how the `new` record of a group differs from the old one. Call this while `view` still has
+/// the old record.
 pub(super) fn log_change(
     id: GroupId,
     new: Option<&Record>,
@@ -84,10 +86,16 @@ pub(super) fn log_change(
     // If the child has changed, the old split has ended, or a new one begins, or both.
     if old.child != new.child {
         if let Some(child) = old.child {
-            log(LogLine::info("a split has ended"), &format_args!("into group {child}"));
+            log(
+                LogLine::info("a split has ended"),
+                &format_args!("into group {child}"),
+            );
         }
         if let Some(child) = new.child {
-            log(LogLine::info("a split begins"), &format_args!("into group {child}"));
+            log(
+                LogLine::info("a split begins"),
+                &format_args!("into group {child}"),
+            );
         }
     }
     if old.initial_source.is_some() && new.initial_source.is_none() {

@@ -1,7 +1,8 @@
 //! The trait for transactions, and the encoding of their requests and responses.
 //!
-//! A request begins with the number of its keys (4 bytes, all bits set for the whole group) and their hashes (8 bytes each). A response
-//! begins with one byte that distinguishes it from the text of a failure. The values of the user follow as MessagePack.
+//! A request begins with the number of its keys (4 bytes, all bits set for the whole group) and
+//! their hashes (8 bytes each). A response begins with one byte that distinguishes it from the text
+//! of a failure. The values of the user follow as MessagePack.
 
 use std::any::Any;
 use std::io;
@@ -25,9 +26,10 @@ const MAX_FAILURE_CHARS: usize = 4096;
 
 /// A placed state machine whose leader evaluates transactions, and replicates only their commands.
 ///
-/// Register it with [`transactional_kind`](crate::HostBuilder::transactional_kind), and call [`execute`](crate::Placed::execute) on any
-/// host. The leader latches the keys of a request, calls [`evaluate`](Self::evaluate), and keeps the latches until the command is applied.
-/// Requests and responses have the [format and the limits](crate::Service#types) of the commands of a service.
+/// Register it with [`transactional_kind`](crate::HostBuilder::transactional_kind), and call
+/// [`execute`](crate::Placed::execute) on any host. The leader latches the keys of a request, calls
+/// [`evaluate`](Self::evaluate), and keeps the latches until the command is applied. Requests and
+/// responses have the [format and the limits](crate::Service#types) of the commands of a service.
 ///
 /// ```
 /// # use std::{collections::BTreeMap, io};
@@ -54,27 +56,34 @@ const MAX_FAILURE_CHARS: usize = 4096;
 pub trait Transactional: Placeable {
     /// The argument of [`execute`](crate::Placed::execute).
     type Request: Serialize + DeserializeOwned;
-    /// The result of [`execute`](crate::Placed::execute). Use it also for the refusals of your business rules.
+    /// The result of [`execute`](crate::Placed::execute). Use it also for the refusals of your
+    /// business rules.
     ///
     /// A response that is not equal after its encoding fails the request before it has an effect.
     type Response: Serialize + DeserializeOwned + PartialEq;
 
-    /// Returns each key that a request reads or writes. If they depend on the state, return [`Keys::all`].
+    /// Returns each key that a request reads or writes. If they depend on the state, return
+    /// [`Keys::all`].
     ///
-    /// **Nothing protects a key that is missing here, or that a plain [`write`](crate::Placed::write) changes.** Such a key can lose updates.
+    /// **Nothing protects a key that is missing here, or that a plain
+    /// [`write`](crate::Placed::write) changes.** Such a key can lose updates.
     fn keys(request: &Self::Request) -> Keys;
 
-    /// Returns the command for `apply`, if the request changes something, and the response. Both together can have 16 MiB.
+    /// Returns the command for `apply`, if the request changes something, and the response. Both
+    /// together can have 16 MiB.
     ///
-    /// This need not be deterministic. It can run several times for one request, for example after a split or on a new leader, and only one
-    /// run counts. So it must have no side effects. Make all checks here, including the bounds of a range: the result of `apply` is dropped.
+    /// This need not be deterministic. It can run several times for one request, for example after
+    /// a split or on a new leader, and only one run counts. So it must have no side effects. Make
+    /// all checks here, including the bounds of a range: the result of `apply` is dropped.
     ///
-    /// The commands and the other evaluations of the group wait meanwhile. So keep it short, and do not wait for any group.
+    /// The commands and the other evaluations of the group wait meanwhile. So keep it short, and do
+    /// not wait for any group.
     ///
     /// # Errors
     ///
-    /// An error or a panic ends only this request, with [`CallError::Evaluation`]. So does a run of more than four election timeouts. The
-    /// host cannot interrupt it, so the group waits until it returns, or until another host leads.
+    /// An error or a panic ends only this request, with [`CallError::Evaluation`]. So does a run of
+    /// more than four election timeouts. The host cannot interrupt it, so the group waits until it
+    /// returns, or until another host leads.
     fn evaluate(&self, request: Self::Request) -> io::Result<(Option<Bytes>, Self::Response)>;
 }
 
@@ -91,16 +100,19 @@ impl<M: Transactional> Transactional for OnDisk<M> {
     }
 }
 
-/// The keys that a [transaction](Transactional) latches. It waits for all earlier transactions with one of these keys, and cannot deadlock.
+/// The keys that a [transaction](Transactional) latches. It waits for all earlier transactions with
+/// one of these keys, and cannot deadlock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[doc(alias = "latch", alias = "lock")]
 pub struct Keys {
-    /// Sorted, and without duplicates. Two keys with the same hash only wait for each other. `None` for the whole group.
+    /// Sorted, and without duplicates. Two keys with the same hash only wait for each other. `None`
+    /// for the whole group.
     pub(super) hashes: Option<Vec<u64>>,
 }
 
 impl Keys {
-    /// Latches these keys. Their order and duplicates make no difference. More than 4,096 keys latch the whole group.
+    /// Latches these keys. Their order and duplicates make no difference. More than 4,096 keys
+    /// latch the whole group.
     pub fn of(keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
         Self::hashed(
             keys.into_iter()
@@ -115,7 +127,8 @@ impl Keys {
         Self { hashes: None }
     }
 
-    /// Sorts the hashes, and removes duplicates. With more than `MAX_KEYS` of them, the result latches the whole group.
+    /// Sorts the hashes, and removes duplicates. With more than `MAX_KEYS` of them, the result
+    /// latches the whole group.
     fn hashed(mut hashes: Vec<u64>) -> Self {
         hashes.sort_unstable();
         hashes.dedup();
@@ -153,7 +166,8 @@ pub(crate) struct Evaluation {
 }
 
 impl Evaluation {
-    /// Returns an evaluation without a command, whose response carries the shortened reason to the caller.
+    /// Returns an evaluation without a command, whose response carries the shortened reason to the
+    /// caller.
     pub(super) fn failure(reason: &str) -> Self {
         let text = String::from_iter(reason.chars().take(MAX_FAILURE_CHARS));
         Self {
@@ -166,9 +180,10 @@ impl Evaluation {
 /// [`evaluate`] for the type of a kind.
 pub(crate) type Evaluate = fn(&dyn Any, &[u8], bool) -> io::Result<Option<Evaluation>>;
 
-/// Decodes a request, evaluates it on `machine`, and encodes the response. Returns `Ok(None)` if the request needs other latches than its
-/// caller has named, which can happen between two programs during an upgrade.
-/// With `has_all_latches`, the request has latched the whole group, so its keys do not matter.
+/// Decodes a request, evaluates it on `machine`, and encodes the response. Returns `Ok(None)` if
+/// the request needs other latches than its caller has named, which can happen between two programs
+/// during an upgrade. With `has_all_latches`, the request has latched the whole group, so its keys
+/// do not matter.
 pub(crate) fn evaluate<M: Transactional + 'static>(
     machine: &dyn Any,
     mut request: &[u8],
@@ -196,7 +211,8 @@ pub(crate) fn evaluate<M: Transactional + 'static>(
     }
 }
 
-/// Encodes a request after the hashes of its keys, so that the leader can latch them without the code of the user.
+/// Encodes a request after the hashes of its keys, so that the leader can latch them without the
+/// code of the user.
 pub(crate) fn encode_request<M: Transactional>(request: &M::Request) -> Result<Bytes, String> {
     let mut bytes = M::keys(request).encode();
     format::encode(request, &mut bytes)?;

@@ -4,15 +4,19 @@
 //! request --> latches --> evaluation, in a job --> entry with fence and response --> applied --> latches released
 //! ```
 //!
-//! A request travels like a write, and has the id of one. So the router retries it, the first entry with its id decides, and the replicas
-//! store its result. An evaluation without a command is logged too. Otherwise a duplicate could carry out a refused request.
+//! A request travels like a write, and has the id of one. So the router retries it, the first entry
+//! with its id decides, and the replicas store its result. An evaluation without a command is
+//! logged too. Otherwise a duplicate could carry out a refused request.
 //!
-//! **Invariant:** between the state that an evaluation has read and its entry, no other transaction with one of its keys is applied. The
-//! fence excludes those of other periods. Within a period, a transaction keeps its latches until an entry with its id is applied.
+//! **Invariant:** between the state that an evaluation has read and its entry, no other transaction
+//! with one of its keys is applied. The fence excludes those of other periods. Within a period, a
+//! transaction keeps its latches until an entry with its id is applied.
 //!
-//! An evaluation needs no read index. Its entry is applied only in the same period, which proves that no other leader has written.
+//! An evaluation needs no read index. Its entry is applied only in the same period, which proves
+//! that no other leader has written.
 //!
-//! A period ends with the term of the leader, and with each step of a split. The fence of an entry names its period, and the replicas refuse the entry in any other one.
+//! A period ends with the term of the leader, and with each step of a split. The fence of an entry
+//! names its period, and the replicas refuse the entry in any other one.
 
 mod latches;
 
@@ -97,7 +101,8 @@ pub(crate) struct Transactions {
     pub(crate) jobs: Jobs<Evaluated>,
 }
 
-/// Returns the term and the last step of a split in which this replica leads, or `None` if it does not lead.
+/// Returns the term and the last step of a split in which this replica leads, or `None` if it does
+/// not lead.
 fn leading_period(group: &RunningGroup) -> Option<Period> {
     group
         .is_leader()
@@ -120,7 +125,8 @@ impl Transactions {
         None
     }
 
-    /// Takes requests for a group that this host leads. Like writes, they are dropped without space or memory, and their hosts retry.
+    /// Takes requests for a group that this host leads. Like writes, they are dropped without space
+    /// or memory, and their hosts retry.
     pub(crate) fn add(
         &mut self,
         id: GroupId,
@@ -151,17 +157,20 @@ impl Transactions {
         self.advance(id, groups)
     }
 
-    /// Releases the latches of the transactions that the log has decided. One without an entry continues, and ends as a duplicate.
+    /// Releases the latches of the transactions that the log has decided. One without an entry
+    /// continues, and ends as a duplicate.
     pub(crate) fn applied(&mut self, id: GroupId, writes: &[Applied]) {
         if let Some(table) = self.tables.get_mut(&id) {
             writes.iter().for_each(|it| table.finish(it.id));
         }
     }
 
-    /// Begins the evaluations that are due. Call this after each change of the state or of the role of a replica.
+    /// Begins the evaluations that are due. Call this after each change of the state or of the role
+    /// of a replica.
     pub(crate) fn advance(&mut self, id: GroupId, groups: &mut Groups) -> Option<()> {
         let table = self.table(id, groups)?;
-        // The leader must have applied an entry of its term, and no split may be stopping its writes.
+        // The leader must have applied an entry of its term, and no split may be stopping its
+        // writes.
         let group = groups
             .get_mut(id)
             .filter(|it| it.is_current() && !it.is_frozen())?;
@@ -186,7 +195,8 @@ impl Transactions {
         }
     }
 
-    /// Takes the results of a job: logs the finished evaluations, queues the others again, and starts the next job.
+    /// Takes the results of a job: logs the finished evaluations, queues the others again, and
+    /// starts the next job.
     pub(crate) fn done(
         &mut self,
         done: Evaluated,
@@ -221,7 +231,8 @@ impl Transactions {
                     planted!(LatchReleasedEarly => table.latches.release(id));
                 }
                 EvaluationOutcome::NeedsAllLatches => {
-                    // The caller has named other keys than this program finds. So the request waits again, now for the whole group.
+                    // The caller has named other keys than this program finds. So the request waits
+                    // again, now for the whole group.
                     table.latches.release(id);
                     table.latches.request(id, Keys::all());
                 }
@@ -241,19 +252,22 @@ impl Transactions {
 }
 
 impl Table {
-    /// Queues a request for its latches. It is evaluated only when the entry `after` is applied. Drops a duplicate, and any request above
-    /// the memory limit. Returns `None` if the request is invalid.
+    /// Queues a request for its latches. It is evaluated only when the entry `after` is applied.
+    /// Drops a duplicate, and any request above the memory limit. Returns `None` if the request is
+    /// invalid.
     fn add(&mut self, request: Bytes, after: LogIndex) -> Option<()> {
         let request = TransactionRequest::decode(request)?;
         let keys = Keys::take_from(&mut request.content())?;
-        // Each request names the oldest one for which its host still waits. `drop_abandoned` drops those before it.
+        // Each request names the oldest one for which its host still waits. `drop_abandoned` drops
+        // those before it.
         let oldest = self.oldest.entry(request.id.origin).or_default();
         *oldest = request.oldest.max(*oldest);
         if self.request_bytes >= MAX_FORWARDED_BYTES {
             return Some(());
         }
         if let Entry::Vacant(new) = self.open.entry(request.id) {
-            // `WRITE_BYTES` is a flat charge for each request, which also limits the number of empty ones.
+            // `WRITE_BYTES` is a flat charge for each request, which also limits the number of
+            // empty ones.
             self.request_bytes += WRITE_BYTES + request.content().len();
             self.latches.request(request.id, keys);
             new.insert(Transaction {
@@ -265,7 +279,8 @@ impl Table {
         Some(())
     }
 
-    /// Proposes the entry with the command and the response of a transaction. It keeps its latches until the entry is applied.
+    /// Proposes the entry with the command and the response of a transaction. It keeps its latches
+    /// until the entry is applied.
     fn log(&mut self, id: RequestId, evaluation: &Evaluation, group: &mut RunningGroup) {
         let transaction = self.open.get_mut(&id).expect("it has no entry yet");
         let Evaluation { command, response } = evaluation;
@@ -277,8 +292,8 @@ impl Table {
         group.log_transaction(id, entry);
     }
 
-    /// Counts a tick for the running job, once it has begun to evaluate. At the timeout, returns the request that it is evaluating.
-    /// This happens at most once for each job.
+    /// Counts a tick for the running job, once it has begun to evaluate. At the timeout, returns
+    /// the request that it is evaluating. This happens at most once for each job.
     fn expire(&mut self) -> Option<RequestId> {
         let job = self.job.as_mut().filter(|it| it.expired.is_none())?;
         let current = job.begun.load(Relaxed).checked_sub(1)?;
@@ -287,7 +302,8 @@ impl Table {
         job.expired
     }
 
-    /// Ends a transaction because an entry with its id was applied, unless this leader has not logged it yet.
+    /// Ends a transaction because an entry with its id was applied, unless this leader has not
+    /// logged it yet.
     fn finish(&mut self, id: RequestId) {
         if let Entry::Occupied(open) = self.open.entry(id) {
             if open.get().entry_bytes.is_some() {
@@ -310,8 +326,8 @@ impl Table {
         self.latches.release(id);
     }
 
-    /// Drops the next requests while their callers have given up. Their hosts have admitted others instead, so a queue for one key
-    /// could otherwise grow until every call times out.
+    /// Drops the next requests while their callers have given up. Their hosts have admitted others
+    /// instead, so a queue for one key could otherwise grow until every call times out.
     fn drop_abandoned(&mut self) {
         while let Some(&id) = self
             .latches
@@ -324,8 +340,8 @@ impl Table {
         }
     }
 
-    /// Returns a job that evaluates the next requests that have their latches. Returns `None` if none is due, a job is running, or too
-    /// many bytes of entries are not applied yet.
+    /// Returns a job that evaluates the next requests that have their latches. Returns `None` if
+    /// none is due, a job is running, or too many bytes of entries are not applied yet.
     fn next_job(&mut self, group: &RunningGroup) -> Option<TypedJob<Evaluated>> {
         self.drop_abandoned();
         // Commands can be much larger than their requests, by which the callers are admitted.
@@ -366,7 +382,8 @@ impl Table {
         Some(TypedJob::new(Queue::Apply(group.0), move |worker| {
             let end = (worker.now)() + EVALUATION_TIME;
             let mut bytes = 0;
-            // The job stops at its limit of time or bytes. The remaining requests stay `Skipped`, and are queued again.
+            // The job stops at its limit of time or bytes. The remaining requests stay `Skipped`,
+            // and are queued again.
             let mut attempts =
                 Vec::from_iter(due.iter().map(|it| (it.id, EvaluationOutcome::Skipped)));
             for (request, (_, attempt)) in due.iter().zip(&mut attempts) {
@@ -407,7 +424,8 @@ impl Evaluator {
         let Some(evaluate) = self.evaluate else {
             return EvaluationOutcome::Done(Evaluation::failure(UNREGISTERED));
         };
-        // If the state is unreadable or in another period, the closure is not called, and the request waits for the next entry.
+        // If the state is unreadable or in another period, the closure is not called, and the
+        // request waits for the next entry.
         let mut attempt = EvaluationOutcome::Unreadable(self.applied.next());
         self.applier
             .replica

@@ -1,4 +1,5 @@
-//! What one host knows when it makes a decision: its copy of the catalog, and the condition of the other hosts.
+//! What one host knows when it makes a decision: its copy of the catalog, and the condition of the
+//! other hosts.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +37,8 @@ impl ClusterView {
         }
     }
 
-    /// Returns a view with all hosts, but with only the record of this group and no planned changes.
+    /// Returns a view with all hosts, but with only the record of this group and no planned
+    /// changes.
     pub(super) fn with_only(&self, group: GroupId) -> Self {
         Self {
             catalog: self.catalog.with_only(group),
@@ -60,12 +62,14 @@ impl ClusterView {
         self.catalog.head.member_list.names.contains_key(&host)
     }
 
-    /// Returns whether a host is no member, or has been silent for so long that its replicas are replaced.
+    /// Returns whether a host is no member, or has been silent for so long that its replicas are
+    /// replaced.
     pub(super) fn is_lost(&self, host: HostId) -> bool {
         !self.is_member(host) || self.health.lost.contains(&host)
     }
 
-    /// Returns whether a host answers, and has no known fault such as a failing disk or repeated restarts.
+    /// Returns whether a host answers, and has no known fault such as a failing disk or repeated
+    /// restarts.
     pub(super) fn is_eligible(&self, host: HostId) -> bool {
         self.is_running(host) && !self.health.ineligible.contains(&host)
     }
@@ -81,14 +85,15 @@ impl ClusterView {
             .is_some_and(|it| it.version >= self.catalog.head.version_of(kind))
     }
 
-    /// Returns whether a host is known to lack a kind or its current version. A host that has not reported yet does not count.
+    /// Returns whether a host is known to lack a kind or its current version. A host that has not
+    /// reported yet does not count.
     pub(super) fn lacks_kind(&self, host: HostId, kind: &str) -> bool {
         self.profile(host)
             .is_some_and(|it| !self.has_kind(it, kind))
     }
 
-    /// Returns whether a new replica of a kind may well fail on a host.
-    /// This is so if a replica has failed there recently, or if the host itself reports the kind as failing.
+    /// Returns whether a new replica of a kind may well fail on a host. This is so if a replica has
+    /// failed there recently, or if the host itself reports the kind as failing.
     pub(super) fn is_avoided(&self, host: HostId, kind: &str) -> bool {
         self.health.avoided.contains(&host)
             || self
@@ -100,7 +105,8 @@ impl ClusterView {
         self.profile(host).map_or("", |it| &it.zone)
     }
 
-    /// Returns whether a host is in this zone. The case of letters and surrounding spaces make no difference.
+    /// Returns whether a host is in this zone. The case of letters and surrounding spaces make no
+    /// difference.
     pub(super) fn is_in_zone(&self, host: HostId, zone: &str) -> bool {
         let own = self.zone(host);
         own == zone || zone_key(own).eq(zone_key(zone))
@@ -111,7 +117,8 @@ impl ClusterView {
         hosts.any(|&it| self.is_in_zone(it, zone))
     }
 
-    /// Returns the number of replicas that a host will have after the running and the planned moves.
+    /// Returns the number of replicas that a host will have after the running and the planned
+    /// moves.
     pub(super) fn replicas(&self, host: HostId) -> isize {
         self.catalog.loads.of(host).replicas + self.planned.of(host).replicas
     }
@@ -121,17 +128,20 @@ impl ClusterView {
         self.catalog.loads.of(host).leaders + self.planned.of(host).leaders
     }
 
-    /// Returns the total size of the replicas that a host will have after the running and the planned moves.
+    /// Returns the total size of the replicas that a host will have after the running and the
+    /// planned moves.
     pub(super) fn bytes(&self, host: HostId) -> i64 {
         self.catalog.loads.of(host).bytes + self.planned.of(host).bytes
     }
 
-    /// Returns the writes and reads per second of the groups that a host should lead, including the planned changes.
+    /// Returns the writes and reads per second of the groups that a host should lead, including the
+    /// planned changes.
     pub(super) fn calls(&self, host: HostId) -> i64 {
         self.catalog.loads.of(host).calls + self.planned.of(host).calls
     }
 
-    /// Returns whether balancing may add this many bytes to a host. A host that reports no limit has room.
+    /// Returns whether balancing may add this many bytes to a host. A host that reports no limit
+    /// has room.
     pub(super) fn has_room_for(&self, host: HostId, bytes: u64) -> bool {
         let room = self.profile(host).and_then(|it| it.room_bytes);
         room.is_none_or(|it| it > bytes)
@@ -144,8 +154,9 @@ impl ClusterView {
             .is_some_and(|it| it.is_nearly_full && it.room_bytes.is_some())
     }
 
-    /// Orders the hosts for a replica of this size. The best one has the lowest value.
-    /// A host with room wins, then the one that stores fewer bytes (unless `bytes` is 0), and then the one with fewer replicas.
+    /// Orders the hosts for a replica of this size. The best one has the lowest value. A host with
+    /// room wins, then the one that stores fewer bytes (unless `bytes` is 0), and then the one with
+    /// fewer replicas.
     pub(super) fn fill_level(&self, host: HostId, bytes: u64) -> (bool, Option<i64>, isize) {
         let stored = (bytes > 0).then(|| self.bytes(host));
         (!self.has_room_for(host, bytes), stored, self.replicas(host))
@@ -156,20 +167,23 @@ impl ClusterView {
         name.unwrap_or_else(|| format!("former host {host}"))
     }
 
-    /// Returns whether all eligible members, and at least one member, have reported their zones and their kinds.
-    /// Right after `enable`, a short stall of its disk can make the only host ineligible.
+    /// Returns whether all eligible members, and at least one member, have reported their zones and
+    /// their kinds. Right after `enable`, a short stall of its disk can make the only host
+    /// ineligible.
     pub(crate) fn has_profiles(&self) -> bool {
         let head = &self.catalog.head;
         let is_known = |&host: &HostId| !self.is_eligible(host) || self.profile(host).is_some();
         !head.profiles.is_empty() && head.member_list.names.keys().all(is_known)
     }
 
-    /// Returns whether a replica can take part in a move. The disk of a host keeps room for this even if it is full.
+    /// Returns whether a replica can take part in a move. The disk of a host keeps room for this
+    /// even if it is full.
     fn can_vote(&self, record: &Record, replica: ReplicaId) -> bool {
         self.is_running(replica.host()) && !record.broken.contains(&replica)
     }
 
-    /// Returns whether a replica is not reported as broken, and its host answers and has no lasting fault.
+    /// Returns whether a replica is not reported as broken, and its host answers and has no lasting
+    /// fault.
     pub(super) fn works(&self, record: &Record, replica: ReplicaId) -> bool {
         self.can_vote(record, replica) && !self.health.unhealthy.contains(&replica.host())
     }
@@ -179,12 +193,14 @@ impl ClusterView {
         self.is_lost(replica.host()) || record.broken.contains(&replica)
     }
 
-    /// Returns the number of working voters that a group lacks for its policy. The catalog does not know yet that the `stalled` ones fail.
+    /// Returns the number of working voters that a group lacks for its policy. The catalog does not
+    /// know yet that the `stalled` ones fail.
     pub(crate) fn missing(&self, record: &Record, stalled: &[ReplicaId]) -> usize {
         let works = |&&it: &&ReplicaId| self.works(record, it) && !stalled.contains(&it);
         let wanted = record.description.policy.replicas;
         let voters = record.voters.len();
-        // Surplus voters raise the majority. The group still has to bear as many failures as its policy promises.
+        // Surplus voters raise the majority. The group still has to bear as many failures as its
+        // policy promises.
         let needed = wanted.max(voters / 2 + 1 + wanted.saturating_sub(1) / 2);
         needed.saturating_sub(record.voters.iter().filter(works).count())
     }
@@ -196,15 +212,16 @@ impl ClusterView {
     }
 
     /// Returns whether a group needs an operator, because no majority is left that could repair it.
-    /// `group` is the local replica, if there is one. During a move, it knows the voters better than the record.
+    /// `group` is the local replica, if there is one. During a move, it knows the voters better
+    /// than the record.
     pub(super) fn has_lost_majority(&self, record: &Record, group: Option<&RunningGroup>) -> bool {
         let remains = |replica| !self.is_gone(record, replica);
         record.voters.iter().filter(|&&it| remains(it)).count() <= record.voters.len() / 2
             || Self::replica_without_quorum(record, group, remains).is_some()
     }
 
-    /// Returns the replica of a moving group on this host, if it has no leader and too few of its voters pass a test. In the middle of a
-    /// move, only the replicas know their voters.
+    /// Returns the replica of a moving group on this host, if it has no leader and too few of its
+    /// voters pass a test. In the middle of a move, only the replicas know their voters.
     fn replica_without_quorum(
         record: &Record,
         group: Option<&RunningGroup>,
@@ -218,7 +235,8 @@ impl ClusterView {
             .then_some(ReplicaId::of(own))
     }
 
-    /// Returns the replica on this host, if it waits for voters that a move has added and that do not work.
+    /// Returns the replica on this host, if it waits for voters that a move has added and that do
+    /// not work.
     pub(super) fn stuck_in_move(
         &self,
         record: &Record,
@@ -227,8 +245,9 @@ impl ClusterView {
         Self::replica_without_quorum(record, group, |it| self.works(record, it))
     }
 
-    /// Returns whether a group would lack hosts of its kind among the `remaining` members, and has or needs a replica on the member `name`.
-    /// If so, that member cannot be removed. `remaining` has the names of the members that would stay.
+    /// Returns whether a group would lack hosts of its kind among the `remaining` members, and has
+    /// or needs a replica on the member `name`. If so, that member cannot be removed. `remaining`
+    /// has the names of the members that would stay.
     pub(crate) fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool {
         let names = &self.catalog.head.member_list.names;
         self.catalog.groups().any(|(_, record)| {
@@ -236,7 +255,8 @@ impl ClusterView {
                 remaining.contains(name) && self.lacks_kind(host, &record.description.kind)
             };
             let is_here = |&it: &ReplicaId| names.get(&it.host()).is_some_and(|it| it == name);
-            // Each remaining member that lacks the kind raises the number of members that the policy needs.
+            // Each remaining member that lacks the kind raises the number of members that the
+            // policy needs.
             let needed =
                 || record.description.policy.replicas + names.iter().filter(is_unable).count();
             let is_leaving = |&it: &ReplicaId| {
@@ -252,7 +272,8 @@ impl ClusterView {
             };
             let target = record.target();
             let is_short = || needed() > remaining.len();
-            // So does a replica that the group still lacks, for example after its policy was raised.
+            // So does a replica that the group still lacks, for example after its policy was
+            // raised.
             let awaits_replica = || {
                 target.len() < record.description.policy.replicas
                     && self
@@ -268,13 +289,14 @@ impl ClusterView {
         })
     }
 
-    /// Returns the hosts that may receive a replica of a kind. Some of them may be down for the moment.
+    /// Returns the hosts that may receive a replica of a kind. Some of them may be down for the
+    /// moment.
     pub(super) fn usable(&self, kind: &str) -> impl Iterator<Item = HostId> {
         self.suitable(kind).filter(|&it| !self.is_lost(it))
     }
 
-    /// Like [`usable`](Self::usable), but includes lost members.
-    /// These hosts have the kind in its current version, are not nearly full, and are not being removed.
+    /// Like [`usable`](Self::usable), but includes lost members. These hosts have the kind in its
+    /// current version, are not nearly full, and are not being removed.
     pub(super) fn suitable(&self, kind: &str) -> impl Iterator<Item = HostId> {
         let head = &self.catalog.head;
         let is_able = move |it: &Profile| !it.is_nearly_full && self.has_kind(it, kind);

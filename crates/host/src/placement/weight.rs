@@ -1,6 +1,7 @@
 //! The size and the load of a group, and the room on a host, as the catalog stores them.
 //!
-//! These values are coarse. They change only when the measurements clearly differ, so noise causes neither commands nor moves.
+//! These values are coarse. They change only when the measurements clearly differ, so noise causes
+//! neither commands nor moves.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +19,8 @@ pub(crate) struct Weight {
     pub(super) bytes: u64,
     /// The writes and reads in a second. 0 for a low load.
     pub(super) calls: u32,
-    /// Whether the current leader has or had a load. It then does not move for the numbers of leaders.
+    /// Whether the current leader has or had a load. It then does not move for the numbers of
+    /// leaders.
     pub(super) was_busy: bool,
 }
 
@@ -33,8 +35,9 @@ impl Weight {
     }
 }
 
-/// Returns `old`, unless `new` differs from it by more than `old / precision` and by more than half of `least`.
-/// Small values become 0, with hysteresis: a value must reach `least` to count, and then counts until it falls below half of that.
+/// Returns `old`, unless `new` differs from it by more than `old / precision` and by more than half
+/// of `least`. Small values become 0, with hysteresis: a value must reach `least` to count, and
+/// then counts until it falls below half of that.
 fn coarse(old: u64, new: f64, least: u64, precision: u64) -> u64 {
     let new = new.round() as u64;
     if new < if old == 0 { least } else { least / 2 } {
@@ -46,9 +49,10 @@ fn coarse(old: u64, new: f64, least: u64, precision: u64) -> u64 {
     }
 }
 
-/// Returns the bytes that balancing may add to a disk. Twice `min_free` stay free, so the replicas that a full host gives away do not return.
-/// The reported value `old` stays while it is not too high, and at least about half of the exact room. A new value is three quarters of
-/// the exact room, rounded down to a step, so that small changes need no new report.
+/// Returns the bytes that balancing may add to a disk. Twice `min_free` stay free, so the replicas
+/// that a full host gives away do not return. The reported value `old` stays while it is not too
+/// high, and at least about half of the exact room. A new value is three quarters of the exact
+/// room, rounded down to a step, so that small changes need no new report.
 pub(super) fn room(old: Option<u64>, free: u64, min_free: u64) -> u64 {
     let exact = free.saturating_sub(min_free.saturating_mul(2));
     let step = (min_free / 16).max(MIN_SIZE_BYTES);
@@ -71,7 +75,8 @@ impl Mean {
         Self { value, count }
     }
 
-    /// Adds a measurement. The first `MEAN_PERIODS` ones form a plain mean, and later ones an exponential moving average.
+    /// Adds a measurement. The first `MEAN_PERIODS` ones form a plain mean, and later ones an
+    /// exponential moving average.
     fn add(&mut self, value: f64) {
         self.count = MEAN_PERIODS.min(self.count + 1);
         self.value += (value - self.value) / f64::from(self.count);
@@ -87,7 +92,8 @@ pub(super) struct Trend {
 }
 
 impl Trend {
-    /// Starts the measurements of a new leader from the weight in the catalog. A group without a stored load begins as idle.
+    /// Starts the measurements of a new leader from the weight in the catalog. A group without a
+    /// stored load begins as idle.
     pub(super) fn new(stored: Weight) -> Self {
         Self {
             size: Mean::continuing(stored.bytes as f64),
@@ -100,14 +106,16 @@ impl Trend {
         self.quiet >= QUIET_PERIODS
     }
 
-    /// Adds one period with its calls in a second. Returns the weight that the catalog should have in place of the `stored` one.
+    /// Adds one period with its calls in a second. Returns the weight that the catalog should have
+    /// in place of the `stored` one.
     pub(super) fn add(&mut self, stored: Weight, size: Option<u64>, rate: f64) -> Weight {
         let calls = self.add_load(stored.calls, rate);
         let bytes = size.map_or(stored.bytes, |it| self.add_size(stored.bytes, it));
         stored.with(bytes, calls)
     }
 
-    /// Adds the calls per second of one period. Returns the load for the catalog: 0 if the group is idle, or else a coarse mean.
+    /// Adds the calls per second of one period. Returns the load for the catalog: 0 if the group is
+    /// idle, or else a coarse mean.
     fn add_load(&mut self, stored: u32, rate: f64) -> u32 {
         let is_quiet = 2.0 * rate < MIN_LOAD as f64;
         self.quiet = if is_quiet {
@@ -120,18 +128,21 @@ impl Trend {
             self.load = Mean::default();
             0
         } else if is_quiet || self.load.count < WARM_PERIODS {
-            // Loads that end together must keep their proportions until they vanish. Otherwise their leaders would move.
+            // Loads that end together must keep their proportions until they vanish. Otherwise
+            // their leaders would move.
             stored
         } else {
             coarse(stored.into(), self.load.value, MIN_LOAD, LOAD_PRECISION) as u32
         }
     }
 
-    /// Adds a measured size. Returns the size for the catalog, which stays `stored` unless the mean clearly differs.
+    /// Adds a measured size. Returns the size for the catalog, which stays `stored` unless the mean
+    /// clearly differs.
     fn add_size(&mut self, stored: u64, size: u64) -> u64 {
         let size = size.min(MAX_SIZE_BYTES) as f64;
         let mean = self.size.value;
-        // Compactions let the size of a busy group swing. A larger step is no noise, but for example a split.
+        // Compactions let the size of a busy group swing. A larger step is no noise, but for
+        // example a split.
         if self.is_idle() || size.max(mean) > 1.75 * size.min(mean) {
             self.size = Mean::default();
         }

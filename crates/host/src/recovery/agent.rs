@@ -1,7 +1,8 @@
-//! The part of a running host that serves the requests of recoveries and backups, and sends those of its own procedures.
+//! The part of a running host that serves the requests of recoveries and backups, and sends those
+//! of its own procedures.
 //!
-//! Jobs read the files. A change of an open replica goes through its Raft node. That of a closed one waits until its earlier writes are
-//! durable, and no group is opened meanwhile.
+//! Jobs read the files. A change of an open replica goes through its Raft node. That of a closed
+//! one waits until its earlier writes are durable, and no group is opened meanwhile.
 
 mod changing;
 mod in_memory;
@@ -53,7 +54,8 @@ pub(crate) struct LocalReplicas<'a> {
     pub(crate) reconciler: &'a Reconciler,
 }
 
-/// A request that needs other parts of the engine. The engine passes it back to [`Agent`], together with these parts.
+/// A request that needs other parts of the engine. The engine passes it back to [`Agent`], together
+/// with these parts.
 pub(crate) enum DelegatedRequest {
     Inventory(Option<GroupId>),
     Positions(PauseRequest),
@@ -92,7 +94,8 @@ pub(crate) struct Agent {
     sent: SortedMap<Link, RpcId>,
     /// Each pause, with the tick at which it ends.
     pauses: Vec<(Tick, Sender<()>)>,
-    /// The state that each caller is fetching, by its session, and the tick at which it is given up.
+    /// The state that each caller is fetching, by its session, and the tick at which it is given
+    /// up.
     fetches: SortedMap<SessionId, (SharedFetch, Tick)>,
     pub(crate) backups: Pauses,
     /// The index from which the catalog is usable again, after a change has emptied its copy.
@@ -101,7 +104,8 @@ pub(crate) struct Agent {
 }
 
 impl LocalReplicas<'_> {
-    /// Returns a handle with which a job reads the files of this host. The log of the first group gives access to those of all others.
+    /// Returns a handle with which a job reads the files of this host. The log of the first group
+    /// gives access to those of all others.
     fn disk(&self) -> Disk {
         Disk {
             me: self.storage.me(),
@@ -117,8 +121,9 @@ impl LocalReplicas<'_> {
 }
 
 impl Agent {
-    /// Starts a call of a recovery or backup that runs on this host: a sleep of some ticks, or requests to several hosts.
-    /// Requests to this host go into its own inbox. The caller gets all outcomes together.
+    /// Starts a call of a recovery or backup that runs on this host: a sleep of some ticks, or
+    /// requests to several hosts. Requests to this host go into its own inbox. The caller gets all
+    /// outcomes together.
     pub(crate) fn call(
         &mut self,
         call: RecoveryCall,
@@ -139,8 +144,9 @@ impl Agent {
         while let Some((to, rpc_id, (member, request))) = self.calls.next_request() {
             match to.non_zero() {
                 Some(peer) if to != storage.me() => {
-                    // The requests of a backup change no stored data, so `ask_again` may reuse a link. The others need a new handshake,
-                    // which checks the fences. `member` has the address of a host that this one may not know.
+                    // The requests of a backup change no stored data, so `ask_again` may reuse a
+                    // link. The others need a new handshake, which checks the fences. `member` has
+                    // the address of a host that this one may not know.
                     let is_of_backup = member.is_none()
                         && matches!(
                             request,
@@ -168,7 +174,8 @@ impl Agent {
         }
     }
 
-    /// Records the outcome of one request of this host, and answers its caller if that was the last one.
+    /// Records the outcome of one request of this host, and answers its caller if that was the last
+    /// one.
     fn collect(&mut self, rpc_id: RpcId, outcome: Outcome) {
         self.calls.receive(rpc_id, outcome, |_| true);
         self.answer_callers();
@@ -184,7 +191,8 @@ impl Agent {
         }
     }
 
-    /// Queues a request from another host. A request that cannot be decoded may be from a newer release, so it gets `OldRelease`.
+    /// Queues a request from another host. A request that cannot be decoded may be from a newer
+    /// release, so it gets `OldRelease`.
     pub(crate) fn asked(&mut self, link: Link, request: &[u8]) {
         match decode_own(request) {
             Ok(request) => self.inbox.push_back((Requester::Other(link), request)),
@@ -195,8 +203,9 @@ impl Agent {
         }
     }
 
-    /// Serves the queued requests until one needs other parts of the engine, and returns that one with its number.
-    /// Returns `None` when the queue is empty. A host without a cluster, or with an outdated directory, answers as if it were silent.
+    /// Serves the queued requests until one needs other parts of the engine, and returns that one
+    /// with its number. Returns `None` when the queue is empty. A host without a cluster, or with
+    /// an outdated directory, answers as if it were silent.
     pub(crate) fn next_delegated(
         &mut self,
         has_cluster: bool,
@@ -280,7 +289,8 @@ impl Agent {
         }));
     }
 
-    /// Answers a request for the inventory: a job adds the stored replicas to `cluster`, which is what this host knows about the other hosts.
+    /// Answers a request for the inventory: a job adds the stored replicas to `cluster`, which is
+    /// what this host knows about the other hosts.
     pub(crate) fn report_inventory(
         &mut self,
         number: RequestNumber,
@@ -296,8 +306,8 @@ impl Agent {
         );
     }
 
-    /// Answers a backup's request for the running members and the log positions, and begins or ends the pause that it demands.
-    /// `nonce` is a random number for the reply.
+    /// Answers a backup's request for the running members and the log positions, and begins or ends
+    /// the pause that it demands. `nonce` is a random number for the reply.
     pub(crate) fn positions(
         &mut self,
         number: RequestNumber,
@@ -341,7 +351,8 @@ impl Agent {
         }
     }
 
-    /// Returns the slot for the state that a session downloads in chunks. Creates the slot if necessary, and postpones its expiry.
+    /// Returns the slot for the state that a session downloads in chunks. Creates the slot if
+    /// necessary, and postpones its expiry.
     fn fetch(&mut self, session: SessionId, groups: &GroupsView) -> SharedFetch {
         let (fetch, until) = self.fetches.entry(session).or_default();
         // `tick` drops a download that its caller has not continued for this long.
@@ -349,7 +360,8 @@ impl Agent {
         Arc::clone(fetch)
     }
 
-    /// Routes the outcome of a served request to the host that has sent it, which can be this one. Ignores a second outcome.
+    /// Routes the outcome of a served request to the host that has sent it, which can be this one.
+    /// Ignores a second outcome.
     fn answer(&mut self, number: RequestNumber, outcome: Outcome) {
         match self.requesters.remove(&number) {
             Some(Requester::Other(link)) => self.outbox.push((link, outcome)),
@@ -381,7 +393,8 @@ impl Agent {
         self.advance(number, host);
     }
 
-    /// Handles the result of a job: answers a read, or queues the prepared changes of closed replicas for the log.
+    /// Handles the result of a job: answers a read, or queues the prepared changes of closed
+    /// replicas for the log.
     pub(crate) fn done(
         &mut self,
         AgentDone { number, result }: AgentDone,
@@ -396,8 +409,9 @@ impl Agent {
         }
     }
 
-    /// Ends the due sleeps and pauses, drops one expired download in a job, and continues the requests that change replicas.
-    /// Such a request fails if it is late while the storage is failing.
+    /// Ends the due sleeps and pauses, drops one expired download in a job, and continues the
+    /// requests that change replicas. Such a request fails if it is late while the storage is
+    /// failing.
     pub(crate) fn tick(&mut self, host: &mut LocalReplicas<'_>) {
         let now = host.groups.now();
         let (ended, running): (Vec<_>, _) = mem::take(&mut self.pauses)

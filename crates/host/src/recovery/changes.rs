@@ -1,6 +1,8 @@
-//! The steps of a recovery for a replica that is closed. They return the changes of its log, which the caller has to write.
+//! The steps of a recovery for a replica that is closed. They return the changes of its log, which
+//! the caller has to write.
 //!
-//! A recovery first freezes a replica in a new term, and all later steps must have that term. So only one of two concurrent recoveries can change the replica.
+//! A recovery first freezes a replica in a new term, and all later steps must have that term. So
+//! only one of two concurrent recoveries can change the replica.
 
 use almadia::{AppendEntries, Entry, LogId, LogIndex, Payload, Term};
 use bytes::{Bytes, BytesMut};
@@ -27,8 +29,9 @@ impl RecoveryStep {
         self.group
     }
 
-    /// Checks this step against the stored freeze and the current term of a replica.
-    /// Fails with `Superseded` if another recovery has come first. Returns the freeze to store, or `None` if it stays as it is.
+    /// Checks this step against the stored freeze and the current term of a replica. Fails with
+    /// `Superseded` if another recovery has come first. Returns the freeze to store, or `None` if
+    /// it stays as it is.
     pub(super) fn check(
         &self,
         freeze: Option<RecoveryFreeze>,
@@ -53,7 +56,8 @@ impl RecoveryStep {
         }
     }
 
-    /// Returns whether this step changes the entries, so that no job may open the replica meanwhile.
+    /// Returns whether this step changes the entries, so that no job may open the replica
+    /// meanwhile.
     pub(super) const fn changes_log(&self) -> bool {
         !matches!(
             self.action,
@@ -61,8 +65,9 @@ impl RecoveryStep {
         )
     }
 
-    /// Returns the entries that this step appends to a log that ends with `last`, or `None` if it appends nothing.
-    /// The entries of `Continue` get the term of the recovery, and are committed at once.
+    /// Returns the entries that this step appends to a log that ends with `last`, or `None` if it
+    /// appends nothing. The entries of `Continue` get the term of the recovery, and are committed
+    /// at once.
     pub(super) fn entries(&self, last: LogId) -> Result<Option<AppendEntries>, Failure> {
         let commands = match &self.action {
             RecoveryAction::Append(entries) => return decode_entries(entries.clone()).map(Some),
@@ -88,8 +93,8 @@ impl RecoveryStep {
 }
 
 impl Disk {
-    /// Prepares one step for a closed replica, and returns the batch that the caller must write to the log.
-    /// `SetAside` moves the files at once.
+    /// Prepares one step for a closed replica, and returns the batch that the caller must write to
+    /// the log. `SetAside` moves the files at once.
     pub(super) fn change(
         &self,
         step: &RecoveryStep,
@@ -99,7 +104,8 @@ impl Disk {
         let mut batch = Batch::default();
         let freeze = step.check(freeze, log.hard_state().current_term)?;
         if let Some(entries) = step.entries(last_entry(&log)?)? {
-            // `take_over` replaces the entries from the first difference on. It fails if the log lacks the entry before the new ones.
+            // `take_over` replaces the entries from the first difference on. It fails if the log
+            // lacks the entry before the new ones.
             batch = take_over(&log, &entries).ok_or_else(|| failed("its log has changed"))?;
         }
         match step.action {
@@ -107,7 +113,8 @@ impl Disk {
                 self.set_aside(&log, step.term)?;
                 write_emptied(&mut batch, &log, Term(step.term));
                 if step.id() == CATALOG {
-                    // The host must not act on its emptied catalog before that has reached this index again.
+                    // The host must not act on its emptied catalog before that has reached this
+                    // index again.
                     write_acted_index(&mut batch, usable_from);
                 }
             }
@@ -122,7 +129,8 @@ impl Disk {
         Ok(batch)
     }
 
-    /// Saves the entries up to the first damaged one, and renames the snapshots. The log must be cleared afterwards.
+    /// Saves the entries up to the first damaged one, and renames the snapshots. The log must be
+    /// cleared afterwards.
     fn set_aside(&self, log: &GroupLog<AnyFiles>, term: u64) -> Result<(), Failure> {
         let id = log.id();
         let mut prev_log = log.begins_after();

@@ -1,4 +1,5 @@
-//! Reads the data that a host sends for a recovery or a backup: entries, states, the catalog, and files that were set aside.
+//! Reads the data that a host sends for a recovery or a backup: entries, states, the catalog, and
+//! files that were set aside.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::storage::{EntryId, entries_from};
 /// The size of the chunks of states and files.
 pub(super) const CHUNK_BYTES: u64 = 4 << 20;
 
-/// Returns whether a chunk ends its data. Only the last one is shorter than `CHUNK_BYTES`, and it can be empty.
+/// Returns whether a chunk ends its data. Only the last one is shorter than `CHUNK_BYTES`, and it
+/// can be empty.
 pub(crate) const fn is_last_chunk(chunk: &[u8]) -> bool {
     (chunk.len() as u64) < CHUNK_BYTES
 }
@@ -40,8 +42,9 @@ fn data(bytes: impl Into<Bytes>) -> Reply {
 }
 
 impl Disk {
-    /// Returns a state that the log continues, with its position: a copy from the open replica, or else the last snapshot.
-    /// Returns `None` if there is neither, but the log still begins with the first entry.
+    /// Returns a state that the log continues, with its position: a copy from the open replica, or
+    /// else the last snapshot. Returns `None` if there is neither, but the log still begins with
+    /// the first entry.
     fn state(
         &self,
         id: GroupId,
@@ -76,8 +79,8 @@ impl Disk {
         matches!(last_snapshot(&self.log.other(id)), Ok(None))
     }
 
-    /// Returns the chunk of a state with this number.
-    /// Chunk 0 takes a new copy, which `fetch` keeps until its last chunk. A request out of order fails with `Superseded`.
+    /// Returns the chunk of a state with this number. Chunk 0 takes a new copy, which `fetch` keeps
+    /// until its last chunk. A request out of order fails with `Superseded`.
     pub(super) fn chunk_of_state(
         &self,
         fetch: &mut Option<ServedCopy>,
@@ -110,8 +113,9 @@ impl Disk {
         Ok(Reply::Data(position, chunk.into()))
     }
 
-    /// Serves the requests of a backup in order, until the answers have about the size of one chunk.
-    /// So the result can be shorter than `wanted`. A request without an open replica gets `NotNow`.
+    /// Serves the requests of a backup in order, until the answers have about the size of one
+    /// chunk. So the result can be shorter than `wanted`. A request without an open replica gets
+    /// `NotNow`.
     pub(super) fn copies(
         &self,
         fetch: &mut Option<ServedCopy>,
@@ -124,8 +128,8 @@ impl Disk {
                 Some(EntryRange { after, until }) => {
                     self.committed(group, after.log_id(), LogIndex(until))
                 }
-                // The state lacks values that another version of the program has stored. So the backup gets an empty state, and
-                // then fetches the whole log.
+                // The state lacks values that another version of the program has stored. So the
+                // backup gets an empty state, and then fetches the whole log.
                 None if !open.is_complete() && self.has_only_entries(group) => {
                     Some(Copied::State(EntryId::ZERO, Bytes::new()))
                 }
@@ -148,11 +152,13 @@ impl Disk {
         copies
     }
 
-    /// Reads the committed entries from `after` (exclusive) to `until` for a backup, up to about one chunk.
-    /// Returns `Gone` if the log was compacted or does not continue `after`, and `None` if the entries cannot be read yet.
+    /// Reads the committed entries from `after` (exclusive) to `until` for a backup, up to about
+    /// one chunk. Returns `Gone` if the log was compacted or does not continue `after`, and `None`
+    /// if the entries cannot be read yet.
     fn committed(&self, id: GroupId, after: LogId, until: LogIndex) -> Option<Copied> {
         let log = self.log.other(id);
-        // An entry that is not durable yet can still replace the one in the files. One of the current term is not replaced.
+        // An entry that is not durable yet can still replace the one in the files. One of the
+        // current term is not replaced.
         let is_stored =
             log.term(until).is_ok() && log.hard_state().current_term == log.term(until).ok()?;
         let request = EntriesRequest::new(after.index.next(), until, CHUNK_BYTES, Purpose::Scan);
@@ -179,7 +185,8 @@ impl Disk {
         chunk.map(data).map_err(failed)
     }
 
-    /// Returns the next entries after an index, or [`Reply::Done`] if the replica has removed them meanwhile.
+    /// Returns the next entries after an index, or [`Reply::Done`] if the replica has removed them
+    /// meanwhile.
     pub(super) fn entries(&self, id: GroupId, after: LogIndex) -> Outcome {
         let log = self.log.other(id);
         match Self::read_entries(&log, after) {
@@ -205,12 +212,14 @@ impl Disk {
 
     /// Returns the snapshot that the catalog would have after its whole log.
     pub(super) fn catalog(&self, open: Option<&Arc<dyn AnyReplica>>) -> Outcome {
-        // A working catalog can remove entries after its state was copied, so this tries three times.
+        // A working catalog can remove entries after its state was copied, so this tries three
+        // times.
         let read = || self.read_catalog(open.cloned());
         read().or_else(|_| read()).or_else(|_| read())
     }
 
-    /// Restores a temporary catalog from the local state, replays the log into it, and returns its snapshot.
+    /// Restores a temporary catalog from the local state, replays the log into it, and returns its
+    /// snapshot.
     fn read_catalog(&self, open: Option<Arc<dyn AnyReplica>>) -> Outcome {
         let mut replica = Replica::new(CatalogMachine::default());
         if let Some((_, content)) = self.state(CATALOG, open)? {

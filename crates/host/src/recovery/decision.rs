@@ -1,6 +1,8 @@
-//! Which groups need a recovery, and with which copy each of them continues. These are pure functions of the inventories.
+//! Which groups need a recovery, and with which copy each of them continues. These are pure
+//! functions of the inventories.
 //!
-//! Each recovery continues a group in a much higher term than any election reaches. So the term of a last entry shows which recovery a log has passed.
+//! Each recovery continues a group in a much higher term than any election reaches. So the term of
+//! a last entry shows which recovery a log has passed.
 
 use std::collections::BTreeSet;
 
@@ -51,8 +53,9 @@ impl StoredReplica {
         self.is_readable() && self.extent.index > 0
     }
 
-    /// Returns whether this log can be completed with the entries of another one.
-    /// The other log may be compacted. This one must reach its start, with committed entries or with the same entry at that index.
+    /// Returns whether this log can be completed with the entries of another one. The other log may
+    /// be compacted. This one must reach its start, with committed entries or with the same entry
+    /// at that index.
     pub(super) fn can_follow(&self, log_source: &Self) -> bool {
         let extent = &self.extent;
         let start = log_source.start();
@@ -60,9 +63,9 @@ impl StoredReplica {
             || extent.index >= start.index.0 && extent.id_at(start.index.0) == start
     }
 
-    /// Returns whether this replica may have acknowledged writes that the other log lacks.
-    /// This is so if its log is more up to date. It is also so if the other log lacks its last committed entry, and has committed nothing
-    /// in a term after the end of this log.
+    /// Returns whether this replica may have acknowledged writes that the other log lacks. This is
+    /// so if its log is more up to date. It is also so if the other log lacks its last committed
+    /// entry, and has committed nothing in a term after the end of this log.
     pub(super) fn is_later_than(&self, other: &LogExtent) -> bool {
         self.extent.last() > other.last()
             || self.extent.last().term >= other.last_committed().term
@@ -87,8 +90,9 @@ impl<'a> GroupCase<'a> {
             .is_none_or(|it| it.is_adopting || it.replicas.contains(&copy.replica))
     }
 
-    /// Returns each membership that may be in effect: those from the commit index of the latest log to its end, preceded by those in the
-    /// latest log of a voter. If no log shows a membership, uses the voters and the target in the catalog.
+    /// Returns each membership that may be in effect: those from the commit index of the latest log
+    /// to its end, preceded by those in the latest log of a voter. If no log shows a membership,
+    /// uses the voters and the target in the catalog.
     pub(super) fn memberships(&self) -> Vec<StoredMembership> {
         let mut known = self.with_logs();
         known.retain(|it| !it.memberships.is_empty());
@@ -101,7 +105,8 @@ impl<'a> GroupCase<'a> {
                 })
                 .collect();
         };
-        // The latest log can be that of a learner, which cannot pass it on. The voters then still use the memberships in their own logs.
+        // The latest log can be that of a learner, which cannot pass it on. The voters then still
+        // use the memberships in their own logs.
         let mut memberships = best.memberships.clone();
         known.retain(|copy| {
             best.memberships
@@ -118,7 +123,8 @@ impl<'a> GroupCase<'a> {
     }
 
     /// Returns whether the remaining hosts have a quorum in each membership that may be in effect.
-    /// A replica that is closed, paused or failed counts, because it can vote again. So does one that its host has not created yet.
+    /// A replica that is closed, paused or failed counts, because it can vote again. So does one
+    /// that its host has not created yet.
     fn has_majority(&self, hosts: &Inventories) -> bool {
         let remains =
             |&&replica: &&ReplicaId| match self.copies.iter().find(|it| it.replica == replica) {
@@ -149,15 +155,18 @@ impl<'a> GroupCase<'a> {
             it.recovery_term
                 .max(recovery_term_of(it.extent.last().term.0))
         });
-        terms.chain(self.record.map(Record::recovery_term))
+        terms
+            .chain(self.record.map(Record::recovery_term))
             .max()
             .unwrap_or(0)
     }
 
-    /// Returns whether the group needs a recovery. It does if it lacks a quorum, or if an earlier recovery has begun but not ended.
-    /// So does a placed group that the catalog lacks, and the child of a split whose parent has no data.
+    /// Returns whether the group needs a recovery. It does if it lacks a quorum, or if an earlier
+    /// recovery has begun but not ended. So does a placed group that the catalog lacks, and the
+    /// child of a split whose parent has no data.
     pub(super) fn is_affected(&self, hosts: &Inventories) -> bool {
-        let last_completed = latest(&self.with_logs()).map_or(0, |it| recovery_term_of(it.extent.last().term.0));
+        let last_completed =
+            latest(&self.with_logs()).map_or(0, |it| recovery_term_of(it.extent.last().term.0));
         let is_unknown = self.is_placed && self.record.is_none();
         last_completed < self.recovery_term()
             || is_unknown
@@ -165,14 +174,16 @@ impl<'a> GroupCase<'a> {
             || !self.has_majority(hosts)
     }
 
-    /// Returns whether an earlier recovery has continued without this replica, which therefore belongs to another history.
+    /// Returns whether an earlier recovery has continued without this replica, which therefore
+    /// belongs to another history.
     fn is_left_behind(&self, copy: &StoredReplica) -> bool {
         let recovery_term = self.record.map_or(0, Record::recovery_term);
         !self.is_wanted(copy) && copy.extent.last().term.0 < recovery_term
     }
 
-    /// Chooses the copy with which the group continues. Replicas that an earlier recovery has left behind are only the last resort.
-    /// `may_be_empty` also accepts a log without entries. `offline_host` is the stopped host that collects all data in an offline recovery.
+    /// Chooses the copy with which the group continues. Replicas that an earlier recovery has left
+    /// behind are only the last resort. `may_be_empty` also accepts a log without entries.
+    /// `offline_host` is the stopped host that collects all data in an offline recovery.
     pub(super) fn choose(&self, may_be_empty: bool, offline_host: Option<HostId>) -> GroupDecision {
         let (left_behind, current) = self
             .with_logs()
@@ -188,8 +199,8 @@ impl<'a> GroupCase<'a> {
         )
     }
 
-    /// Chooses the latest log, and as the survivor the best replica whose state can continue with this log.
-    /// If no state fits, tries the next latest log. Returns `None` if no log is left.
+    /// Chooses the latest log, and as the survivor the best replica whose state can continue with
+    /// this log. If no state fits, tries the next latest log. Returns `None` if no log is left.
     fn choose_among(
         &self,
         mut logs: Vec<&StoredReplica>,
@@ -223,8 +234,9 @@ impl<'a> GroupCase<'a> {
         None
     }
 
-    /// Returns the sort key of a candidate for the new only voter; the highest key wins. A trustworthy state counts most, then the host
-    /// that collects all data, then a working voter, and then a log that needs no further entries.
+    /// Returns the sort key of a candidate for the new only voter; the highest key wins. A
+    /// trustworthy state counts most, then the host that collects all data, then a working voter,
+    /// and then a log that needs no further entries.
     fn rank(
         &self,
         copy: &StoredReplica,
@@ -237,8 +249,8 @@ impl<'a> GroupCase<'a> {
             .is_some_and(|it| it.voters.contains(&copy.replica));
         // Without a preference, the groups spread over the hosts.
         let spread = crc32fast::hash(&(copy.group().0 ^ copy.host.0).to_le_bytes());
-        // The host of a closed replica that the catalog has dropped may have begun to destroy it. `can_send` means that another host can
-        // fetch the state. The planned leader wins a tie.
+        // The host of a closed replica that the catalog has dropped may have begun to destroy it.
+        // `can_send` means that another host can fetch the state. The planned leader wins a tie.
         (
             (
                 !copy.is_state_suspect,
@@ -264,8 +276,9 @@ pub(super) fn case_of(group: GroupId, hosts: &Inventories) -> GroupCase<'_> {
     }
 }
 
-/// Returns the hosts that can be first voters of the catalog. These are all members, if no copy names them.
-/// A catalog that has not opened yet gets them from the state machine of the first group, which does not answer during a change.
+/// Returns the hosts that can be first voters of the catalog. These are all members, if no copy
+/// names them. A catalog that has not opened yet gets them from the state machine of the first
+/// group, which does not answer during a change.
 pub(super) fn catalog_founders(hosts: &Inventories) -> BTreeSet<HostId> {
     let catalog = case_of(CATALOG, hosts);
     let first = case_of(FIRST_GROUP, hosts);
@@ -301,8 +314,8 @@ pub(super) fn cases<'a>(
         let case = cases.entry(id).or_default();
         case.copies.push(copy);
         case.is_placed |= has_metadata;
-        // A placed replica without a record belongs to a deleted group. The exception is a host that has acted on a later catalog than
-        // this one, which may have created the group.
+        // A placed replica without a record belongs to a deleted group. The exception is a host
+        // that has acted on a later catalog than this one, which may have created the group.
         let is_known = catalog.records.contains_key(&id)
             || has_metadata && inventory.acted_index <= catalog.index();
         if case.record.is_none() && is_known {
@@ -326,7 +339,8 @@ pub(super) fn cases<'a>(
     cases
 }
 
-/// Decides about all groups. With a `offline_host`, all of them continue on this host, because the others may be emptied.
+/// Decides about all groups. With a `offline_host`, all of them continue on this host, because the
+/// others may be emptied.
 pub(super) fn decide(
     hosts: &Inventories,
     cases: &SortedMap<GroupId, GroupCase<'_>>,
@@ -348,8 +362,8 @@ pub(super) fn decide(
         .iter()
         .map(|(&id, case)| (id, decide_group(id, case, false)))
         .collect();
-    // The first group lists the groups, so it is also recovered if one of them is forgotten. That in turn forces the recovery of the
-    // catalog, which contains an index of the first group.
+    // The first group lists the groups, so it is also recovered if one of them is forgotten. That
+    // in turn forces the recovery of the catalog, which contains an index of the first group.
     let mut is_forced = cases
         .iter()
         .any(|(id, case)| is_forgotten(*id, case, &decisions[id]));
@@ -369,8 +383,8 @@ pub(super) fn decide(
     decisions
 }
 
-/// Returns whether the recovery drops a group on all hosts from the cluster, because no host has its data, not even damaged data.
-/// Such a group begins empty when the user opens it again.
+/// Returns whether the recovery drops a group on all hosts from the cluster, because no host has
+/// its data, not even damaged data. Such a group begins empty when the user opens it again.
 pub(super) fn is_forgotten(id: GroupId, case: &GroupCase<'_>, decision: &GroupDecision) -> bool {
     !case.is_placed
         && id > FIRST_GROUP
@@ -379,7 +393,8 @@ pub(super) fn is_forgotten(id: GroupId, case: &GroupCase<'_>, decision: &GroupDe
 }
 
 /// If all copies of the catalog are damaged, it begins again with the groups that the hosts have.
-/// Returns one of its replicas with an empty log as the survivor, preferably that on the `offline_host`.
+/// Returns one of its replicas with an empty log as the survivor, preferably that on the
+/// `offline_host`.
 fn empty_catalog(case: &GroupCase<'_>, offline_host: Option<HostId>) -> GroupDecision {
     let Some(&copy) = case
         .copies

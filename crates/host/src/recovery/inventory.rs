@@ -65,20 +65,23 @@ fn stored_membership(members: &Membership) -> StoredMembership {
     }
 }
 
-/// Returns the position and the members of the last snapshot that the log has recorded, without reading its file.
+/// Returns the position and the members of the last snapshot that the log has recorded, without
+/// reading its file.
 pub(super) fn last_snapshot(log: &GroupLog<AnyFiles>) -> Result<Option<Snapshot>, Failure> {
     let storage = GroupStorage::new(log.clone(), ConfState::default());
     storage.last_snapshot().map_err(failed)
 }
 
-/// Returns the latest membership of a replica that is known without reading its entries, with its index.
+/// Returns the latest membership of a replica that is known without reading its entries, with its
+/// index.
 fn last_known_members(
     open: Option<&OpenReplica>,
     snapshot: Option<&Snapshot>,
     on_disk: Option<&Snapshot>,
 ) -> Option<(LogIndex, ConfState)> {
     // A Raft node gets the members of a snapshot only when its state machine has restored it.
-    let has_restored = |open: &&OpenReplica| snapshot.is_none_or(|file| file.last_included.index <= open.applied);
+    let has_restored =
+        |open: &&OpenReplica| snapshot.is_none_or(|file| file.last_included.index <= open.applied);
     if let Some(open) = open.filter(has_restored) {
         return Some(open.members.clone());
     }
@@ -96,8 +99,9 @@ struct LogScan {
     is_intact: bool,
 }
 
-/// Reads the log from `first` on, and collects its splits and the memberships from `commit` to its end.
-/// `base` is a known membership with its index. A damaged entry ends the scan and clears `is_intact`; other read errors are returned.
+/// Reads the log from `first` on, and collects its splits and the memberships from `commit` to its
+/// end. `base` is a known membership with its index. A damaged entry ends the scan and clears
+/// `is_intact`; other read errors are returned.
 fn scan(
     log: &GroupLog<AnyFiles>,
     base: Option<(LogIndex, ConfState)>,
@@ -106,7 +110,8 @@ fn scan(
 ) -> Result<LogScan, StorageError> {
     let after = base.as_ref().map_or(LogIndex::ZERO, |(index, _)| *index);
     let mut members = base.and_then(|(_, members)| Membership::try_from(&members).ok());
-    // The membership is unknown if it is empty, or if changes between `base` and `first` could be missing.
+    // The membership is unknown if it is empty, or if changes between `base` and `first` could be
+    // missing.
     members.take_if(|it| it.is_empty() || after.next() < first);
     let mut scan = LogScan {
         memberships: Vec::from_iter(members.as_ref().map(stored_membership)),
@@ -159,7 +164,8 @@ fn scan(
 }
 
 impl Disk {
-    /// Returns the size of a snapshot, or `None` if it is damaged. Only a closed replica depends on the file, so only its file is read.
+    /// Returns the size of a snapshot, or `None` if it is damaged. Only a closed replica depends on
+    /// the file, so only its file is read.
     fn check_snapshot(
         &self,
         id: GroupId,
@@ -169,15 +175,18 @@ impl Disk {
         let last = snapshot.last_included;
         if is_open {
             Ok(Some(
-                self.snapshots.open_file(id, last).map_or(0, |(size, _)| size),
+                self.snapshots
+                    .open_file(id, last)
+                    .map_or(0, |(size, _)| size),
             ))
         } else {
             Ok(self.snapshots.check(id, last).map_err(failed)?.ok())
         }
     }
 
-    /// Builds the inventory item of this host's replica of a group: the extent of its log, its memberships, and whether it is usable.
-    /// Also returns the names of the hosts that the membership changes in the log mention.
+    /// Builds the inventory item of this host's replica of a group: the extent of its log, its
+    /// memberships, and whether it is usable. Also returns the names of the hosts that the
+    /// membership changes in the log mention.
     fn describe(
         &self,
         id: GroupId,
@@ -232,7 +241,11 @@ impl Disk {
             begins_after: start.into(),
             recovery_term: freeze_term.max(recovery_term_of(log.hard_state().current_term.0)),
             memberships: scan.memberships,
-            children: Vec::from_iter(unapplied.map(|&(_, child)| child).filter(|&child| child != id)),
+            children: Vec::from_iter(
+                unapplied
+                    .map(|&(_, child)| child)
+                    .filter(|&child| child != id),
+            ),
             has_log: scan.is_intact,
             has_state: !is_damaged || has_disk && !in_memory.without_state.contains(&id),
             is_state_suspect: is_diverged || is_damaged && !is_restored,
@@ -245,7 +258,8 @@ impl Disk {
         Ok((stored, scan.names))
     }
 
-    /// Adds the stored replicas to the inventory in `in_memory`: that of the group `only`, or else all. Reads each one up to three times.
+    /// Adds the stored replicas to the inventory in `in_memory`: that of the group `only`, or else
+    /// all. Reads each one up to three times.
     pub(super) fn inventory(
         &self,
         mut in_memory: InMemoryState,
@@ -255,7 +269,8 @@ impl Disk {
         let mut groups = BTreeSet::from_iter(self.log.groups());
         groups.extend(in_memory.listed.keys().chain(in_memory.open.keys()));
         groups.retain(|it| *it >= FIRST_GROUP && only.is_none_or(|only| only == *it));
-        // An earlier release marks a group for a recovery at its next opening. Such a group takes no part in this one.
+        // An earlier release marks a group for a recovery at its next opening. Such a group takes
+        // no part in this one.
         groups
             .retain(|&it| !in_memory.leaving.contains(&it) && !is_to_recover(&self.log.other(it)));
         for id in groups {

@@ -1,6 +1,8 @@
-//! The recovery on a stopped host. It first brings the best copy of every group to this host, so that the others can be emptied.
+//! The recovery on a stopped host. It first brings the best copy of every group to this host, so
+//! that the others can be emptied.
 //!
-//! Then it excludes the other hosts too. If they got their votes back, emptying them would cost the cluster its majority again.
+//! Then it excludes the other hosts too. If they got their votes back, emptying them would cost the
+//! cluster its majority again.
 
 mod stopped;
 
@@ -35,7 +37,8 @@ use crate::storage::{
     RecoveryFreeze, write_acted_index, write_diverged, write_first_voters, write_recovery_freeze,
 };
 
-/// The log position at which a group continues after [`HostBuilder::recover`](crate::HostBuilder::recover).
+/// The log position at which a group continues after
+/// [`HostBuilder::recover`](crate::HostBuilder::recover).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecoveredGroup {
@@ -43,14 +46,16 @@ pub struct RecoveredGroup {
     pub id: u64,
     /// The index of the last entry that is known to have been committed.
     pub committed: u64,
-    /// The index of the last entry in the latest log that any remaining host has. The group continues after this entry. If it had later
-    /// entries, they are lost, because only the lost hosts had them. If this is 0, no remaining host has any data of the group. The
-    /// cluster does not have such a group on all hosts until you open it again.
+    /// The index of the last entry in the latest log that any remaining host has. The group
+    /// continues after this entry. If it had later entries, they are lost, because only the lost
+    /// hosts had them. If this is 0, no remaining host has any data of the group. The cluster does
+    /// not have such a group on all hosts until you open it again.
     pub last_entry: u64,
 }
 
-/// Returns the action that moves the files of a replica out of the way. `keeps_data` protects the data of a state machine on a disk.
-/// A copy of the catalog stays unusable afterwards, until another index is stored.
+/// Returns the action that moves the files of a replica out of the way. `keeps_data` protects the
+/// data of a state machine on a disk. A copy of the catalog stays unusable afterwards, until
+/// another index is stored.
 const fn set_aside(keeps_data: bool) -> RecoveryAction {
     RecoveryAction::SetAside {
         keeps_data,
@@ -67,7 +72,8 @@ struct RemoteFile {
 
 type Offline<'h, 'n> = Recovery<'h, StoppedHost<'n>>;
 
-/// Runs a future of the shared recovery procedure without an executor. One poll is enough, because a stopped host blocks in each call.
+/// Runs a future of the shared recovery procedure without an executor. One poll is enough, because
+/// a stopped host blocks in each call.
 fn run_blocking<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
@@ -91,7 +97,8 @@ impl From<RecoveryError> for OpenError {
     }
 }
 
-/// Recovers the cluster on a stopped host. See [`HostBuilder::recover`](crate::HostBuilder::recover).
+/// Recovers the cluster on a stopped host. See
+/// [`HostBuilder::recover`](crate::HostBuilder::recover).
 ///
 /// # Errors
 ///
@@ -108,8 +115,9 @@ pub fn recover<M: Machine>(
     host.error.take().map_or(result, Err)
 }
 
-/// Runs the offline recovery: fences the lost hosts, copies the best replica of each group to this host, and makes it the only voter.
-/// Refuses if the first group needs no recovery, unless this call repeats an earlier one.
+/// Runs the offline recovery: fences the lost hosts, copies the best replica of each group to this
+/// host, and makes it the only voter. Refuses if the first group needs no recovery, unless this
+/// call repeats an earlier one.
 fn run(
     host: &mut StoppedHost<'_>,
     lost: &BTreeSet<String>,
@@ -186,9 +194,9 @@ impl Offline<'_, '_> {
             .collect()
     }
 
-    /// Refuses before anything has changed, if this host cannot get all data.
-    /// That is so if a source cannot send its state, or has a split whose child has no copy yet. It also refuses if the free space is too
-    /// small for the sources and the files that other hosts have set aside.
+    /// Refuses before anything has changed, if this host cannot get all data. That is so if a
+    /// source cannot send its state, or has a split whose child has no copy yet. It also refuses if
+    /// the free space is too small for the sources and the files that other hosts have set aside.
     fn check_sources(&self) -> Result<(), OpenError> {
         let sources = self.remote_survivors();
         let host = &self.participants.client;
@@ -205,7 +213,11 @@ impl Offline<'_, '_> {
         let mut needed: u64 = sources.iter().map(|source| source.size_bytes).sum();
         for (&id, inventory) in &self.participants.inventories {
             if id != host.me() {
-                needed += inventory.set_aside.iter().map(|(_, size)| size).sum::<u64>();
+                needed += inventory
+                    .set_aside
+                    .iter()
+                    .map(|(_, size)| size)
+                    .sum::<u64>();
             }
         }
         match host.disk.snapshots.space().map(|space| space.free_bytes) {
@@ -219,8 +231,8 @@ impl Offline<'_, '_> {
         }
     }
 
-    /// Replaces this host's replica with a copy of `source`. Fetches the state if the source's log is compacted, or if `needs_state` is
-    /// set for a retry.
+    /// Replaces this host's replica with a copy of `source`. Fetches the state if the source's log
+    /// is compacted, or if `needs_state` is set for a retry.
     fn fetch_replica(
         &mut self,
         source: &StoredReplica,
@@ -239,8 +251,8 @@ impl Offline<'_, '_> {
             .as_ref()
             .zip(record)
             .is_some_and(|(own, record)| record.has_dropped(own.replica));
-        // A local replica that is damaged, or that the catalog has dropped, is moved out of the way. A dropped or missing one is then
-        // created, frozen like the others.
+        // A local replica that is damaged, or that the catalog has dropped, is moved out of the
+        // way. A dropped or missing one is then created, frozen like the others.
         let is_damaged = own.as_ref().is_some_and(|own| !own.is_readable());
         if is_dropped || is_damaged {
             let step = self.step(id, set_aside(false));
@@ -257,7 +269,10 @@ impl Offline<'_, '_> {
         }
         // A group on all hosts has no replica metadata, and stores its first voters instead.
         if source.name_and_kind.is_none() && !source.first_voters.is_empty() && id != FIRST_GROUP {
-            let voters = source.first_voters.iter().flat_map(|voter| voter.0.to_le_bytes());
+            let voters = source
+                .first_voters
+                .iter()
+                .flat_map(|voter| voter.0.to_le_bytes());
             write_first_voters(&mut batch, id, &Vec::from_iter(voters));
         }
         let mut after = LogIndex::ZERO;
@@ -288,7 +303,12 @@ impl Offline<'_, '_> {
     /// Does nothing for a group on all hosts.
     fn create_placed_replica(&self, source: &StoredReplica, batch: &mut Batch) {
         let record = self.catalog.get(source.group());
-        let recorded = record.map(|record| (record.description.name.clone(), record.description.kind.clone()));
+        let recorded = record.map(|record| {
+            (
+                record.description.name.clone(),
+                record.description.kind.clone(),
+            )
+        });
         let Some((name, kind)) = recorded.or_else(|| source.name_and_kind.clone()) else {
             return;
         };
@@ -296,7 +316,8 @@ impl Offline<'_, '_> {
         let replica = match record {
             Some(record) => record.next_replica_on(me),
             None => {
-                // The host must count as ahead of the catalog. Otherwise a group without a record would count as deleted as soon as the other hosts are excluded.
+                // The host must count as ahead of the catalog. Otherwise a group without a record
+                // would count as deleted as soon as the other hosts are excluded.
                 write_acted_index(batch, u64::MAX);
                 me.replica(1)
             }
@@ -311,13 +332,18 @@ impl Offline<'_, '_> {
     }
 
     /// Requests one chunk of the state of `source`. Chunk 0 makes its host take a new copy.
-    fn fetch_chunk(&mut self, source: &StoredReplica, number: u64) -> Result<DataReply, RecoveryError> {
+    fn fetch_chunk(
+        &mut self,
+        source: &StoredReplica,
+        number: u64,
+    ) -> Result<DataReply, RecoveryError> {
         let session = SessionId(self.participants.me().0);
         let request = RecoveryRequest::State(session, source.group(), number);
         run_blocking(self.participants.read(source.host, request))
     }
 
-    /// Downloads the state of `source` in chunks into a local snapshot file. Returns the position of this snapshot.
+    /// Downloads the state of `source` in chunks into a local snapshot file. Returns the position
+    /// of this snapshot.
     fn fetch_state(&mut self, source: &StoredReplica) -> Result<Snapshot, OpenError> {
         let first = self.fetch_chunk(source, 0)?;
         let snapshot = Snapshot::decode(first.header)
@@ -337,7 +363,11 @@ impl Offline<'_, '_> {
                 Err(error) => Err(io::Error::other(failure.insert(error).to_string())),
             })
         });
-        let written = snapshots.write(source.group(), snapshot.last_included, &mut ChunkReader::new(chunks));
+        let written = snapshots.write(
+            source.group(),
+            snapshot.last_included,
+            &mut ChunkReader::new(chunks),
+        );
         if let Some(error) = failure {
             return Err(error.into());
         }
@@ -345,7 +375,8 @@ impl Offline<'_, '_> {
         Ok(snapshot)
     }
 
-    /// Fences all other hosts, once this one has all data, and lets each group continue with this host as its only voter.
+    /// Fences all other hosts, once this one has all data, and lets each group continue with this
+    /// host as its only voter.
     fn continue_alone(&mut self) -> Result<(), OpenError> {
         let me = self.participants.me();
         let participants = &mut self.participants;
@@ -356,8 +387,8 @@ impl Offline<'_, '_> {
         run_blocking(self.refresh())?;
         run_blocking(self.fence())?;
         run_blocking(self.prepare())?;
-        // After the recovery, the log of the catalog consists of its chosen log, the reset entry, and the commands for the placed
-        // groups.
+        // After the recovery, the log of the catalog consists of its chosen log, the reset entry,
+        // and the commands for the placed groups.
         let acted_index = match self.decisions.get(&CATALOG) {
             Some(GroupDecision::Continues(choice)) => {
                 choice.log_source.extent.index + 1 + self.amendments().len() as u64

@@ -1,6 +1,7 @@
 //! Finds the remaining hosts, and checks the list of lost ones.
 //!
-//! The list must be exact. A host that is listed but still runs could continue with its own history, and one that is missing could have the latest writes.
+//! The list must be exact. A host that is listed but still runs could continue with its own
+//! history, and one that is missing could have the latest writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +37,8 @@ pub(super) struct Participants<'h, H> {
     pub(super) listed: BTreeSet<HostId>,
     /// The hosts that wait to join with empty directories, in the places of lost members.
     pub(super) emptied: BTreeSet<HostId>,
-    /// The hosts that answer, but whose replicas the operator has given up. The recovery reads their logs, and changes nothing there.
+    /// The hosts that answer, but whose replicas the operator has given up. The recovery reads
+    /// their logs, and changes nothing there.
     given_up: BTreeSet<HostId>,
     /// The only group of this recovery, if it concerns just one.
     only: Option<GroupId>,
@@ -49,7 +51,8 @@ pub(super) struct DataReply {
     pub(super) data: Bytes,
 }
 
-/// Returns the name and the address of this host. Without a configured name, the address is the name.
+/// Returns the name and the address of this host. Without a configured name, the address is the
+/// name.
 pub(super) fn own_member(settings: &Settings) -> Member {
     let address = settings.address().unwrap_or_default();
     let name = settings.name.clone().unwrap_or_else(|| address.clone());
@@ -80,7 +83,8 @@ impl<'h, H: HostClient> Participants<'h, H> {
             .map_or_else(|| format!("with the id {host}"), |it| it.name.clone())
     }
 
-    /// Converts a failed request to `host` into the error for the operator. If this host itself does not answer, it has stopped.
+    /// Converts a failed request to `host` into the error for the operator. If this host itself
+    /// does not answer, it has stopped.
     fn error(&self, host: HostId, failure: Failure) -> RecoveryError {
         match failure {
             Failure::Silence if host == self.me() => RecoveryError::Stopped,
@@ -130,8 +134,8 @@ impl<'h, H: HostClient> Participants<'h, H> {
         }
     }
 
-    /// Asks hosts for their inventories. Returns the failures.
-    /// Stores the inventories that arrive, and the names of the hosts that they mention. Any other reply counts as that of an old
+    /// Asks hosts for their inventories. Returns the failures. Stores the inventories that arrive,
+    /// and the names of the hosts that they mention. Any other reply counts as that of an old
     /// release.
     pub(super) async fn collect(
         &mut self,
@@ -162,17 +166,23 @@ impl<'h, H: HostClient> Participants<'h, H> {
         first.map_or(Ok(()), |(host, failure)| Err(self.error(host, failure)))
     }
 
-    /// Fetches the inventories of the participating hosts again. Fails if one of them does not answer.
+    /// Fetches the inventories of the participating hosts again. Fails if one of them does not
+    /// answer.
     pub(super) async fn refresh(&mut self) -> RecoveryResult<()> {
         let hosts = self.inventories.keys().copied();
         self.require(hosts.filter(|it| self.takes_part(*it)).collect())
             .await
     }
 
-    /// Excludes the hosts for which `is_given_up` is true and which run no replica of their inventory.
-    /// Their logs can still supply entries, but their states count as missing, so none of them becomes the new voter.
+    /// Excludes the hosts for which `is_given_up` is true and which run no replica of their
+    /// inventory. Their logs can still supply entries, but their states count as missing, so none
+    /// of them becomes the new voter.
     pub(super) fn give_up(&mut self, is_given_up: impl Fn(&HostId) -> bool) {
-        for (&host, inventory) in self.inventories.iter_mut().filter(|(host, _)| is_given_up(host)) {
+        for (&host, inventory) in self
+            .inventories
+            .iter_mut()
+            .filter(|(host, _)| is_given_up(host))
+        {
             if inventory.replicas.iter().all(|it| !it.is_running) {
                 inventory
                     .replicas
@@ -183,7 +193,8 @@ impl<'h, H: HostClient> Participants<'h, H> {
         }
     }
 
-    /// Returns whether the recovery may change the replicas of this host, which it may not after `give_up`.
+    /// Returns whether the recovery may change the replicas of this host, which it may not after
+    /// `give_up`.
     pub(super) fn takes_part(&self, host: HostId) -> bool {
         !self.given_up.contains(&host)
     }
@@ -194,8 +205,9 @@ impl<'h, H: HostClient> Participants<'h, H> {
         fences.flat_map(|it| &it.lost).copied().collect()
     }
 
-    /// Discovers the cluster: begins with this host, and asks each host that an inventory mentions, until no new one appears.
-    /// Skips the hosts that an earlier recovery has fenced. Returns the failure of each host that has sent no inventory.
+    /// Discovers the cluster: begins with this host, and asks each host that an inventory mentions,
+    /// until no new one appears. Skips the hosts that an earlier recovery has fenced. Returns the
+    /// failure of each host that has sent no inventory.
     async fn discover(&mut self) -> RecoveryResult<SortedMap<HostId, Failure>> {
         self.inventories.clear();
         self.require(vec![self.me()]).await?;
@@ -205,7 +217,8 @@ impl<'h, H: HostClient> Participants<'h, H> {
             for inventory in self.inventories.values() {
                 let memberships = inventory.replicas.iter().flat_map(|it| &it.memberships);
                 let replicas = memberships.flat_map(|it| it.members());
-                // In a group on all hosts, the id of a replica is that of its host. In a placed group, only its lower bits are.
+                // In a group on all hosts, the id of a replica is that of its host. In a placed
+                // group, only its lower bits are.
                 new.extend(replicas.map(|it| {
                     if self.names.contains_key(&it.member_host()) {
                         it.member_host()
@@ -228,12 +241,14 @@ impl<'h, H: HostClient> Participants<'h, H> {
         }
     }
 
-    /// Collects the inventories of the whole cluster, and checks the list of lost hosts against the answers.
+    /// Collects the inventories of the whole cluster, and checks the list of lost hosts against the
+    /// answers.
     pub(super) async fn of_cluster(client: &'h mut H, lost: LostHosts<'_>) -> RecoveryResult<Self> {
         let mut participants = Self::new(client, None);
         let mut failures = participants.discover().await?;
         if participants.heard_by_others(&failures).is_some() {
-            // A silent host was just heard by another one. It may have failed a moment ago, so the search begins again after a pause.
+            // A silent host was just heard by another one. It may have failed a moment ago, so the
+            // search begins again after a pause.
             participants.client.pause(2 * ELECTION_TICKS).await;
             failures = participants.discover().await?;
         }
@@ -241,7 +256,8 @@ impl<'h, H: HostClient> Participants<'h, H> {
         Ok(participants)
     }
 
-    /// Returns a host that does not answer this one, but has just sent something to a remaining one.
+    /// Returns a host that does not answer this one, but has just sent something to a remaining
+    /// one.
     pub(super) fn heard_by_others(&self, failures: &SortedMap<HostId, Failure>) -> Option<HostId> {
         let mut silent = failures
             .iter()
@@ -262,9 +278,10 @@ impl<'h, H: HostClient> Participants<'h, H> {
         }
     }
 
-    /// Validates the operator's list of lost hosts against the answers, and then fills `lost`, `listed` and `emptied`.
-    /// Fails if a listed host is unknown or still answers, or if a member is missing but not listed.
-    /// Also fails if this host is fenced itself, or if only hosts that wait to join have answered.
+    /// Validates the operator's list of lost hosts against the answers, and then fills `lost`,
+    /// `listed` and `emptied`. Fails if a listed host is unknown or still answers, or if a member
+    /// is missing but not listed. Also fails if this host is fenced itself, or if only hosts that
+    /// wait to join have answered.
     fn check(
         &mut self,
         lost: LostHosts<'_>,

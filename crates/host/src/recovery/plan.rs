@@ -14,17 +14,19 @@ use crate::membership::HostId;
 use crate::small::{SortedMap, sort_by_key};
 use crate::status::problem::Label;
 
-/// What a recovery does with each group. [`Replicated::plan_recovery`](crate::Replicated::plan_recovery) returns it.
+/// What a recovery does with each group.
+/// [`Replicated::plan_recovery`](crate::Replicated::plan_recovery) returns it.
 ///
-/// `Display` lists the affected groups. With serde, a tool can store the plan, and apply it later on any remaining host.
+/// `Display` lists the affected groups. With serde, a tool can store the plan, and apply it later
+/// on any remaining host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[doc(alias = "unsafe_recovery")]
 pub struct RecoveryPlan {
     /// The names of the hosts that take part.
     pub remaining: Vec<String>,
-    /// The names of the hosts that can never run again with their directories, once the plan is applied. A host that has come
-    /// back with an empty directory is in both lists.
+    /// The names of the hosts that can never run again with their directories, once the plan is
+    /// applied. A host that has come back with an empty directory is in both lists.
     pub lost: Vec<String>,
     /// All groups, by their ids.
     pub groups: Vec<GroupRecovery>,
@@ -42,7 +44,8 @@ pub struct GroupRecovery {
     pub name: Option<String>,
     /// What happens to the group.
     pub outcome: RecoveryOutcome,
-    /// The hosts whose copies are damaged, and may contain writes that the group loses. Their files stay in their directories.
+    /// The hosts whose copies are damaged, and may contain writes that the group loses. Their files
+    /// stay in their directories.
     pub damaged: Vec<String>,
 }
 
@@ -53,7 +56,8 @@ pub struct GroupRecovery {
 pub enum RecoveryOutcome {
     /// The group still has a majority, and loses nothing.
     Unaffected,
-    /// The group continues with the best copy. If it had later entries, only the lost hosts have stored them.
+    /// The group continues with the best copy. If it had later entries, only the lost hosts have
+    /// stored them.
     #[non_exhaustive]
     Continues {
         /// The name of the host with this copy.
@@ -65,8 +69,9 @@ pub enum RecoveryOutcome {
         /// The term of this entry.
         term: u64,
     },
-    /// No remaining host has a readable copy. A placed group stays unavailable until you delete it, and restore a backup. A group on all
-    /// hosts without any copy begins empty when you open it again.
+    /// No remaining host has a readable copy. A placed group stays unavailable until you delete it,
+    /// and restore a backup. A group on all hosts without any copy begins empty when you open it
+    /// again.
     NoCopy,
 }
 
@@ -89,7 +94,8 @@ impl GroupRecovery {
 }
 
 impl RecoveryPlan {
-    /// Summarizes the decisions of a recovery for the operator, with the names of hosts in place of their ids.
+    /// Summarizes the decisions of a recovery for the operator, with the names of hosts in place of
+    /// their ids.
     pub(super) fn new(
         participants: &Participants<'_, impl HostClient>,
         cases: &SortedMap<GroupId, GroupCase<'_>>,
@@ -134,8 +140,8 @@ impl RecoveryPlan {
             }
         };
         let remaining = names(&mut participants.inventories.keys().copied());
-        // `listed` has the hosts that the operator has declared lost. One whose name a remaining host has is shown only if that host has
-        // come back with an empty directory (`emptied`).
+        // `listed` has the hosts that the operator has declared lost. One whose name a remaining
+        // host has is shown only if that host has come back with an empty directory (`emptied`).
         let gone = participants
             .listed
             .iter()
@@ -162,7 +168,8 @@ impl RecoveryPlan {
             .any(|it| matches!(it.outcome, RecoveryOutcome::Continues { .. }))
     }
 
-    /// Checks that the current plan `now` has the same remaining hosts as this approved one, and loses no more data in any group.
+    /// Checks that the current plan `now` has the same remaining hosts as this approved one, and
+    /// loses no more data in any group.
     pub(super) fn check(&self, now: &Self) -> Result<(), RecoveryError> {
         if self.remaining_ids != now.remaining_ids {
             let reason = format!(
@@ -216,10 +223,12 @@ impl fmt::Display for RecoveryPlan {
                 names.join(", ")
             }
         };
-        let describe = |name: &String| if self.lost.contains(name) {
-            format!("{name} (with an empty directory)")
-        } else {
-            name.clone()
+        let describe = |name: &String| {
+            if self.lost.contains(name) {
+                format!("{name} (with an empty directory)")
+            } else {
+                name.clone()
+            }
         };
         writeln!(
             f,

@@ -124,7 +124,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }
     }
 
-    /// Plans the recovery of all groups from the inventories, and changes nothing yet. `offline_host` is the stopped host of an offline recovery.
+    /// Plans the recovery of all groups from the inventories, and changes nothing yet.
+    /// `offline_host` is the stopped host of an offline recovery.
     pub(super) async fn of_cluster(
         participants: Participants<'h, H>,
         offline_host: Option<HostId>,
@@ -134,7 +135,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         Ok(recovery)
     }
 
-    /// Plans the recovery of one placed group, and changes nothing yet. `catalog` contains only the record of this group.
+    /// Plans the recovery of one placed group, and changes nothing yet. `catalog` contains only the
+    /// record of this group.
     pub(super) async fn of_group(
         participants: Participants<'h, H>,
         catalog: Catalog,
@@ -149,8 +151,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         cases(&self.participants.inventories, &self.catalog)
     }
 
-    /// Decides about each group from the current inventories.
-    /// Fails if no readable copy of the first group remains, because that group stores the members of the cluster.
+    /// Decides about each group from the current inventories. Fails if no readable copy of the
+    /// first group remains, because that group stores the members of the cluster.
     async fn decide(&mut self) -> RecoveryResult<()> {
         if !self.is_single {
             self.catalog = self.read_catalog().await?;
@@ -161,12 +163,9 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             self.offline_host,
         );
         if let Some(GroupDecision::NoCopy(damaged)) = self.decisions.get(&FIRST_GROUP) {
-            let host = self.participants.name(
-                damaged
-                    .first()
-                    .copied()
-                    .unwrap_or(self.participants.me()),
-            );
+            let host = self
+                .participants
+                .name(damaged.first().copied().unwrap_or(self.participants.me()));
             return Err(RecoveryError::Host(
                 host,
                 "the first group is damaged on all remaining hosts".to_owned(),
@@ -181,7 +180,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         self.decide().await
     }
 
-    /// Fetches the catalog from the host with its best copy. Returns an empty catalog if no readable copy has entries.
+    /// Fetches the catalog from the host with its best copy. Returns an empty catalog if no
+    /// readable copy has entries.
     async fn read_catalog(&mut self) -> RecoveryResult<Catalog> {
         let GroupDecision::Continues(choice) =
             case_of(CATALOG, &self.participants.inventories).choose(false, None)
@@ -193,7 +193,11 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         } else {
             choice.survivor.host
         };
-        let snapshot = self.participants.read(host, RecoveryRequest::Catalog).await?.data;
+        let snapshot = self
+            .participants
+            .read(host, RecoveryRequest::Catalog)
+            .await?
+            .data;
         // A catalog that this host cannot decode counts as that of a newer release.
         restore_catalog(&snapshot).ok_or_else(|| {
             RecoveryError::NeedsUpgrade(self.participants.name(self.participants.me()))
@@ -218,7 +222,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         RecoveryPlan::new(&self.participants, &self.cases(), &self.decisions)
     }
 
-    /// Sends each host its steps, with the fence if there is one. Returns when all hosts have made them durable.
+    /// Sends each host its steps, with the fence if there is one. Returns when all hosts have made
+    /// them durable.
     pub(super) async fn change(&mut self, steps: StepsByHost) -> RecoveryResult<()> {
         let requests = steps
             .into_iter()
@@ -229,8 +234,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             .map(drop)
     }
 
-    /// Makes all remaining hosts refuse the others.
-    /// The fence lists the ids of all earlier fences that it replaces. Its own id is the random number in this host's inventory.
+    /// Makes all remaining hosts refuse the others. The fence lists the ids of all earlier fences
+    /// that it replaces. Its own id is the random number in this host's inventory.
     pub(super) async fn fence(&mut self) -> RecoveryResult<()> {
         let inventories = &self.participants.inventories;
         let earlier = inventories.values().filter_map(|it| it.fence.as_ref());
@@ -250,14 +255,16 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             remaining = all.len(),
             "a recovery begins: it excludes the lost hosts"
         );
-        // Of two recoveries that begin together, one ends at the first host, and has changed nothing.
+        // Of two recoveries that begin together, one ends at the first host, and has changed
+        // nothing.
         self.change(all.keys().take(1).map(|&it| (it, Vec::new())).collect())
             .await?;
         self.change(all).await
     }
 
-    /// Returns the steps that freeze those replicas of the affected groups that this attempt has not frozen yet, and records them in
-    /// `freezes`. The first call for a group chooses its new term.
+    /// Returns the steps that freeze those replicas of the affected groups that this attempt has
+    /// not frozen yet, and records them in `freezes`. The first call for a group chooses its new
+    /// term.
     fn missing_freezes(&mut self) -> StepsByHost {
         let mut freezes = std::mem::take(&mut self.freezes);
         let mut steps = StepsByHost::new();
@@ -266,14 +273,19 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         let needs_freeze = |decision: &GroupDecision| {
             matches!(decision, GroupDecision::Continues(_)) || self.offline_host.is_some()
         };
-        for (&group, _) in self.decisions.iter().filter(|(_, decision)| needs_freeze(decision)) {
+        for (&group, _) in self
+            .decisions
+            .iter()
+            .filter(|(_, decision)| needs_freeze(decision))
+        {
             let case = &cases[&group];
             let GroupFreeze { term, hosts } = freezes.entry(group).or_insert_with(|| GroupFreeze {
                 term: next_recovery_term(case.recovery_term()),
                 hosts: BTreeSet::new(),
             });
-            // Each host of a continued group must be frozen. The catalog can continue without entries, and its first voters may not have
-            // applied its creation yet. They have no copy then, but could later elect their own leader.
+            // Each host of a continued group must be frozen. The catalog can continue without
+            // entries, and its first voters may not have applied its creation yet. They have no
+            // copy then, but could later elect their own leader.
             let founders = if group == CATALOG {
                 catalog_founders(&self.participants.inventories)
             } else {
@@ -327,8 +339,9 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             .map(drop)
     }
 
-    /// Freezes all replicas of the affected groups, and copies the latest log to each future only voter.
-    /// Collects the inventories again after each action, because logs can grow until they are frozen. Fails with `Superseded` if they do not settle.
+    /// Freezes all replicas of the affected groups, and copies the latest log to each future only
+    /// voter. Collects the inventories again after each action, because logs can grow until they
+    /// are frozen. Fails with `Superseded` if they do not settle.
     pub(super) async fn prepare(&mut self) -> RecoveryResult<()> {
         for _ in 0..MAX_ROUNDS {
             let freezes = self.missing_freezes();
@@ -340,7 +353,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 );
                 self.change(freezes).await?;
             } else if !missing.is_empty() {
-                // The next inventories show an incomplete copy. It is then retried, or a source that has removed the entries becomes the survivor.
+                // The next inventories show an incomplete copy. It is then retried, or a source
+                // that has removed the entries becomes the survivor.
                 for copy in missing {
                     self.copy_entries(copy).await?;
                 }
@@ -354,7 +368,9 @@ impl<'h, H: HostClient> Recovery<'h, H> {
 
     /// Copies the entries after an index from one host to another one, one batch at a time.
     ///
-    /// No result proves that the receiver has the whole log. The caller must check this with new inventories, as [`prepare`](Self::prepare) does. So an undecodable reply loses no entries: it only makes this check fail.
+    /// No result proves that the receiver has the whole log. The caller must check this with new
+    /// inventories, as [`prepare`](Self::prepare) does. So an undecodable reply loses no entries:
+    /// it only makes this check fail.
     pub(super) async fn copy_entries(&mut self, copy: LogCopy) -> RecoveryResult<LogCopyEnd> {
         let LogCopy {
             group,
@@ -385,7 +401,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         self.freezes.get(&group).map_or(0, |it| it.term)
     }
 
-    /// Returns a step with the term of this attempt, which a replica accepts only while it is frozen in that term.
+    /// Returns a step with the term of this attempt, which a replica accepts only while it is
+    /// frozen in that term.
     pub(super) fn step(&self, group: GroupId, action: RecoveryAction) -> RecoveryStep {
         let term = self.term_of(group);
         RecoveryStep {
@@ -395,8 +412,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }
     }
 
-    /// Lets the frozen groups continue, after any leases of their old leaders have expired.
-    /// The catalog is updated first, so that the hosts keep the chosen replicas of the other groups.
+    /// Lets the frozen groups continue, after any leases of their old leaders have expired. The
+    /// catalog is updated first, so that the hosts keep the chosen replicas of the other groups.
     pub(super) async fn finish(&mut self) -> RecoveryResult<()> {
         if self
             .participants
@@ -412,7 +429,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             Some(GroupDecision::Continues(_))
         ) {
             let term = self.term_of(CATALOG);
-            // Each such write needs a higher number than those of earlier recoveries, so the numbers begin at the new term.
+            // Each such write needs a higher number than those of earlier recoveries, so the
+            // numbers begin at the new term.
             let commands = (term..).zip(amendments).map(|(number, it)| {
                 LogCommand::write_of_recovery(number, &encode(&CatalogChange::Amend(it)))
             });
@@ -428,8 +446,9 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         Ok(())
     }
 
-    /// Ends the recovery of the groups that `is_due` selects. First sets their damaged replicas aside, and informs the closed ones.
-    /// Then appends to each chosen replica the reset entry, which makes it the only voter, followed by `commands`.
+    /// Ends the recovery of the groups that `is_due` selects. First sets their damaged replicas
+    /// aside, and informs the closed ones. Then appends to each chosen replica the reset entry,
+    /// which makes it the only voter, followed by `commands`.
     async fn continue_groups(
         &mut self,
         is_due: impl Fn(GroupId) -> bool,
@@ -445,8 +464,9 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 .iter()
                 .filter(|it| self.participants.takes_part(it.host))
             {
-                // A damaged state on a disk is kept if it may have later writes. `usable_from` is the last index after the recovery. A
-                // closed replica learns the chosen log, and a group without any data is removed.
+                // A damaged state on a disk is kept if it may have later writes. `usable_from` is
+                // the last index after the recovery. A closed replica learns the chosen log, and a
+                // group without any data is removed.
                 let action = match decision {
                     GroupDecision::Continues(choice) if !copy.is_readable() => {
                         RecoveryAction::SetAside {
@@ -484,8 +504,9 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         self.change(resets).await
     }
 
-    /// Builds the reset entry of a group: the chosen replica becomes the only voter, and the other remaining replicas become learners.
-    /// The entry of the first group also lists the hosts and groups that were found.
+    /// Builds the reset entry of a group: the chosen replica becomes the only voter, and the other
+    /// remaining replicas become learners. The entry of the first group also lists the hosts and
+    /// groups that were found.
     fn reset(
         &self,
         id: GroupId,
@@ -494,8 +515,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     ) -> Reset {
         let case = &cases[&id];
         let voter = choice.survivor.replica;
-        // The target lists the voters that a placed group should have again. Any other group keeps its last members on the remaining
-        // hosts.
+        // The target lists the voters that a placed group should have again. Any other group keeps
+        // its last members on the remaining hosts.
         let target = case.is_placed.then(|| Target {
             epoch: self.term_of(id),
             voters: case.target(choice),
@@ -526,9 +547,10 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }
     }
 
-    /// Lists the remaining hosts and the groups for the reset entry of the first group, whose own state may be older than they are.
-    /// The groups on all hosts are listed by their first voters. `adopted` has those that began on all hosts and are placed now. Their
-    /// ids lie outside of `RESERVED`, the range from which the catalog creates groups.
+    /// Lists the remaining hosts and the groups for the reset entry of the first group, whose own
+    /// state may be older than they are. The groups on all hosts are listed by their first voters.
+    /// `adopted` has those that began on all hosts and are placed now. Their ids lie outside of
+    /// `RESERVED`, the range from which the catalog creates groups.
     fn cluster_inventory(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> ClusterInventory {
         let mut groups: SortedMap<Vec<ReplicaId>, Vec<GroupId>> = SortedMap::new();
         let kept = cases.iter().filter(|(id, it)| {
@@ -545,7 +567,10 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 .or_default()
                 .push(id);
         }
-        let placed = cases.iter().filter(|(_, case)| case.is_placed).map(|(id, _)| id);
+        let placed = cases
+            .iter()
+            .filter(|(_, case)| case.is_placed)
+            .map(|(id, _)| id);
         let names = self
             .participants
             .names
@@ -562,8 +587,9 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }
     }
 
-    /// Returns the commands that record the recovered placed groups in the catalog.
-    /// If the catalog is recovered too, an additional first command lists the unaffected groups and the orphans of splits.
+    /// Returns the commands that record the recovered placed groups in the catalog. If the catalog
+    /// is recovered too, an additional first command lists the unaffected groups and the orphans of
+    /// splits.
     pub(super) fn amendments(&self) -> Vec<Amendment> {
         let cases = self.cases();
         let placed = self.choices().filter(|(id, _)| cases[id].is_placed);
@@ -580,10 +606,9 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             self.decisions.get(&CATALOG),
             Some(GroupDecision::Continues(_))
         ) {
-            let unaffected = self
-                .decisions
-                .iter()
-                .filter(|&(id, decision)| matches!(decision, GroupDecision::Unaffected) && cases[id].is_placed);
+            let unaffected = self.decisions.iter().filter(|&(id, decision)| {
+                matches!(decision, GroupDecision::Unaffected) && cases[id].is_placed
+            });
             amendments.insert(
                 0,
                 Amendment {
@@ -596,8 +621,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         amendments
     }
 
-    /// Returns the children of splits that a chosen log has yet to apply, but that the catalog does not know and that have no copy.
-    /// Their data is still in the parent.
+    /// Returns the children of splits that a chosen log has yet to apply, but that the catalog does
+    /// not know and that have no copy. Their data is still in the parent.
     fn orphans(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> Vec<Orphan> {
         let is_orphan = |id: &GroupId| {
             !self.catalog.has_issued(*id)
@@ -619,8 +644,9 @@ impl<'h, H: HostClient> Recovery<'h, H> {
 }
 
 impl ChosenCopy {
-    /// Returns the index after which the survivor needs the entries of the log source.
-    /// Its uncommitted entries may differ from those of the source, and the source has no entries before the start of its log.
+    /// Returns the index after which the survivor needs the entries of the log source. Its
+    /// uncommitted entries may differ from those of the source, and the source has no entries
+    /// before the start of its log.
     fn first_missing(&self) -> LogIndex {
         LogIndex(self.survivor.extent.committed).max(self.log_source.start().index)
     }
@@ -641,8 +667,9 @@ impl GroupCase<'_> {
             .collect()
     }
 
-    /// Returns the name, kind and policy of a placed group from its catalog record. Without a record, derives them from its replicas.
-    /// Returns `None` if no replica has stored a name either.
+    /// Returns the name, kind and policy of a placed group from its catalog record. Without a
+    /// record, derives them from its replicas. Returns `None` if no replica has stored a name
+    /// either.
     fn description(&self) -> Option<Description> {
         if let Some(record) = self.record {
             return Some(record.description.clone());
@@ -651,8 +678,8 @@ impl GroupCase<'_> {
         // The policy is lost with the record.
         let voters = self.memberships().into_iter().map(|it| it.voters.len());
         let policy = Policy::replicas(voters.fold(self.copies.len(), usize::max));
-        // The backup of a restored group is no longer known. The origin only preserves that it is inert: it runs no timers and no
-        // effects.
+        // The backup of a restored group is no longer known. The origin only preserves that it is
+        // inert: it runs no timers and no effects.
         let origin = self
             .copies
             .iter()
@@ -666,9 +693,10 @@ impl GroupCase<'_> {
         })
     }
 
-    /// Describes for the catalog how a recovered placed group continues: its new replicas, and the unreadable ones. `may_return` means
-    /// that the lost replicas can come back, because their hosts are not fenced. A replica whose host does not take part is lost too: it
-    /// is neither frozen nor emptied, so it would serve its old history if it stayed in the record.
+    /// Describes for the catalog how a recovered placed group continues: its new replicas, and the
+    /// unreadable ones. `may_return` means that the lost replicas can come back, because their
+    /// hosts are not fenced. A replica whose host does not take part is lost too: it is neither
+    /// frozen nor emptied, so it would serve its old history if it stayed in the record.
     fn continuation(
         &self,
         choice: &ChosenCopy,
@@ -683,11 +711,16 @@ impl GroupCase<'_> {
                 .iter()
                 .filter(|it| !it.is_readable() && takes_part(it.host))
         };
-        // `description` is set only if the catalog has to create the record. `barred` has the hosts whose damaged disks may have later writes.
+        // `description` is set only if the catalog has to create the record. `barred` has the hosts
+        // whose damaged disks may have later writes.
         Continuation {
             id: choice.survivor.group(),
             term,
-            description: if self.record.is_none() { self.description() } else { None },
+            description: if self.record.is_none() {
+                self.description()
+            } else {
+                None
+            },
             target: self.target(choice),
             has_lost_parent: self.has_lost_parent,
             kept: may_return.then_some(last.into()),

@@ -23,12 +23,15 @@ pub(crate) enum RecoveryRequest {
     Inventory(Option<GroupId>),
     /// Asks for the state of the catalog at the end of its log.
     Catalog,
-    /// Asks for entries of a group after this index. The reply is [`Reply::Done`] if the log no longer has them.
+    /// Asks for entries of a group after this index. The reply is [`Reply::Done`] if the log no
+    /// longer has them.
     Entries(GroupId, u64),
-    /// Asks for a chunk of a state: the session of the caller, the group, and the number of the chunk. Chunk 0 takes a new copy.
+    /// Asks for a chunk of a state: the session of the caller, the group, and the number of the
+    /// chunk. Chunk 0 takes a new copy.
     State(SessionId, GroupId, u64),
     Positions(PauseRequest),
-    /// Asks for the data of groups, with the session of the caller. The reply covers as many of them as fit into about one chunk.
+    /// Asks for the data of groups, with the session of the caller. The reply covers as many of
+    /// them as fit into about one chunk.
     Copies(SessionId, Vec<CopyRequest>),
     /// Asks for a chunk of a file that was set aside, from this offset on.
     File(String, u64),
@@ -40,7 +43,8 @@ pub(crate) enum RecoveryRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RecoveryStep {
     pub(super) group: GroupId,
-    /// The term of the recovery. A replica accepts only one freeze for each term, and further steps only in the term of its freeze.
+    /// The term of the recovery. A replica accepts only one freeze for each term, and further steps
+    /// only in the term of its freeze.
     pub(super) term: u64,
     pub(super) action: RecoveryAction,
 }
@@ -69,14 +73,16 @@ pub(crate) enum RecoveryAction {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
     Inventory(Box<Inventory>),
-    /// A chunk of data, which is empty at the end. For a state, the first bytes describe its position.
+    /// A chunk of data, which is empty at the end. For a state, the first bytes describe its
+    /// position.
     Data(Bytes, Bytes),
     Positions(Positions),
     Copies(Vec<Copied>),
     Done,
 }
 
-/// What a request for positions does with the writes of a host. Each pause belongs to the session of a caller.
+/// What a request for positions does with the writes of a host. Each pause belongs to the session
+/// of a caller.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum PauseRequest {
     /// Nothing, and the reply lists no replicas.
@@ -85,7 +91,8 @@ pub(crate) enum PauseRequest {
     /// The leaders append no further writes. The reply lists no replicas.
     Begin(SessionId),
     End(SessionId),
-    /// Whether new splits wait. The reply lists no replicas. An earlier release answers with [`Failure::OldRelease`].
+    /// Whether new splits wait. The reply lists no replicas. An earlier release answers with
+    /// [`Failure::OldRelease`].
     Splits(SessionId, bool),
 }
 
@@ -114,7 +121,8 @@ pub(crate) struct LeaderPosition {
     pub(crate) commit: EntryId,
     /// The voters, and the former voters during a joint change.
     pub(crate) voters: [Vec<ReplicaId>; 2],
-    /// Whether the replica has led, and has appended no write, since the pause of the caller has begun.
+    /// Whether the replica has led, and has appended no write, since the pause of the caller has
+    /// begun.
     #[serde(rename = "is_steady")]
     pub(crate) led_throughout_pause: bool,
 }
@@ -155,7 +163,8 @@ pub(crate) enum Failure {
 
 pub(crate) type Outcome = Result<Reply, Failure>;
 
-/// Connects the requests of one backup or recovery, for which a host keeps a copy of a state or a pause.
+/// Connects the requests of one backup or recovery, for which a host keeps a copy of a state or a
+/// pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct SessionId(pub(crate) u64);
@@ -177,7 +186,8 @@ pub(crate) trait HostClient {
 
     async fn pause(&mut self, ticks: u64);
 
-    /// Commits a command in a catalog that has a majority. Fails if another recovery has come first for one of its groups.
+    /// Commits a command in a catalog that has a majority. Fails if another recovery has come first
+    /// for one of its groups.
     async fn amend(&mut self, amendment: Amendment) -> Result<(), RecoveryError>;
 }
 
@@ -230,7 +240,8 @@ pub(crate) struct StoredReplica {
     /// The term of the last recovery that has frozen the replica, or 0.
     #[serde(rename = "era")]
     pub(super) recovery_term: u64,
-    /// The members at the commit index, and after each later change. Empty if only a closed state machine knows them.
+    /// The members at the commit index, and after each later change. Empty if only a closed state
+    /// machine knows them.
     #[serde(rename = "lineups")]
     pub(super) memberships: Vec<StoredMembership>,
     /// The children of the splits whose commands the log contains, and the state does not.

@@ -1,4 +1,5 @@
-//! The recovery of one placed group. The catalog must work. Only the old replicas of the group are excluded, and not their hosts.
+//! The recovery of one placed group. The catalog must work. Only the old replicas of the group are
+//! excluded, and not their hosts.
 
 use std::collections::BTreeSet;
 
@@ -15,9 +16,10 @@ use crate::small::SortedMap;
 const STILL_ANSWERS: &str = "still answers. Remove it from the list of lost hosts";
 const SILENT: &str = "does not answer for the group. Start it, or list it as lost";
 
-/// Recovers the only group in `catalog` without the members in `lost`.
-/// Collects the inventories of its hosts, checks the list against their answers, freezes the remaining replicas, and lets the best one continue. Does nothing
-/// if an earlier recovery has ended and the group needs no further one.
+/// Recovers the only group in `catalog` without the members in `lost`. Collects the inventories of
+/// its hosts, checks the list against their answers, freezes the remaining replicas, and lets the
+/// best one continue. Does nothing if an earlier recovery has ended and the group needs no further
+/// one.
 pub(crate) async fn recover_group(
     hosts: &mut impl HostClient,
     catalog: Catalog,
@@ -41,13 +43,15 @@ pub(crate) async fn recover_group(
     }
     let mut participants = Participants::new(hosts, Some(id));
     participants.require(vec![participants.me()]).await?;
-    // A member that is not lost and whose release lacks the recovery protocol has to be upgraded first.
+    // A member that is not lost and whose release lacks the recovery protocol has to be upgraded
+    // first.
     let is_old = participants
         .inventories
         .values()
         .flat_map(|it| &it.outdated)
         .any(|it| !is_listed(it));
-    // While the group has lacked voters since its last recovery, other hosts can keep older replicas. They need not answer.
+    // While the group has lacked voters since its last recovery, other hosts can keep older
+    // replicas. They need not answer.
     let mut all = BTreeSet::from_iter(asked.iter().copied());
     if record.lacks_voters_since_recovery() {
         all.extend(members.keys());
@@ -55,7 +59,8 @@ pub(crate) async fn recover_group(
     let mut failures = participants.collect(all.into_iter()).await;
     failures.retain(|host, _| asked.contains(host));
 
-    // A host whose replica has failed can be listed, to give this replica up. That can be the survivor of an earlier recovery.
+    // A host whose replica has failed can be listed, to give this replica up. That can be the
+    // survivor of an earlier recovery.
     participants.give_up(is_listed);
     let case = super::decision::cases(&participants.inventories, &catalog)
         .remove(&id)
@@ -130,8 +135,8 @@ async fn parent_data(
     })
 }
 
-/// Compares the operator's list of lost hosts with their answers.
-/// Fails if a listed host still runs its replica or refuses the request, or if a host that is not listed has sent no inventory.
+/// Compares the operator's list of lost hosts with their answers. Fails if a listed host still runs
+/// its replica or refuses the request, or if a host that is not listed has sent no inventory.
 fn check_hosts(
     participants: &Participants<'_, impl HostClient>,
     failures: &SortedMap<HostId, Failure>,

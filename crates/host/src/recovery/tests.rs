@@ -224,10 +224,12 @@ impl HostClient for Alone {
     }
 
     async fn ask(&mut self, requests: Vec<AddressedRequest>) -> Vec<Outcome> {
-        let answer = |it: &AddressedRequest| if it.to == self.me() {
-            Ok(Reply::Inventory(Box::new(self.0.clone())))
-        } else {
-            Err(Failure::Silence)
+        let answer = |it: &AddressedRequest| {
+            if it.to == self.me() {
+                Ok(Reply::Inventory(Box::new(self.0.clone())))
+            } else {
+                Err(Failure::Silence)
+            }
         };
         requests.iter().map(answer).collect()
     }

@@ -1,4 +1,5 @@
-//! The identity of the running program: a checksum of its file. Reproducible images give all builds the same time, and often the same size.
+//! The identity of the running program: a checksum of its file. Reproducible images give all builds
+//! the same time, and often the same size.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -26,8 +27,9 @@ fn checksum(file: impl io::Read) -> io::Result<u64> {
     Ok(size << 32 | u64::from(hasher.finalize()))
 }
 
-/// Returns a function that returns the identity. Only upgrades need it, so the file is read at its first call.
-/// Without `/proc/self/exe`, the file is read at once, because it could be replaced later.
+/// Returns a function that returns the identity. Only upgrades need it, so the file is read at its
+/// first call. Without `/proc/self/exe`, the file is read at once, because it could be replaced
+/// later.
 pub(crate) fn identity() -> fn() -> u64 {
     if !Path::new(RUNNING).exists() {
         LazyLock::force(&IDENTITY);

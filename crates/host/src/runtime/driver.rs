@@ -1,6 +1,7 @@
 //! The loop that passes events to a process, and carries out its actions.
 //!
-//! The tasks of the connections share the thread with this loop, so they run only while it awaits. A return from `drive` for an inline job can therefore leave the connections without a turn.
+//! The tasks of the connections share the thread with this loop, so they run only while it awaits.
+//! A return from `drive` for an inline job can therefore leave the connections without a turn.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -23,7 +24,8 @@ const MAX_EVENTS: usize = 4096;
 /// The connections get a turn at the latest after they were passed over this number of times.
 const MAX_SKIPPED_TURNS: u8 = 4;
 
-/// Tokio finds the connections with events in the first turn, and runs their tasks in the second. Another order would only add latency.
+/// Tokio finds the connections with events in the first turn, and runs their tasks in the second.
+/// Another order would only add latency.
 async fn serve_connections() {
     yield_now().await;
     yield_now().await;
@@ -59,8 +61,9 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Drives the process until it is finished. `start` gets its jobs, and interrupts this call by returning a value.
-    /// `appliers` is the pool of threads that apply commands, if the process has one. Returns `None` when the process is finished.
+    /// Drives the process until it is finished. `start` gets its jobs, and interrupts this call by
+    /// returning a value. `appliers` is the pool of threads that apply commands, if the process has
+    /// one. Returns `None` when the process is finished.
     pub(super) async fn drive<T>(
         &mut self,
         start: impl Fn(Job) -> Option<T>,
@@ -89,7 +92,8 @@ impl<'a> Driver<'a> {
                     }
                 }
             }
-            // `start` has only queued their jobs, so that the threads are woken once for all of them.
+            // `start` has only queued their jobs, so that the threads are woken once for all of
+            // them.
             appliers.inspect(|it| it.wake());
             if self.process.is_finished() {
                 return None;
@@ -105,9 +109,9 @@ impl<'a> Driver<'a> {
         while self.events.blocking_recv().is_some() {}
     }
 
-    /// Passes this event and the waiting ones to the process.
-    /// The process can ask for a short pause, to batch further events. This then sleeps, or spins until `awake_until`, and continues if
-    /// one has arrived.
+    /// Passes this event and the waiting ones to the process. The process can ask for a short
+    /// pause, to batch further events. This then sleeps, or spins until `awake_until`, and
+    /// continues if one has arrived.
     fn handle(&mut self, mut next: Option<Event>) {
         while let Some(first) = next {
             let now = Instant::now();
@@ -129,7 +133,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Returns the next event that arrives until `end`. Other threads can use the processor meanwhile.
+    /// Returns the next event that arrives until `end`. Other threads can use the processor
+    /// meanwhile.
     fn stay_awake(&mut self, end: Instant) -> Option<Event> {
         while self.events.is_empty() && Instant::now() < end {
             thread::yield_now();
@@ -137,9 +142,9 @@ impl<'a> Driver<'a> {
         self.events.try_recv().ok()
     }
 
-    /// Returns the next event, or `None` at the deadline of the process or at the end of its polling.
-    /// While the process asks to stay awake (`awake_until`), this polls instead of sleeping. The connections get a turn even if events
-    /// are waiting.
+    /// Returns the next event, or `None` at the deadline of the process or at the end of its
+    /// polling. While the process asks to stay awake (`awake_until`), this polls instead of
+    /// sleeping. The connections get a turn even if events are waiting.
     async fn wait(&mut self) -> Option<Event> {
         self.skipped_turns = 0;
         if !self.events.is_empty() {

@@ -5,7 +5,8 @@ use tokio::sync::watch;
 
 use crate::host_engine::event::Event;
 
-/// The receiving end. Drop it when the host has ended completely, because `shutdown` waits for this.
+/// The receiving end. Drop it when the host has ended completely, because `shutdown` waits for
+/// this.
 pub struct Mailbox {
     /// The events for the engine.
     pub events: UnboundedReceiver<Event>,
@@ -38,7 +39,8 @@ impl Mailbox {
         }
     }
 
-    /// Takes the receiver out, so that it can be dropped earlier. This ends all calls that have not reached the engine.
+    /// Takes the receiver out, so that it can be dropped earlier. This ends all calls that have not
+    /// reached the engine.
     pub(super) fn take_events(&mut self) -> UnboundedReceiver<Event> {
         std::mem::replace(&mut self.events, unbounded_channel().1)
     }

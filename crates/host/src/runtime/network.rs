@@ -1,7 +1,7 @@
 //! Sockets and DNS.
 //!
-//! Each connection has a task that reads it. The engine's task writes directly, and leaves to the connection's task only what the
-//! system does not accept at once.
+//! Each connection has a task that reads it. The engine's task writes directly, and leaves to the
+//! connection's task only what the system does not accept at once.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -45,7 +45,8 @@ struct SocketTask {
     events: UnboundedSender<Event>,
     /// `None` until the connection is open.
     stream: Option<PeerStream>,
-    /// The bytes to write. If they have a number, it is reported to the engine when they are written.
+    /// The bytes to write. If they have a number, it is reported to the engine when they are
+    /// written.
     unwritten: VecDeque<(Bytes, Option<u64>)>,
     buffer: BytesMut,
     is_reading: bool,
@@ -60,8 +61,8 @@ fn report(events: &UnboundedSender<Event>, event: NetEvent) {
 }
 
 impl SocketTask {
-    /// Writes the queued bytes as far as the socket takes them, and reports those for which the engine has asked. Ready when all are
-    /// written, or on an error.
+    /// Writes the queued bytes as far as the socket takes them, and reports those for which the
+    /// engine has asked. Ready when all are written, or on an error.
     fn poll_write(&mut self) -> Poll<io::Result<()>> {
         let Some(stream) = &mut self.stream else {
             return Poll::Pending;
@@ -83,12 +84,14 @@ impl SocketTask {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads and writes until the connection fails, or the other host closes it. Reads nothing while the engine has paused that.
+    /// Reads and writes until the connection fails, or the other host closes it. Reads nothing
+    /// while the engine has paused that.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.task.clone_from(context.waker());
         // Reading comes first, because the other host may have sent the reason for an error.
         while let (true, Some(stream)) = (self.is_reading, &mut self.stream) {
-            // The received bytes are split off without a copy, so the block shrinks until a new one is needed.
+            // The received bytes are split off without a copy, so the block shrinks until a new one
+            // is needed.
             if self.buffer.capacity() < READ_BYTES / 8 {
                 self.buffer = BytesMut::with_capacity(READ_BYTES);
             }
@@ -142,7 +145,8 @@ impl Sockets {
         Ok(())
     }
 
-    /// Reports an incoming connection to the engine, and starts its task, which first does the TLS handshake if TLS is on.
+    /// Reports an incoming connection to the engine, and starts its task, which first does the TLS
+    /// handshake if TLS is on.
     fn accept(&self, id: ConnectionId, stream: TcpStream, caller: SocketAddr) {
         report(&self.events, NetEvent::Accepted(id));
         let tls = self.tls.clone();
@@ -155,7 +159,8 @@ impl Sockets {
         });
     }
 
-    /// Starts the task of an outgoing connection, which tries the resolved `sockets` in order. TLS needs the original `address`.
+    /// Starts the task of an outgoing connection, which tries the resolved `sockets` in order. TLS
+    /// needs the original `address`.
     fn connect(&self, id: ConnectionId, address: String, sockets: Vec<SocketAddr>) {
         let tls = self.tls.clone();
         self.serve(id, None, async move {
@@ -168,8 +173,8 @@ impl Sockets {
         });
     }
 
-    /// Spawns the task that opens a connection with `open`, serves it, and reports its end. `caller` is the remote address of an incoming
-    /// one, for TLS errors.
+    /// Spawns the task that opens a connection with `open`, serves it, and reports its end.
+    /// `caller` is the remote address of an incoming one, for TLS errors.
     fn serve(
         &self,
         id: ConnectionId,
@@ -213,7 +218,8 @@ impl Sockets {
         }
     }
 
-    /// Carries out a network request of the engine without blocking. Its results, including the errors of writes, arrive as events.
+    /// Carries out a network request of the engine without blocking. Its results, including the
+    /// errors of writes, arrive as events.
     pub(super) fn carry_out(&self, action: NetAction) {
         match action {
             NetAction::Resolve(address) => self.resolve(address),
@@ -245,7 +251,8 @@ impl Sockets {
         }
     }
 
-    /// Looks up an address on a thread of its own, because the end of the host must not wait for a lookup.
+    /// Looks up an address on a thread of its own, because the end of the host must not wait for a
+    /// lookup.
     fn resolve(&self, address: String) {
         let (name, events) = (address.clone(), self.events.clone());
         let look_up = move || {

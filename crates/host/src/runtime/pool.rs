@@ -1,6 +1,7 @@
 //! The threads that carry out a [`JobSchedule`].
 //!
-//! The schedule runs the jobs of each queue one at a time and in order, and decides how many threads the pool wants.
+//! The schedule runs the jobs of each queue one at a time and in order, and decides how many
+//! threads the pool wants.
 
 #[cfg(test)]
 mod tests;
@@ -33,7 +34,8 @@ struct PoolState<T> {
 }
 
 impl<T> SharedPool<T> {
-    /// Runs jobs on the current thread, until the pool has too many threads, or is closed and has no ready job.
+    /// Runs jobs on the current thread, until the pool has too many threads, or is closed and has
+    /// no ready job.
     fn serve(&self) {
         let mut state = self.state.lock();
         while state.threads <= state.schedule.wanted_threads() {
@@ -54,8 +56,8 @@ impl<T> SharedPool<T> {
 }
 
 impl<T: Send + 'static> ThreadPool<T> {
-    /// Starts a pool whose threads pass each job to `run`. `sizes` has the number of threads that work at the same time, and the limit
-    /// that includes those with long jobs.
+    /// Starts a pool whose threads pass each job to `run`. `sizes` has the number of threads that
+    /// work at the same time, and the limit that includes those with long jobs.
     pub(super) fn start(
         name: &'static str,
         sizes: (usize, usize),
@@ -89,8 +91,8 @@ impl<T: Send + 'static> ThreadPool<T> {
         Ok(())
     }
 
-    /// Adds threads in place of those whose jobs take long, if other jobs wait. Call this regularly. If the system refuses a thread, the
-    /// next call tries again.
+    /// Adds threads in place of those whose jobs take long, if other jobs wait. Call this
+    /// regularly. If the system refuses a thread, the next call tries again.
     pub(super) fn replace_busy_threads(&self) {
         let mut state = self.0.state.lock();
         // A job counts as long if it has been running since before the previous call.
@@ -100,7 +102,8 @@ impl<T: Send + 'static> ThreadPool<T> {
         }
     }
 
-    /// Queues a job without waking a thread. Call `wake` after adding all jobs, because a woken thread often takes the processor.
+    /// Queues a job without waking a thread. Call `wake` after adding all jobs, because a woken
+    /// thread often takes the processor.
     pub(super) fn add(&self, queue: u64, job: T) {
         self.0.state.lock().schedule.add(queue, job);
     }
@@ -111,8 +114,9 @@ impl<T: Send + 'static> ThreadPool<T> {
         (0..count).for_each(|_| _ = self.0.is_changed.notify_one());
     }
 
-    /// Reserves a queue, and returns a function that runs the job on the calling thread and then releases the queue.
-    /// Gives the job back if the queue is in use, or if other jobs wait for a thread.
+    /// Reserves a queue, and returns a function that runs the job on the calling thread and then
+    /// releases the queue. Gives the job back if the queue is in use, or if other jobs wait for a
+    /// thread.
     pub(super) fn claim(&self, queue: u64, job: T) -> Result<impl FnOnce(), T> {
         if !self.0.state.lock().schedule.claim(queue) {
             return Err(job);

@@ -1,7 +1,8 @@
 //! Two threads that take turns at the engine.
 //!
-//! The active thread puts the engine aside while it runs an inline job. If the job takes long after all, the other thread takes the engine.
-//! So neither a disk nor a state machine can stop the heartbeats.
+//! The active thread puts the engine aside while it runs an inline job. If the job takes long after
+//! all, the other thread takes the engine. So neither a disk nor a state machine can stop the
+//! heartbeats.
 
 use parking_lot::{Condvar, Mutex};
 
@@ -42,7 +43,8 @@ impl<T> Standby<T> {
         }
     }
 
-    /// Returns whether the other thread waits. Only then may the owner of the value call [`during`](Self::during).
+    /// Returns whether the other thread waits. Only then may the owner of the value call
+    /// [`during`](Self::during).
     pub(super) fn is_ready(&self) -> bool {
         self.state.lock().other != Other::Works
     }
@@ -61,8 +63,9 @@ impl<T> Standby<T> {
         self.state.lock().aside.take()
     }
 
-    /// Waits until a job takes too long, and returns the value. Returns `None` after [`end`](Self::end). A job takes too long if no
-    /// further one has begun for half of `Job::MAX_DELAY`, and the value still lies aside.
+    /// Waits until a job takes too long, and returns the value. Returns `None` after
+    /// [`end`](Self::end). A job takes too long if no further one has begun for half of
+    /// `Job::MAX_DELAY`, and the value still lies aside.
     pub(super) fn wait(&self) -> Option<T> {
         let mut state = self.state.lock();
         let mut seen = None;

@@ -1,10 +1,11 @@
 //! Encrypted connections between hosts.
 //!
-//! Owns the certificates and the handshakes. Both hosts must show a certificate that the same authority has signed. The
-//! certificate of the host that accepts a connection must be valid for the address to which the other host connects. Does not
-//! know the messages.
+//! Owns the certificates and the handshakes. Both hosts must show a certificate that the same
+//! authority has signed. The certificate of the host that accepts a connection must be valid for
+//! the address to which the other host connects. Does not know the messages.
 //!
-//! `pem` reads the files, `own` checks the certificate of this host, and `socket` carries the encrypted bytes.
+//! `pem` reads the files, `own` checks the certificate of this host, and `socket` carries the
+//! encrypted bytes.
 
 mod own;
 pub mod pem;
@@ -37,7 +38,8 @@ pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
-/// The accepted versions of TLS. Only the latest one is needed, because all hosts run similar releases of this crate.
+/// The accepted versions of TLS. Only the latest one is needed, because all hosts run similar
+/// releases of this crate.
 const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
 /// The TLS files of a host, in the PEM format.
@@ -62,7 +64,8 @@ struct Loaded {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     own: OwnCertificate,
-    /// The names at which other hosts may reach this one. If the certificate is valid for some of them, only these remain.
+    /// The names at which other hosts may reach this one. If the certificate is valid for some of
+    /// them, only these remain.
     names: Vec<ServerName<'static>>,
 }
 
@@ -92,8 +95,9 @@ impl TlsFiles {
 }
 
 impl Loaded {
-    /// Parses the `content` of the files, and builds both sides of mutual TLS. `files` only provides the paths for errors. Does not check
-    /// whether the own certificate is valid: `verify` does that.
+    /// Parses the `content` of the files, and builds both sides of mutual TLS. `files` only
+    /// provides the paths for errors. Does not check whether the own certificate is valid: `verify`
+    /// does that.
     fn new(
         files: &TlsFiles,
         content: [Vec<u8>; 3],
@@ -154,14 +158,16 @@ impl Loaded {
         })
     }
 
-    /// Returns an error if a host with the same CA would refuse the own certificate at the time `now`.
+    /// Returns an error if a host with the same CA would refuse the own certificate at the time
+    /// `now`.
     fn verify(&self, now: UnixTime) -> Result<(), rustls::Error> {
         self.own.verify(&self.names, now)
     }
 }
 
 impl Tls {
-    /// Loads the TLS files. `addresses` are those of this host, and later checks require the certificate to be valid for one of them.
+    /// Loads the TLS files. `addresses` are those of this host, and later checks require the
+    /// certificate to be valid for one of them.
     pub(crate) fn open(files: &TlsFiles, addresses: &[String]) -> Result<Self, TlsError> {
         let names = addresses.iter().filter_map(|it| server_name(it).ok());
         let loaded = Loaded::new(files, files.read()?, names.collect())?;
@@ -175,8 +181,9 @@ impl Tls {
         Ok(Self { files, current })
     }
 
-    /// Reads the files again, and checks the certificate. Returns what an operator has to correct. Also sets the metric for the expiry of
-    /// the certificate in use, even if the new files are unusable.
+    /// Reads the files again, and checks the certificate. Returns what an operator has to correct.
+    /// Also sets the metric for the expiry of the certificate in use, even if the new files are
+    /// unusable.
     pub(super) fn check(&self) -> Result<(), String> {
         let now = UnixTime::now();
         let unusable = |error| format!("the new TLS files cannot be used: {error}");
@@ -198,7 +205,8 @@ impl Tls {
         }
     }
 
-    /// Lets new connections use the files if they have changed and are usable. Does not replace a valid certificate with an invalid one.
+    /// Lets new connections use the files if they have changed and are usable. Does not replace a
+    /// valid certificate with an invalid one.
     fn reload(&self, now: UnixTime) -> Result<(), TlsError> {
         let content = self.files.read()?;
         let old = Arc::clone(&self.current.lock());

@@ -47,8 +47,9 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    /// Starts the thread that writes the log, the one for copies of states, and the pool that applies commands. `appliers` is the usual
-    /// size of that pool. It can grow by `MAX_HANGING_CALLS` threads, so that hanging state machines do not stop other groups.
+    /// Starts the thread that writes the log, the one for copies of states, and the pool that
+    /// applies commands. `appliers` is the usual size of that pool. It can grow by
+    /// `MAX_HANGING_CALLS` threads, so that hanging state machines do not stop other groups.
     pub(super) fn start(
         runtime: Handle,
         events: UnboundedSender<Event>,
@@ -72,8 +73,9 @@ impl Workers {
         })
     }
 
-    /// Passes a job to its thread, or returns a function that runs it on the calling thread. The latter needs a short (inline) job, no
-    /// earlier job in its queue, and the consent of `may_claim`.
+    /// Passes a job to its thread, or returns a function that runs it on the calling thread. The
+    /// latter needs a short (inline) job, no earlier job in its queue, and the consent of
+    /// `may_claim`.
     pub(super) fn start_or_claim<F: Fn() -> bool>(
         &self,
         job: Job,
@@ -90,13 +92,19 @@ impl Workers {
             }
         };
         let is_one_of_many = matches!(job.queue, Queue::Apply(_));
-        let claimed = if job.is_inline && may_claim() { pool.claim(queue, job) } else { Err(job) };
+        let claimed = if job.is_inline && may_claim() {
+            pool.claim(queue, job)
+        } else {
+            Err(job)
+        };
         let claimed = claimed.map_err(|job| pool.add(queue, job));
-        // `add` wakes no thread. The caller wakes the appliers once, after it has added all their jobs.
+        // `add` wakes no thread. The caller wakes the appliers once, after it has added all their
+        // jobs.
         if !is_one_of_many {
             pool.wake();
         }
-        // The caller will now be busy with the claimed job, so the apply jobs that it has already added must start.
+        // The caller will now be busy with the claimed job, so the apply jobs that it has already
+        // added must start.
         claimed.inspect(|_| self.appliers.wake()).ok()
     }
 }

@@ -1,10 +1,13 @@
-//! The bounds of calls with idempotency keys. With them, the replicas decide whether a call is too late, however long it has waited.
+//! The bounds of calls with idempotency keys. With them, the replicas decide whether a call is too
+//! late, however long it has waited.
 //!
-//! The bound is a reading of the clock by which the keys of a group age, and is not later than the first attempt of its call. So each
-//! attempt that was applied has added its key at the bound or later. The replicas refuse an unknown key if they have dropped such a one.
+//! The bound is a reading of the clock by which the keys of a group age, and is not later than the
+//! first attempt of its call. So each attempt that was applied has added its key at the bound or
+//! later. The replicas refuse an unknown key if they have dropped such a one.
 //!
-//! A host need not have a replica, so it learns this clock only from refusals. It tries its last reading first. The clock runs no faster
-//! than real time, so any reading gives a bound, after subtracting the time between the first attempt and the arrival of that reading.
+//! A host need not have a replica, so it learns this clock only from refusals. It tries its last
+//! reading first. The clock runs no faster than real time, so any reading gives a bound, after
+//! subtracting the time between the first attempt and the arrival of that reading.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -29,7 +32,8 @@ struct KeyClockReading {
 }
 
 impl KeyClockReading {
-    /// Returns a time on the key clock of a group that is not later than `first`, the first attempt of a call. Subtracts the time between `first` and the arrival of the reading.
+    /// Returns a time on the key clock of a group that is not later than `first`, the first attempt
+    /// of a call. Subtracts the time between `first` and the arrival of the reading.
     fn bound(self, first: Instant) -> KeyTime {
         // The margins are for rounding, and for a leader whose clock is faster.
         let age = self.arrival.checked_duration_since(first);
@@ -45,13 +49,18 @@ impl Bounds {
     /// Adds a bound to a call that was first made at the time `first`.
     #[must_use]
     pub fn add_to(&self, call: &[u8], group: u64, first: Instant) -> Bytes {
-        // Without a reading, the bound is 0. A group that has dropped keys then refuses the call, and so supplies a reading.
-        let bound = self.readings.get(&group).map(|reading| reading.bound(first));
+        // Without a reading, the bound is 0. A group that has dropped keys then refuses the call,
+        // and so supplies a reading.
+        let bound = self
+            .readings
+            .get(&group)
+            .map(|reading| reading.bound(first));
         envelope::with_bound(bound.unwrap_or_default(), call)
     }
 
-    /// Returns whether a call has to be retried, because the group has refused it only for an outdated bound. Stores the clock reading
-    /// that a refusal contains. `first` is the time of the first attempt.
+    /// Returns whether a call has to be retried, because the group has refused it only for an
+    /// outdated bound. Stores the clock reading that a refusal contains. `first` is the time of the
+    /// first attempt.
     pub fn needs_retry(&mut self, result: &[u8], group: u64, [first, now]: [Instant; 2]) -> bool {
         // `horizon` is the lowest bound that the group accepts.
         let Some((time, horizon)) = envelope::decode_forgotten(result) else {

@@ -1,12 +1,12 @@
 //! What the replicas of one group tell each other outside of the log, and what follows from it.
 //!
-//! A replica sends its [`DigestReport`] to the others: the version of its program, and how far it has compared. It falls silent when it has
-//! compared everything, and needs no reports of others.
+//! A replica sends its [`DigestReport`] to the others: the version of its program, and how far it
+//! has compared. It falls silent when it has compared everything, and needs no reports of others.
 //!
-//! * `timestamps` gives the commands of a leader their time, from the `clocks` of the hosts. `versions` decides when the version of the group
-//!   rises.
-//! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees. `settling` is a
-//!   shorter way for equal results.
+//! * `timestamps` gives the commands of a leader their time, from the `clocks` of the hosts.
+//!   `versions` decides when the version of the group rises.
+//! * `stream` compares results and states with each peer. A replica has diverged if it differs from
+//!   a majority that agrees. `settling` is a shorter way for equal results.
 //! * `checksums` takes the place of the states if a state machine chooses the data to compare.
 
 mod checksums;
@@ -30,7 +30,8 @@ use self::checksums::{ChecksumRuns, DataHashes};
 pub(crate) use self::clocks::{ClockSample, Clocks};
 use self::settling::Settling;
 use self::stream::{
-    ComparisonState, DifferingItems, ItemPair, ItemRequest, ItemResponse, ItemStream, Span, SpanDigest,
+    ComparisonState, DifferingItems, ItemPair, ItemRequest, ItemResponse, ItemStream, Span,
+    SpanDigest,
 };
 pub(crate) use self::timestamps::InternalCommand;
 pub(crate) use self::versions::{KindVersion, LeaderProgress};
@@ -52,7 +53,8 @@ const MAX_UNANSWERED: u8 = UNANSWERED_TICKS.len() as u8 - 1;
 /// Arrays of two digests, comparisons or streams have one element for each of these, in this order.
 const KINDS: [CheckKind; 2] = [CheckKind::Results, CheckKind::States];
 
-/// The content of a [`Frame::Note`](crate::transport::wire::Frame::Note), as MessagePack. A host ignores a note that it does not know.
+/// The content of a [`Frame::Note`](crate::transport::wire::Frame::Note), as MessagePack. A host
+/// ignores a note that it does not know.
 #[derive(Debug, Serialize, Deserialize)]
 enum Note {
     #[serde(rename = "Standing")]
@@ -64,7 +66,8 @@ enum Note {
     Response(CheckKind, u32, ItemResponse),
     /// All results that a sleeping follower keeps.
     Digest(SpanDigest),
-    /// All members have the same results up to this index. The flag asks for a pause before the next digest.
+    /// All members have the same results up to this index. The flag asks for a pause before the
+    /// next digest.
     Settled(u64, bool),
     /// What the sender has read for the comparison at this index.
     Checksum(u64, Result<u32, String>),
@@ -81,13 +84,16 @@ struct DigestReport {
     /// Whether the sender waits for a report of the receiver.
     asks: bool,
     offers: [SpanDigest; 2],
-    /// The comparisons of the sender with each other replica. A placed sender also lists itself, unless it runs an earlier release.
+    /// The comparisons of the sender with each other replica. A placed sender also lists itself,
+    /// unless it runs an earlier release.
     #[serde(rename = "verdicts")]
     comparisons: LiteMap<ReplicaId, [ComparisonState; 2]>,
 }
 
 impl DigestReport {
-    /// Returns whether this report names another replica on the host of `replica`, but not `replica` itself. Such a report must be ignored. A frame names only hosts, and a replica that a recovery has replaced can still run there, with another history.
+    /// Returns whether this report names another replica on the host of `replica`, but not
+    /// `replica` itself. Such a report must be ignored. A frame names only hosts, and a replica
+    /// that a recovery has replaced can still run there, with another history.
     fn names_other_replica_than(&self, replica: NodeId) -> bool {
         let replica = ReplicaId::of(replica);
         let is_on_same_host = |other: &ReplicaId| other.host() == replica.host();
@@ -100,16 +106,20 @@ impl DigestReport {
 struct UpgradeInfo {
     /// The highest version to which the group may rise.
     allows: u32,
-    /// Whether the state of the sender lacks fields that another version has written, and that the group may still need.
+    /// Whether the state of the sender lacks fields that another version has written, and that the
+    /// group may still need.
     is_incomplete: bool,
-    /// The version of the last program that has dropped unknown fields from the state of the sender, or 0.
+    /// The version of the last program that has dropped unknown fields from the state of the
+    /// sender, or 0.
     dropped_by: u32,
 }
 
-/// Returns the upgrade information and the second hashes that follow a note. Either one is empty if the sender has omitted it, or if it cannot be
-/// decoded.
+/// Returns the upgrade information and the second hashes that follow a note. Either one is empty if
+/// the sender has omitted it, or if it cannot be decoded.
 fn after_note(note: &[u8]) -> (Option<UpgradeInfo>, Vec<u64>) {
-    let Some((upgrade, second_hashes)) = Value::split(note).and_then(|(_, rest)| Value::split(rest)) else {
+    let Some((upgrade, second_hashes)) =
+        Value::split(note).and_then(|(_, rest)| Value::split(rest))
+    else {
         return (None, Vec::new());
     };
     (
@@ -137,11 +147,13 @@ struct PeerReport {
 }
 
 impl PeerReport {
-    /// Keeps the parts of a report that the replica `me` needs. `upgrade` is `None` if the sender runs no service, or an earlier release.
+    /// Keeps the parts of a report that the replica `me` needs. `upgrade` is `None` if the sender
+    /// runs no service, or an earlier release.
     fn new(report: &DigestReport, upgrade: Option<UpgradeInfo>, me: NodeId, tick: Tick) -> Self {
         let thirds = report
             .comparisons
-            .iter().filter(|&(&id, _)| id != ReplicaId::of(me));
+            .iter()
+            .filter(|&(&id, _)| id != ReplicaId::of(me));
         let agreed = |it: ComparisonState| if it.differs.is_none() { it.compared } else { 0 };
         Self {
             start: report.start,
@@ -187,8 +199,8 @@ pub(crate) struct CheckResult {
 }
 
 impl DecodedCheck {
-    /// Decodes the items whose bytes differ, and finds the first one whose value differs too. Without a service, different bytes are
-    /// already a difference.
+    /// Decodes the items whose bytes differ, and finds the first one whose value differs too.
+    /// Without a service, different bytes are already a difference.
     pub(crate) fn run(self) -> CheckResult {
         let mut is_compared = true;
         let differs = |ItemPair { own, other, .. }: &&ItemPair| {
@@ -200,7 +212,12 @@ impl DecodedCheck {
                 is_same == Some(false)
             })
         };
-        let difference = self.differing.pairs.iter().find(differs).map(|pair| pair.index);
+        let difference = self
+            .differing
+            .pairs
+            .iter()
+            .find(differs)
+            .map(|pair| pair.index);
         CheckResult {
             subject: self.subject,
             last: self.differing.last,
@@ -219,7 +236,8 @@ pub(crate) struct LocalStatus {
     pub(crate) is_paused: bool,
     /// Whether a call of `verify` waits.
     pub(crate) is_verifying: bool,
-    /// False for the first group, whose reports spread the clocks right after a start, and beside hosts of earlier releases.
+    /// False for the first group, whose reports spread the clocks right after a start, and beside
+    /// hosts of earlier releases.
     pub(crate) may_be_quiet: bool,
     /// Whether the program has applied all entries that the replica had when it was opened.
     pub(crate) has_read: bool,
@@ -233,7 +251,8 @@ pub(crate) enum StateComparison {
     Unknown,
 }
 
-/// The time, the timer and the progress of an upgrade of a service. Other state machines need no memory for it.
+/// The time, the timer and the progress of an upgrade of a service. Other state machines need no
+/// memory for it.
 #[derive(Default)]
 struct ServiceTracker {
     schedule: ServiceSchedule,
@@ -281,8 +300,9 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    /// Returns `None` if the replicas of this group have nothing to tell each other. `start` distinguishes this run of the replica from
-    /// earlier ones. `hooks` is `None` unless the state machine is a service. The comparison begins after the index `applied`.
+    /// Returns `None` if the replicas of this group have nothing to tell each other. `start`
+    /// distinguishes this run of the replica from earlier ones. `hooks` is `None` unless the state
+    /// machine is a service. The comparison begins after the index `applied`.
     pub(crate) fn new(
         (me, start): (NodeId, u32),
         hooks: Option<ServiceHooks>,
@@ -312,7 +332,8 @@ impl Checks {
         })
     }
 
-    /// Returns false only for a simulated host of an earlier release, which lacks the protocol for version upgrades.
+    /// Returns false only for a simulated host of an earlier release, which lacks the protocol for
+    /// version upgrades.
     const fn knows_versions(&self) -> bool {
         self.features.has(Features::VERSIONS)
     }
@@ -326,21 +347,23 @@ impl Checks {
         self.hooks.as_ref().is_some_and(|it| (it.has_key)(command))
     }
 
-    /// Returns the record of the fields that this program has ignored or dropped in the data of other versions. Only a service has one.
+    /// Returns the record of the fields that this program has ignored or dropped in the data of
+    /// other versions. Only a service has one.
     pub(crate) fn losses(&self) -> Option<&Losses> {
         Some(&self.hooks.as_ref()?.losses)
     }
 
-    /// Returns whether neither this replica nor a peer with a recent report lacks fields of another version that the group may still
-    /// need.
+    /// Returns whether neither this replica nor a peer with a recent report lacks fields of another
+    /// version that the group may still need.
     pub(crate) fn are_complete(&self, tick: Tick) -> bool {
         let mut peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
         peers.all(|it| !it.is_incomplete)
             && self.losses().is_none_or(|it| !it.summary().is_incomplete())
     }
 
-    /// Returns the data about upgrades that follows each report of a service, or `None` for another state machine. It contains the
-    /// highest version that this replica allows, and which losses of fields its state has had.
+    /// Returns the data about upgrades that follows each report of a service, or `None` for another
+    /// state machine. It contains the highest version that this replica allows, and which losses of
+    /// fields its state has had.
     fn upgrade_info(&self, own: LocalStatus) -> Option<UpgradeInfo> {
         if !self.knows_versions() {
             return None;
@@ -373,8 +396,15 @@ impl Checks {
         self.send_with(to, note, None, &[]);
     }
 
-    /// Queues a note for a peer. `upgrade` and the second hashes in `second_hashes` come after the note, where earlier releases ignore them.
-    fn send_with(&mut self, to: NodeId, note: &Note, upgrade: Option<UpgradeInfo>, second_hashes: &[u64]) {
+    /// Queues a note for a peer. `upgrade` and the second hashes in `second_hashes` come after the
+    /// note, where earlier releases ignore them.
+    fn send_with(
+        &mut self,
+        to: NodeId,
+        note: &Note,
+        upgrade: Option<UpgradeInfo>,
+        second_hashes: &[u64],
+    ) {
         let mut bytes = Vec::with_capacity(SMALL_BYTES);
         rmp_serde::encode::write(&mut bytes, note).expect("it contains only numbers and bytes");
         let has_second_hashes = self.features.has(Features::BOUNDS) && !second_hashes.is_empty();
@@ -387,7 +417,8 @@ impl Checks {
         self.outbox.push((to, bytes.into()));
     }
 
-    /// Adds the results or the states up to the index `last` to the comparison. `items` is `None` if this replica lacks them.
+    /// Adds the results or the states up to the index `last` to the comparison. `items` is `None`
+    /// if this replica lacks them.
     pub(crate) fn add(&mut self, kind: CheckKind, items: Option<Items>, last: u64, tick: Tick) {
         self.reset_backoff();
         let stream = &mut self.streams[kind as usize];
@@ -395,7 +426,8 @@ impl Checks {
             Some(items) => stream.extend(items, last, tick),
             None => stream.skip(last),
         }
-        // A busy leader can have asked this replica to delay its next digest. That pause ends if the results need too much memory.
+        // A busy leader can have asked this replica to delay its next digest. That pause ends if
+        // the results need too much memory.
         self.limit_pause(tick);
     }
 
@@ -405,8 +437,9 @@ impl Checks {
         self.period = self.period.min(IDLE_REPORT_TICKS);
     }
 
-    /// Plans one report for a host that has come back, and that probably still opens its groups. Returns false if one is planned
-    /// soon enough. `is_checking` is the last result of [`Self::tick`].
+    /// Plans one report for a host that has come back, and that probably still opens its groups.
+    /// Returns false if one is planned soon enough. `is_checking` is the last result of
+    /// [`Self::tick`].
     pub(crate) const fn ask_once(&mut self, is_checking: bool) -> bool {
         let asks = !is_checking || self.unanswered == MAX_UNANSWERED;
         if asks {
@@ -416,8 +449,9 @@ impl Checks {
         asks
     }
 
-    /// Returns whether this replica needs the reports of all others again and again. This is so during `verify`. A service also needs
-    /// them if it may not be quiet, lacks the clocks for a timestamp, or follows an upgrade.
+    /// Returns whether this replica needs the reports of all others again and again. This is so
+    /// during `verify`. A service also needs them if it may not be quiet, lacks the clocks for a
+    /// timestamp, or follows an upgrade.
     fn asks_all(&self, own: LocalStatus) -> bool {
         own.is_verifying
             || self.is_service()
@@ -434,9 +468,9 @@ impl Checks {
         self.is_done() && !self.peers.values().any(|it| it.asks)
     }
 
-    /// Sends the reports that are due. Returns false if there is nothing to do before the next item, note or call of `verify`, or before
-    /// a lost host comes back. `clock` is the wall clock in milliseconds since 1970. `is_lost` returns whether the host of a replica is
-    /// absent.
+    /// Sends the reports that are due. Returns false if there is nothing to do before the next
+    /// item, note or call of `verify`, or before a lost host comes back. `clock` is the wall clock
+    /// in milliseconds since 1970. `is_lost` returns whether the host of a replica is absent.
     pub(crate) fn tick(
         &mut self,
         members: &Membership,
@@ -463,7 +497,8 @@ impl Checks {
         };
         let period = |unanswered| usual.max(UNANSWERED_TICKS[usize::from(unanswered)]);
         self.period = period(self.unanswered);
-        // Writes wait for the first reports, and these are lost if another host opens the group later.
+        // Writes wait for the first reports, and these are lost if another host opens the group
+        // later.
         let is_new = self.is_service() && asks_all && tick.since_start() < ELECTION_TICKS;
         if tick < self.due() && !is_new {
             return true;
@@ -488,7 +523,8 @@ impl Checks {
         self.send_reports(&others, (clock, tick), own, is_lost)
     }
 
-    /// Sends a report to each of the `others` that has asked for one, or whose report this replica needs. Returns whether this replica now waits for any report.
+    /// Sends a report to each of the `others` that has asked for one, or whose report this replica
+    /// needs. Returns whether this replica now waits for any report.
     fn send_reports(
         &mut self,
         others: &[NodeId],
@@ -548,7 +584,8 @@ impl Checks {
         self.due().saturating_since(tick).max(1)
     }
 
-    /// Forgets the other replicas if everything is compared with them. Their next reports contain all that is needed.
+    /// Forgets the other replicas if everything is compared with them. Their next reports contain
+    /// all that is needed.
     pub(crate) fn forget_if_done(&mut self) {
         if self.is_done() {
             self.peers = LiteMap::new();
@@ -558,7 +595,8 @@ impl Checks {
         }
     }
 
-    /// Compares the waiting digests of a peer with the own ones, and requests its items where they differ.
+    /// Compares the waiting digests of a peer with the own ones, and requests its items where they
+    /// differ.
     fn advance(&mut self, with: NodeId, tick: Tick) {
         for kind in KINDS {
             if let Some(request) = self.streams[kind as usize].advance(with, tick) {
@@ -567,9 +605,9 @@ impl Checks {
         }
     }
 
-    /// Handles a note from another replica. Returns a check if items have different bytes: run it in a job, and pass its result to
-    /// `checked`. Passes the clock of the sender to `note_clock`, if the note contains it. `is_busy` is true if this host wakes many
-    /// groups.
+    /// Handles a note from another replica. Returns a check if items have different bytes: run it
+    /// in a job, and pass its result to `checked`. Passes the clock of the sender to `note_clock`,
+    /// if the note contains it. `is_busy` is true if this host wakes many groups.
     pub(crate) fn receive(
         &mut self,
         (from, note): (NodeId, &[u8]),
@@ -617,7 +655,8 @@ impl Checks {
             Note::Response(kind, start, mut response) => {
                 response.second_hashes = second_hashes;
 
-                // After another start, a replica can have another version, and other bytes for the same item.
+                // After another start, a replica can have another version, and other bytes for the
+                // same item.
                 let peer = self.peers.get(&from).filter(|it| it.start == start)?;
                 let version = peer.version;
                 let differing = self.streams[kind as usize].receive_response(from, response, tick);
@@ -646,7 +685,8 @@ impl Checks {
         second_hashes: &[u64],
         tick: Tick,
     ) {
-        // The peer has begun regular reports, so this replica stops waiting for the short comparison.
+        // The peer has begun regular reports, so this replica stops waiting for the short
+        // comparison.
         self.settling.until = Tick::START;
         let has_restarted = self.start_of(from) != Some(report.start);
         let peer = PeerReport::new(report, upgrade, self.me, tick);
@@ -661,12 +701,14 @@ impl Checks {
         grow_map(&mut self.peers, from).insert(from, peer);
     }
 
-    /// Returns the number of the start of a peer, from its last report. A new number shows that it has restarted.
+    /// Returns the number of the start of a peer, from its last report. A new number shows that it
+    /// has restarted.
     fn start_of(&self, peer: NodeId) -> Option<u32> {
         self.peers.get(&peer).map(|it| it.start)
     }
 
-    /// Records the result of a `DecodedCheck`, and continues the comparison. Ignores the result if the peer has restarted meanwhile.
+    /// Records the result of a `DecodedCheck`, and continues the comparison. Ignores the result if
+    /// the peer has restarted meanwhile.
     pub(crate) fn checked(&mut self, result: CheckResult, tick: Tick) {
         let subject = result.subject;
         if self.start_of(subject.peer) == Some(subject.start) {
@@ -681,8 +723,9 @@ impl Checks {
         }
     }
 
-    /// Returns the replicas that differ from this one, and the range of indexes. For a service, omits a difference if the peer has
-    /// compared the same range and found none, because its program can see that two values are equal.
+    /// Returns the replicas that differ from this one, and the range of indexes. For a service,
+    /// omits a difference if the peer has compared the same range and found none, because its
+    /// program can see that two values are equal.
     pub(crate) fn differences(&self) -> impl Iterator<Item = (NodeId, Span)> {
         self.peers.iter().filter_map(|(&id, peer)| {
             let mut comparisons = self
@@ -699,9 +742,10 @@ impl Checks {
         })
     }
 
-    /// Returns the range in which the peer `id` differs from this replica, if this counts as evidence that this replica has diverged.
-    /// For a service, the peer must have found the difference too, and values that an upgrade has dropped must not explain it. `kind`
-    /// is an index into `KINDS`.
+    /// Returns the range in which the peer `id` differs from this replica, if this counts as
+    /// evidence that this replica has diverged. For a service, the peer must have found the
+    /// difference too, and values that an upgrade has dropped must not explain it. `kind` is an
+    /// index into `KINDS`.
     fn divergence_evidence(
         &self,
         id: NodeId,
@@ -713,11 +757,13 @@ impl Checks {
         let Some(own) = self.losses().map(Losses::summary) else {
             return Some(span);
         };
-        // `dropped_by` is the version of the last program that has dropped unknown fields from a state, or 0. `dropped_by_snapshot` is
-        // that value after the next own snapshot. `needs_copy` means that this program has lost fields.
+        // `dropped_by` is the version of the last program that has dropped unknown fields from a
+        // state, or 0. `dropped_by_snapshot` is that value after the next own snapshot.
+        // `needs_copy` means that this program has lost fields.
         let has_same_version = peer.version == self.version();
         let drops_alike = peer.dropped_by == own.dropped_by_snapshot();
-        // The peer can lack values that its current program knows, or that a corrected one with the same version keeps.
+        // The peer can lack values that its current program knows, or that a corrected one with the
+        // same version keeps.
         let is_complete = drops_alike
             || [0, own.dropped_by].contains(&peer.dropped_by)
             || peer.dropped_by == peer.version && !has_same_version;
@@ -726,8 +772,9 @@ impl Checks {
         (is_complete && is_comparable && peer.comparisons[kind].differs.is_some()).then_some(span)
     }
 
-    /// Returns where this replica differs from a majority of the voters, if these agree with each other. With `needs_same_version`, only
-    /// peers that run the same program as this replica count.
+    /// Returns where this replica differs from a majority of the voters, if these agree with each
+    /// other. With `needs_same_version`, only peers that run the same program as this replica
+    /// count.
     pub(crate) fn diverged(&self, members: &Membership, needs_same_version: bool) -> Option<Span> {
         let peers = self.peers.iter();
         let mut cases = peers.flat_map(|peer| (0..KINDS.len()).map(move |at| (peer, at)));
@@ -739,14 +786,15 @@ impl Checks {
                 agreed.any(|(third, last)| *third == ReplicaId::of(id) && last[at] >= span.last)
             };
             planted!(ServiceOneWitness => return Some(span));
-            // The majority must also agree with each other. Otherwise it is unknown which state is right.
+            // The majority must also agree with each other. Otherwise it is unknown which state is
+            // right.
             let sides_with_peer = |id| id == peer_id || differs(id).is_some() && agrees(id);
             members.has_quorum(sides_with_peer).then_some(span)
         })
     }
 
-    /// Returns whether `verify` should stop waiting for a peer. Either the peer has paused before `index`, or it has sent no report
-    /// although this replica has asked for `FRESH_REPORT_TICKS`.
+    /// Returns whether `verify` should stop waiting for a peer. Either the peer has paused before
+    /// `index`, or it has sent no report although this replica has asked for `FRESH_REPORT_TICKS`.
     fn is_away(&self, id: NodeId, index: u64, tick: Tick) -> bool {
         let is_overdue = |since: Tick| tick - since > FRESH_REPORT_TICKS;
         match self.fresh(id, tick) {
@@ -756,14 +804,16 @@ impl Checks {
         }
     }
 
-    /// Returns how the state of a replica compares at an index. `None` while the comparison continues.
+    /// Returns how the state of a replica compares at an index. `None` while the comparison
+    /// continues.
     pub(crate) fn compare_state(
         &self,
         id: NodeId,
         index: u64,
         tick: Tick,
     ) -> Option<StateComparison> {
-        // A state machine that chooses its data to verify is compared by checksums, and not through the stream of states.
+        // A state machine that chooses its data to verify is compared by checksums, and not through
+        // the stream of states.
         if let Some(own) = self.checksum(self.me, index) {
             return self.compare_checksum(own, id, index, tick);
         }

@@ -1,7 +1,8 @@
-//! A serializer without output. It refuses values that the real one would encode wrongly, or with a stack overflow. It also sees what
-//! the encoding does not show.
+//! A serializer without output. It refuses values that the real one would encode wrongly, or with a
+//! stack overflow. It also sees what the encoding does not show.
 //!
-//! Each visited value is counted in a `StepCounter`, by which another thread tells a slow encoding from one that hangs.
+//! Each visited value is counted in a `StepCounter`, by which another thread tells a slow encoding
+//! from one that hangs.
 
 use std::any::type_name;
 use std::cell::RefCell;
@@ -32,7 +33,8 @@ impl ser::Error for ShapeError {
     }
 }
 
-/// Returns an error if a value is nested too deeply, or contains an option that would be decoded as `None`.
+/// Returns an error if a value is nested too deeply, or contains an option that would be decoded as
+/// `None`.
 pub(super) fn check(value: &impl Serialize, steps: &StepCounter) -> Result<(), String> {
     walk(value, steps, None).map_err(|error| error.to_string())
 }
@@ -65,7 +67,8 @@ pub(super) fn checked_shape(value: &impl Serialize) -> Result<ShapeNotes, String
     Ok(shape.into_inner())
 }
 
-/// Returns the facts about a value that its encoding does not show. After an error, they cover only the part before it.
+/// Returns the facts about a value that its encoding does not show. After an error, they cover only
+/// the part before it.
 pub(super) fn shape(value: &impl Serialize, steps: &StepCounter) -> ShapeNotes {
     let shape = RefCell::default();
     drop(walk(value, steps, Some(&shape)));
@@ -108,7 +111,8 @@ impl Level<'_> {
         self
     }
 
-    /// Visits a nested value one level deeper, and fails beyond `MAX_DEPTH`. Returns whether the value is encoded like `None`.
+    /// Visits a nested value one level deeper, and fails beyond `MAX_DEPTH`. Returns whether the
+    /// value is encoded like `None`.
     fn enter<T: Serialize + ?Sized>(self, value: &T) -> IsNil {
         self.walk.steps.add();
         if self.depth >= MAX_DEPTH {
@@ -160,7 +164,8 @@ impl Serializer for Level<'_> {
         ser::SerializeSeq::end(self.begin_list())
     }
 
-    /// Serde has no call for sets. But each set passes itself to this method, so its type shows here.
+    /// Serde has no call for sets. But each set passes itself to this method, so its type shows
+    /// here.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> IsNil {
         let outer = || type_name::<I>().split('<').next().unwrap_or_default();
         if let Some(shape) = self.walk.notes {
@@ -176,7 +181,8 @@ impl Serializer for Level<'_> {
         Ok(false)
     }
 
-    /// Notes a number that has the same bits as a negative `i64`, because the encoding cannot distinguish the two.
+    /// Notes a number that has the same bits as a negative `i64`, because the encoding cannot
+    /// distinguish the two.
     fn serialize_u128(self, number: u128) -> IsNil {
         if let Some(shape) = self.walk.notes {
             let looks_negative = (i128::from(i64::MIN)..0).contains(&(number as i128));

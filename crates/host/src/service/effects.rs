@@ -3,8 +3,10 @@
 //! The way of an effect:
 //!
 //! 1. `apply` stores it in the state, under an id from its [`Context`](super::Context).
-//! 2. On the leader, a runner learns that the state has changed, and lists the pending effects. `schedule` decides when each one begins.
-//! 3. The handler of the user does the work, and returns a command. That command removes the effect from the state.
+//! 2. On the leader, a runner learns that the state has changed, and lists the pending effects.
+//!    `schedule` decides when each one begins.
+//! 3. The handler of the user does the work, and returns a command. That command removes the effect
+//!    from the state.
 
 pub(crate) mod schedule;
 
@@ -18,8 +20,9 @@ use super::{Service, time_of};
 
 /// A service with work outside of its state, such as webhooks or calls of other groups.
 ///
-/// The state keeps each piece of work until a command removes it. An [`EffectRunner`](crate::EffectRunner) on the leader passes it to your
-/// handler, at least once, and applies the command that the handler returns.
+/// The state keeps each piece of work until a command removes it. An
+/// [`EffectRunner`](crate::EffectRunner) on the leader passes it to your handler, at least once,
+/// and applies the command that the handler returns.
 ///
 /// ```
 /// use std::collections::BTreeMap;
@@ -74,16 +77,19 @@ pub trait Effects: Service {
     /// The description of one piece of work.
     type Effect: Clone;
 
-    /// Returns the pending work, the oldest first. The leader calls this after each batch of commands, so it should be fast.
+    /// Returns the pending work, the oldest first. The leader calls this after each batch of
+    /// commands, so it should be fast.
     ///
-    /// The leader looks at the first 256 effects, and at up to 16,384 while many of them fail. Later ones wait until some of these are done.
+    /// The leader looks at the first 256 effects, and at up to 16,384 while many of them fail.
+    /// Later ones wait until some of these are done.
     fn pending_effects(&self) -> impl Iterator<Item = (&EffectId, &Self::Effect)>;
 }
 
 /// The id of an effect. [`Context::effect_id`](super::Context::effect_id) creates it.
 ///
-/// No other effect has the same id: not in another group, and not after a recovery or a restore. So a receiver can recognize a duplicate
-/// by it. Later ids of a group are greater. The text and the encoding have 56 hexadecimal digits.
+/// No other effect has the same id: not in another group, and not after a recovery or a restore. So
+/// a receiver can recognize a duplicate by it. Later ids of a group are greater. The text and the
+/// encoding have 56 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EffectId {
     pub(super) time: u64,

@@ -1,9 +1,10 @@
 //! The bytes around an encoded command and around an encoded reply. All integers are little-endian.
 //!
-//! A command begins with its kind (1 byte), the version of the program that has written it, and the version that it needs (4 bytes
-//! each). A call with an idempotency key continues with the two limits of the keys (8 bytes each), the size of the key (4 bytes), and the key.
-//! A result begins with its kind (1 byte). A reply that has changed in its encoding is followed by the reason and by [`CHANGED`], which
-//! earlier releases ignore.
+//! A command begins with its kind (1 byte), the version of the program that has written it, and the
+//! version that it needs (4 bytes each). A call with an idempotency key continues with the two
+//! limits of the keys (8 bytes each), the size of the key (4 bytes), and the key. A result begins
+//! with its kind (1 byte). A reply that has changed in its encoding is followed by the reason and
+//! by [`CHANGED`], which earlier releases ignore.
 
 use std::cell::Cell;
 
@@ -32,20 +33,21 @@ pub(super) const REPLY: u8 = 1;
 pub const REFUSED: u8 = 2;
 /// The reply cannot be encoded, for the reason that follows.
 const BAD_REPLY: u8 = 3;
-/// An earlier call had the same key. Its result follows, if that was kept. Replicas do not compare it again, because another version of
-/// the program may have encoded it.
+/// An earlier call had the same key. Its result follows, if that was kept. Replicas do not compare
+/// it again, because another version of the program may have encoded it.
 pub const REPEATED: u8 = 4;
 /// The result of a timestamp, and of a timer that is no longer due.
 pub const NOTHING: &[u8] = &[5];
 /// The result of a strict call whose key has belonged to another command.
 pub(super) const OTHER_COMMAND: &[u8] = &[REPEATED, 6];
-/// The key is unknown, and may have been dropped. The current [`KeyTime`] follows, and the lowest bound that would do, in 8 bytes.
+/// The key is unknown, and may have been dropped. The current [`KeyTime`] follows, and the lowest
+/// bound that would do, in 8 bytes.
 const FORGOTTEN: u8 = 7;
 /// No value begins with this byte.
 const CHANGED: u8 = 0xc1;
 
-/// The sizes of the memory that small replies share, and small commands. A reply can be kept for long, but the engine copies a command
-/// at once.
+/// The sizes of the memory that small replies share, and small commands. A reply can be kept for
+/// long, but the engine copies a command at once.
 const REPLY_BLOCK_BYTES: usize = 512;
 const COMMAND_BLOCK_BYTES: usize = 8 << 10;
 
@@ -54,7 +56,8 @@ thread_local! {
     static REPLIES: Cell<Encoder> = Cell::default();
 }
 
-/// The results for all replies of one byte, such as `()`, `true` and small numbers. Their clones cost nothing.
+/// The results for all replies of one byte, such as `()`, `true` and small numbers. Their clones
+/// cost nothing.
 static TINY_REPLIES: [[u8; 2]; 256] = {
     let (mut all, mut byte) = ([[REPLY, 0]; 256], 0);
     while byte < all.len() {
@@ -64,7 +67,8 @@ static TINY_REPLIES: [[u8; 2]; 256] = {
     all
 };
 
-/// The idempotency key of a call, and the limits of its host. All replicas use these limits, so they keep the same keys.
+/// The idempotency key of a call, and the limits of its host. All replicas use these limits, so
+/// they keep the same keys.
 #[derive(Clone, Debug)]
 pub struct Key {
     /// The key itself.
@@ -77,7 +81,8 @@ pub struct Key {
     pub is_strict: bool,
 }
 
-/// A reading of the clock by which keys age. A recovery can set that clock back, so a reading counts only with its lineage.
+/// A reading of the clock by which keys age. A recovery can set that clock back, so a reading
+/// counts only with its lineage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct KeyTime {
     pub(super) lineage: u64,
@@ -97,7 +102,8 @@ impl KeyTime {
         .into()
     }
 
-    /// Reverses `between`: returns the time and the remaining bytes. Returns `None` unless the bytes begin with `kind` and a time.
+    /// Reverses `between`: returns the time and the remaining bytes. Returns `None` unless the
+    /// bytes begin with `kind` and a time.
     fn after(kind: u8, bytes: &[u8]) -> Option<(Self, &[u8])> {
         let mut rest = bytes.strip_prefix(&[kind])?;
         let lineage = rest.try_get_u64_le().ok()?;
@@ -106,13 +112,14 @@ impl KeyTime {
     }
 }
 
-/// Prefixes an encoded call with a time that is not later than its first attempt. The replicas refuse an unknown key if they have dropped
-/// a key that was added since then.
+/// Prefixes an encoded call with a time that is not later than its first attempt. The replicas
+/// refuse an unknown key if they have dropped a key that was added since then.
 pub(super) fn with_bound(bound: KeyTime, call: &[u8]) -> Bytes {
     bound.between(BOUNDED, call)
 }
 
-/// Encodes the refusal of a call whose key may have been dropped. `horizon` is the lowest bound that the group accepts.
+/// Encodes the refusal of a call whose key may have been dropped. `horizon` is the lowest bound
+/// that the group accepts.
 pub(super) fn encode_forgotten(now: KeyTime, horizon: u64) -> Bytes {
     now.between(FORGOTTEN, &horizon.to_le_bytes())
 }
@@ -142,10 +149,10 @@ impl<'a> Envelope<'a> {
         matches!(&self.kind, CommandKind::Call(Some(key)) if key.is_strict)
     }
 
-    /// Decodes the header of a command. Returns `None` for an unknown kind, for a bare timestamp, or if the bytes end too early.
+    /// Decodes the header of a command. Returns `None` for an unknown kind, for a bare timestamp,
+    /// or if the bytes end too early.
     pub(super) fn open(bytes: &'a [u8]) -> Option<Self> {
-        let (bound, mut bytes) =
-            match KeyTime::after(BOUNDED, bytes) {
+        let (bound, mut bytes) = match KeyTime::after(BOUNDED, bytes) {
             Some((bound, call)) => (Some(bound), call),
             None => (None, bytes),
         };
@@ -220,8 +227,8 @@ pub(super) fn encode_timer<S: Service>(command: &S::Command) -> Result<Bytes, Ca
     encode_command::<S>(TIMER, command, |_| ()).map(|it| Bytes::copy_from_slice(&it))
 }
 
-/// Encodes a command with its header, and checks that it can be decoded without loss. `more` appends the fields that only this kind
-/// has.
+/// Encodes a command with its header, and checks that it can be decoded without loss. `more`
+/// appends the fields that only this kind has.
 fn encode_command<S: Service>(
     kind: u8,
     command: &S::Command,
@@ -246,7 +253,8 @@ fn encode_command<S: Service>(
     Ok(bytes)
 }
 
-/// Memory for encoding. Small values share a block, because an allocation would cost more than their encoding.
+/// Memory for encoding. Small values share a block, because an allocation would cost more than
+/// their encoding.
 #[derive(Default)]
 struct Encoder {
     encoded: Vec<u8>,
@@ -254,8 +262,8 @@ struct Encoder {
 }
 
 impl Encoder {
-    /// Removes and returns the encoded bytes. Up to an eighth of `block_bytes`, they are copied into the shared block. Larger ones keep
-    /// their buffer.
+    /// Removes and returns the encoded bytes. Up to an eighth of `block_bytes`, they are copied
+    /// into the shared block. Larger ones keep their buffer.
     fn take(&mut self, block_bytes: usize) -> Bytes {
         let length = self.encoded.len();
         if length > block_bytes / 8 {
@@ -269,7 +277,8 @@ impl Encoder {
         self.block.split().freeze()
     }
 
-    /// Appends the reason and `CHANGED` to the encoded reply, if the caller would get another one. Appends nothing if the reply cannot be decoded, or only differs from itself, as with a NaN.
+    /// Appends the reason and `CHANGED` to the encoded reply, if the caller would get another one.
+    /// Appends nothing if the reply cannot be decoded, or only differs from itself, as with a NaN.
     fn check_reply<R: Serialize + DeserializeOwned + PartialEq>(&mut self, reply: &R) {
         let bytes = &self.encoded[1..];
         let has_changed = format::decode::<R>(bytes).is_ok_and(|decoded| decoded != *reply);
@@ -284,7 +293,8 @@ impl Encoder {
         }
     }
 
-    /// Encodes a reply as the result of a command. If it cannot be encoded or is too large, the result contains the reason instead.
+    /// Encodes a reply as the result of a command. If it cannot be encoded or is too large, the
+    /// result contains the reason instead.
     fn encode_reply<R: Serialize + DeserializeOwned + PartialEq>(&mut self, reply: &R) -> Bytes {
         self.encoded.push(REPLY);
         let encoded = format::encode(reply, &mut self.encoded).map(|()| self.check_reply(reply));
@@ -317,8 +327,9 @@ pub(super) fn encode_refusal(needs: u32) -> Bytes {
     [&[REFUSED][..], &needs.to_le_bytes()].concat().into()
 }
 
-/// Compares two results that are not both replies. Only their kind is the same everywhere.
-/// Returns `None` if only one of two different versions could encode its reply, because this does not prove a divergence.
+/// Compares two results that are not both replies. Only their kind is the same everywhere. Returns
+/// `None` if only one of two different versions could encode its reply, because this does not prove
+/// a divergence.
 pub(super) fn are_same_kind(own: &[u8], other: &[u8], is_other_version: bool) -> Option<bool> {
     let is_of_encoding = matches!(
         (own, other),
@@ -332,7 +343,8 @@ pub(super) fn are_same_kind(own: &[u8], other: &[u8], is_other_version: bool) ->
 
 /// Returns the reason that follows a reply that has changed in its encoding.
 fn change_reason_of(reply: &[u8]) -> Option<String> {
-    // Most replies need no parsing. But the last byte alone proves nothing, because a value can end with it too.
+    // Most replies need no parsing. But the last byte alone proves nothing, because a value can end
+    // with it too.
     if reply.last() != Some(&CHANGED) {
         return None;
     }

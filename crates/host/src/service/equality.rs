@@ -1,7 +1,8 @@
-//! Whether two values are equal: those of two hosts, or a value and what comes back from its encoding.
+//! Whether two values are equal: those of two hosts, or a value and what comes back from its
+//! encoding.
 //!
-//! Sets and vectors have the same encoding, so only `PartialEq` can decide. What would mislead it is first removed from the bytes: each
-//! NaN, and the fields that only one of the programs has.
+//! Sets and vectors have the same encoding, so only `PartialEq` can decide. What would mislead it
+//! is first removed from the bytes: each NaN, and the fields that only one of the programs has.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,8 +19,9 @@ fn is_comparable<T: PartialEq>(value: &T) -> bool {
     T::eq(value, value)
 }
 
-/// Compares two encoded values without the `hidden` fields, and with a fixed number in place of each NaN. Returns `None` if one of them
-/// cannot be decoded in this form, or still differs from itself.
+/// Compares two encoded values without the `hidden` fields, and with a fixed number in place of
+/// each NaN. Returns `None` if one of them cannot be decoded in this form, or still differs from
+/// itself.
 fn are_equal_without<T: DeserializeOwned + PartialEq>(
     both: [&[u8]; 2],
     hidden: &[&str],
@@ -32,8 +34,9 @@ fn are_equal_without<T: DeserializeOwned + PartialEq>(
     Some(own? == other?)
 }
 
-/// Returns whether the encoded value of another host equals that of this one, or `None` if they cannot be compared. `is_other_version` is
-/// true if the other host runs another version of the program.
+/// Returns whether the encoded value of another host equals that of this one, or `None` if they
+/// cannot be compared. `is_other_version` is true if the other host runs another version of the
+/// program.
 pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
     own: &[u8],
     other: &[u8],
@@ -45,7 +48,8 @@ pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
     if mine.value == theirs.value {
         return Some(true);
     }
-    // A difference is foreign if only the bytes of the other host show it, so its program encodes the type in another way.
+    // A difference is foreign if only the bytes of the other host show it, so its program encodes
+    // the type in another way.
     let is_foreign = |it: &&Difference| {
         mine.differences
             .iter()
@@ -71,7 +75,8 @@ pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
     };
     // The other program may not know a field that this one leaves out.
     hidden.extend(&skipped);
-    // The values certainly differ only if the programs differ in nothing but their fields, and the skipped fields do not explain it.
+    // The values certainly differ only if the programs differ in nothing but their fields, and the
+    // skipped fields do not explain it.
     let is_known = |it: &&Difference| {
         matches!(
             it.change,
@@ -83,8 +88,9 @@ pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
     is_certain.then_some(false)
 }
 
-/// Returns how a value differs from `back`, the result of encoding and decoding it, or `None` if they are equal. If the result has
-/// `has_nan`, the value differs even from itself, so the encoding may be correct.
+/// Returns how a value differs from `back`, the result of encoding and decoding it, or `None` if
+/// they are equal. If the result has `has_nan`, the value differs even from itself, so the encoding
+/// may be correct.
 pub(super) fn mismatch<T: Serialize + DeserializeOwned + PartialEq>(
     value: &T,
     back: &DecodedValue<'_, T>,

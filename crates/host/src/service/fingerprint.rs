@@ -1,6 +1,8 @@
-//! A hash of an encoded value that arrives in chunks. The order of lists and maps does not change it, because that of a `HashMap` changes.
+//! A hash of an encoded value that arrives in chunks. The order of lists and maps does not change
+//! it, because that of a `HashMap` changes.
 //!
-//! Equal fingerprints mean that `structure` would find no difference. So a large state is checked without keeping its bytes.
+//! Equal fingerprints mean that `structure` would find no difference. So a large state is checked
+//! without keeping its bytes.
 
 use std::io::{self, Read, Write};
 
@@ -30,8 +32,8 @@ struct Container {
 }
 
 impl Fingerprint {
-    /// Hashes the complete simple values and headers at the beginning of `bytes`, and returns their size. The header of a list or a map
-    /// with elements opens a container.
+    /// Hashes the complete simple values and headers at the beginning of `bytes`, and returns their
+    /// size. The header of a list or a map with elements opens a container.
     fn take(&mut self, bytes: &[u8]) -> usize {
         let mut rest = bytes;
         while let Some(head) = head(rest) {
@@ -59,12 +61,13 @@ impl Fingerprint {
         bytes.len() - rest.len()
     }
 
-    /// Adds the hash of a complete value to the innermost open list or map. If that completes the container, adds its hash to the next
-    /// outer one.
+    /// Adds the hash of a complete value to the innermost open list or map. If that completes the
+    /// container, adds its hash to the next outer one.
     fn add(&mut self, mut hash: u64) {
         while let Some(container) = self.open.last_mut() {
             container.missing -= 1;
-            // A key waits for its value, so that both are hashed as a pair. The sum makes the order of the elements irrelevant.
+            // A key waits for its value, so that both are hashed as a pair. The sum makes the order
+            // of the elements irrelevant.
             if container.is_map && container.missing % 2 == 1 {
                 container.key = mix(hash);
             } else {
@@ -90,7 +93,8 @@ impl Fingerprint {
     }
 }
 
-/// A reader or a writer, and the fingerprint of the bytes that have passed it. Put a buffer in front of it.
+/// A reader or a writer, and the fingerprint of the bytes that have passed it. Put a buffer in
+/// front of it.
 ///
 /// The reader fails before it returns a part of a value that is too deep.
 pub(super) struct Fingerprinted<T> {

@@ -13,13 +13,15 @@ use crate::machine::StepCounter;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Appends a value to `out`. Refuses one that is nested too deeply, or has an option that would be decoded as `None`.
+/// Appends a value to `out`. Refuses one that is nested too deeply, or has an option that would be
+/// decoded as `None`.
 pub(crate) fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), String> {
     depth::check(value, &StepCounter::default())?;
     write(value, out)
 }
 
-/// Like [`encode`], and counts its progress in `steps`, so that a slow encoding does not seem to hang. Returns false if the value has more than `max_bytes`, and leaves a part of it in `out`.
+/// Like [`encode`], and counts its progress in `steps`, so that a slow encoding does not seem to
+/// hang. Returns false if the value has more than `max_bytes`, and leaves a part of it in `out`.
 pub(super) fn encode_within(
     value: &impl Serialize,
     out: &mut Vec<u8>,
@@ -51,27 +53,29 @@ pub(super) fn stream(
     Ok(out.fingerprint)
 }
 
-/// Decodes all of `from`, without keeping its bytes. Returns `None` unless the value certainly has the same encoding. The reason can be
-/// harmless, for example a type that borrows from its bytes, or a new field.
+/// Decodes all of `from`, without keeping its bytes. Returns `None` unless the value certainly has
+/// the same encoding. The reason can be harmless, for example a type that borrows from its bytes,
+/// or a new field.
 pub(super) fn decode_stream<T: Serialize + DeserializeOwned>(
     from: &mut dyn Read,
     steps: &StepCounter,
 ) -> Option<T> {
-    let mut from =
-        BufReader::with_capacity(BUFFER_BYTES, Fingerprinted::new(from));
+    let mut from = BufReader::with_capacity(BUFFER_BYTES, Fingerprinted::new(from));
     let mut deserializer = rmp_serde::Deserializer::new(&mut from).with_human_readable();
     deserializer.set_max_depth(MAX_LEVELS);
     let value = T::deserialize(&mut deserializer).ok()?;
     // The checksum of a file is at its end.
     io::copy(&mut from, &mut io::sink()).ok()?;
-    // serde ignores unknown fields, so only a second encoding shows whether the value has all that was read.
+    // serde ignores unknown fields, so only a second encoding shows whether the value has all that
+    // was read.
     let encoded_again = stream(&value, &mut io::sink(), steps).ok()?;
     (encoded_again == from.get_ref().fingerprint).then_some(value)
 }
 
 /// Encodes a value without checking its depth first.
 pub(super) fn write(value: &impl Serialize, out: &mut impl Write) -> Result<(), String> {
-    // Inside `flatten` and tagged enums, serde decodes types such as addresses only in their readable form.
+    // Inside `flatten` and tagged enums, serde decodes types such as addresses only in their
+    // readable form.
     let serializer = rmp_serde::Serializer::new(out).with_struct_map();
     let written = value.serialize(&mut serializer.with_human_readable());
     written.map_err(|error| error.to_string())
@@ -152,8 +156,8 @@ impl Write for Expected<'_> {
     }
 }
 
-/// Decodes a value, and returns how it differs from `bytes`. For this, it encodes the value again. The usual case of identical bytes
-/// needs no second buffer.
+/// Decodes a value, and returns how it differs from `bytes`. For this, it encodes the value again.
+/// The usual case of identical bytes needs no second buffer.
 pub(super) fn decode_and_compare<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     steps: &StepCounter,

@@ -1,9 +1,11 @@
 //! The idempotency keys of the calls that were applied recently, and their replies.
 //!
-//! All replicas must keep the same keys. But the size of a reply can differ between versions of a program. So keys and replies each
-//! have half of the memory, and a key stays when its reply has to go.
+//! All replicas must keep the same keys. But the size of a reply can differ between versions of a
+//! program. So keys and replies each have half of the memory, and a key stays when its reply has to
+//! go.
 //!
-//! All times are milliseconds on the clock by which keys age: the sum of the monotonic time that the leaders have recorded in the log.
+//! All times are milliseconds on the clock by which keys age: the sum of the monotonic time that
+//! the leaders have recorded in the log.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -22,13 +24,15 @@ pub(super) type Digest = (u32, u64);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct StoredKey {
     name: Bytes,
-    /// The sum of [`Timestamp::passed`](crate::machine::Timestamp::passed) at which the key expires.
+    /// The sum of [`Timestamp::passed`](crate::machine::Timestamp::passed) at which the key
+    /// expires.
     until: u64,
     result: Option<Bytes>,
     /// Only a strict call has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     digest: Option<Digest>,
-    /// The time at which the key was added, on the same clock as `until`. Keys have it as soon as their group has a horizon.
+    /// The time at which the key was added, on the same clock as `until`. Keys have it as soon as
+    /// their group has a horizon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     added: Option<u64>,
 }
@@ -43,7 +47,8 @@ pub(super) struct IdempotencyKeys {
     first_result: u64,
     key_bytes: u64,
     result_bytes: u64,
-    /// No key that was added at this time or later has been dropped. It begins with the first call that has a [bound](super::bounds).
+    /// No key that was added at this time or later has been dropped. It begins with the first call
+    /// that has a [bound](super::bounds).
     pub(super) horizon: Option<u64>,
 }
 
@@ -63,8 +68,8 @@ impl IdempotencyKeys {
         self.list.iter().cloned().collect()
     }
 
-    /// Returns the result for a duplicate call with the key `name`, or `None` if the key is unknown. The result is an error if `digest`
-    /// shows that the first call had another command.
+    /// Returns the result for a duplicate call with the key `name`, or `None` if the key is
+    /// unknown. The result is an error if `digest` shows that the first call had another command.
     pub(super) fn result(&self, name: &[u8], digest: Option<Digest>) -> Option<Bytes> {
         let kept = &self.list[(self.numbers.get(name)? - self.first) as usize];
         // Another version can encode the same command in another way.
@@ -77,13 +82,15 @@ impl IdempotencyKeys {
         if is_other_command {
             return Some(Bytes::from_static(OTHER_COMMAND));
         }
-        // `REPEATED` marks the result of a duplicate. Nothing follows it if the first result was not kept.
+        // `REPEATED` marks the result of a duplicate. Nothing follows it if the first result was
+        // not kept.
         let result = kept.result.as_deref().unwrap_or_default();
         Some([&[REPEATED], result].concat().into())
     }
 
-    /// Returns for how many milliseconds before `now` the table still has every key, assuming that all calls had these limits. This is
-    /// less than `keep_milliseconds` if the memory is full, because keys may then have been dropped early.
+    /// Returns for how many milliseconds before `now` the table still has every key, assuming that
+    /// all calls had these limits. This is less than `keep_milliseconds` if the memory is full,
+    /// because keys may then have been dropped early.
     pub(super) fn span(&self, (keep_milliseconds, max_bytes): (u64, u64), now: u64) -> u64 {
         // After an early drop, the memory stays full until keys expire.
         let is_full = self.key_bytes + KEY_BYTES + MAX_KEY_BYTES as u64 > max_bytes / 2;
@@ -91,8 +98,9 @@ impl IdempotencyKeys {
         keep_milliseconds.saturating_sub(oldest.map_or(0, |it| it.until.saturating_sub(now)))
     }
 
-    /// Starts to track the `horizon`, the time since which no key was dropped, unless it is tracked already. Estimates when the
-    /// existing keys were added, assuming that they had the limits of `key`.
+    /// Starts to track the `horizon`, the time since which no key was dropped, unless it is tracked
+    /// already. Estimates when the existing keys were added, assuming that they had the limits of
+    /// `key`.
     pub(super) fn begin_horizon(&mut self, key: &Key, now: u64) {
         if self.horizon.is_none() {
             self.horizon =
@@ -103,7 +111,8 @@ impl IdempotencyKeys {
         }
     }
 
-    /// Stops tracking the horizon, so that snapshots lack the fields that earlier releases do not know.
+    /// Stops tracking the horizon, so that snapshots lack the fields that earlier releases do not
+    /// know.
     pub(super) fn end_horizon(&mut self) {
         self.horizon = None;
         self.list.iter_mut().for_each(|it| it.added = None);
@@ -116,8 +125,8 @@ impl IdempotencyKeys {
         }
     }
 
-    /// Stores the key of an applied call with its result. Then drops the oldest keys and results, until keys and results each fit into
-    /// half of the memory.
+    /// Stores the key of an applied call with its result. Then drops the oldest keys and results,
+    /// until keys and results each fit into half of the memory.
     pub(super) fn add(&mut self, key: Key, digest: Option<Digest>, result: Bytes, now: u64) {
         // Otherwise it would first push out all other results.
         let fits = result.len() as u64 <= key.max_bytes / 2;

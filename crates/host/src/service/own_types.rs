@@ -1,7 +1,8 @@
 //! The decoder for the host's own types in MessagePack: its messages, its catalog and its backups.
 //!
-//! rmp-serde writes these values. Its decoder offers each kind of value to each type, and so has several KiB of machine code for each
-//! type. This one reads only the kind for which a type asks. Users' types need the general one, which is in `format`.
+//! rmp-serde writes these values. Its decoder offers each kind of value to each type, and so has
+//! several KiB of machine code for each type. This one reads only the kind for which a type asks.
+//! Users' types need the general one, which is in `format`.
 
 use serde::de::value::{BorrowedStrDeserializer, Error};
 use serde::de::{
@@ -17,7 +18,8 @@ pub(crate) fn decode_own<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, E
     T::deserialize(&mut Decoder::<false>(Input(bytes)))
 }
 
-/// Like [`decode_own`], for a value whose structs are maps with the names of their fields. Ignores unknown fields.
+/// Like [`decode_own`], for a value whose structs are maps with the names of their fields. Ignores
+/// unknown fields.
 pub(crate) fn decode_own_named<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Error> {
     T::deserialize(&mut Decoder::<true>(Input(bytes)))
 }
@@ -60,7 +62,8 @@ impl<'a> Input<'a> {
         rmp::decode::read_map_len(&mut self.0).map_err(|_| expected("a map"))
     }
 
-    /// Consumes the next `len` bytes. Returns `None` if the length is unknown, or the input is too short.
+    /// Consumes the next `len` bytes. Returns `None` if the length is unknown, or the input is too
+    /// short.
     fn content(&mut self, len: Option<u32>) -> Option<&'a [u8]> {
         let content;
         (content, self.0) = self.0.split_at_checked(len? as usize)?;
@@ -80,7 +83,8 @@ impl<'a> Input<'a> {
         text.ok_or_else(|| expected("a text"))
     }
 
-    /// Returns the name of a variant, and whether its content follows. With content, a variant is a map with one key.
+    /// Returns the name of a variant, and whether its content follows. With content, a variant is a
+    /// map with one key.
     fn variant(&mut self) -> Result<(&'a str, bool), Error> {
         let has_content = self.takes(rmp::Marker::FixMap(1));
         Ok((self.text()?, has_content))
@@ -136,7 +140,8 @@ impl<'a, const NAMED: bool> Deserializer<'a> for &mut Decoder<'a, NAMED> {
 
     forward_to_deserialize_any! { <V: Visitor<'a>> f32 f64 char unit_struct }
 
-    /// Always fails, because the host's types ask for a specific kind of value. Tests with samples of each format check this.
+    /// Always fails, because the host's types ask for a specific kind of value. Tests with samples
+    /// of each format check this.
     fn deserialize_any<V: Visitor<'a>>(self, _: V) -> Result<V::Value, Error> {
         Err(expected("a type that the host uses"))
     }
@@ -245,7 +250,8 @@ impl<'a, const NAMED: bool> SeqAccess<'a> for Elements<'_, 'a, NAMED> {
         Ok(Some(seed.deserialize(&mut *self.decoder)?))
     }
 
-    /// Each element has at least one byte, so a wrong length cannot announce more elements than the input can hold.
+    /// Each element has at least one byte, so a wrong length cannot announce more elements than the
+    /// input can hold.
     fn size_hint(&self) -> Option<usize> {
         let Decoder(Input(unread)) = &*self.decoder;
         Some(unread.len().min(self.left as usize))

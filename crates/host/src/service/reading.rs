@@ -1,4 +1,5 @@
-//! The rules for data that another program may have written: which differences a program accepts, and which it refuses.
+//! The rules for data that another program may have written: which differences a program accepts,
+//! and which it refuses.
 //!
 //! | difference | from an older program | from the same version | from a newer program | in a reply | in a query |
 //! |---|---|---|---|---|---|
@@ -7,7 +8,8 @@
 //! | another text, variant or shape | dropped | refused | refused | accepted | refused |
 //! | another number | refused | refused | refused | refused | refused |
 //!
-//! A program finds these differences by decoding the bytes and encoding them again: see [`DifferenceKind`].
+//! A program finds these differences by decoding the bytes and encoding them again: see
+//! [`DifferenceKind`].
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -22,7 +24,8 @@ use super::value::Value;
 use crate::machine::StepCounter;
 use crate::status::notice::LostValue;
 
-/// With more missing fields than this, an unknown field counts as renamed without a test. Further changed names count as lost.
+/// With more missing fields than this, an unknown field counts as renamed without a test. Further
+/// changed names count as lost.
 const MAX_PROBES: usize = 32;
 /// `[{[nil]: nil}]`, which only an ignored field accepts.
 const ODD_VALUE: &[u8] = &[0x91, 0x81, 0x91, 0xc0, 0xc0];
@@ -60,13 +63,15 @@ pub(super) struct DecodedValue<'a, T> {
 }
 
 impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
-    /// Decodes a value, and finds its differences. `steps` counts the progress, so that another thread can detect a hang.
+    /// Decodes a value, and finds its differences. `steps` counts the progress, so that another
+    /// thread can detect a hang.
     pub(super) fn of(bytes: &'a [u8], steps: &'a StepCounter) -> Result<Self, String> {
         decode_and_compare(bytes, steps).map(|it| Self::new(bytes, steps, it))
     }
 
-    /// Wraps a decoded value, and drops two sorts of false differences. One is a blank field that `skip_serializing_if` has left out.
-    /// The other is a negative integer that has only got a wider signed type.
+    /// Wraps a decoded value, and drops two sorts of false differences. One is a blank field that
+    /// `skip_serializing_if` has left out. The other is a negative integer that has only got a
+    /// wider signed type.
     fn new(bytes: &'a [u8], steps: &'a StepCounter, decoded: (T, Vec<Difference>)) -> Self {
         let (value, mut differences) = decoded;
         let needs_shape =
@@ -97,7 +102,8 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
         }
     }
 
-    /// Returns an error for the first number that has changed, and for the first difference that `is_refused` selects.
+    /// Returns an error for the first number that has changed, and for the first difference that
+    /// `is_refused` selects.
     fn refuse(&self, is_refused: impl Fn(&Difference) -> bool) -> Result<(), String> {
         let is_number = |it: &Difference| {
             matches!(
@@ -112,8 +118,9 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
         refused.map_or(Ok(()), |it| Err(describe(it)))
     }
 
-    /// Returns whether the value of an unknown field would also fit a field that is missing in the data. It tests this by decoding the
-    /// bytes again with each candidate name in place of the unknown one.
+    /// Returns whether the value of an unknown field would also fit a field that is missing in the
+    /// data. It tests this by decoding the bytes again with each candidate name in place of the
+    /// unknown one.
     fn may_be_renamed(&self, lost: &Difference) -> bool {
         // A skipped field under another name would have lost nothing if its value was `None`.
         let skipped = if lost.is_nil { &[][..] } else { &self.skipped };
@@ -138,15 +145,16 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
             && (names.clone().count() > MAX_PROBES || names.clone().any(fits))
     }
 
-    /// Decodes the bytes with `other` in place of this range, to probe what the type accepts. Returns the error, or `None` if it
-    /// accepts them.
+    /// Decodes the bytes with `other` in place of this range, to probe what the type accepts.
+    /// Returns the error, or `None` if it accepts them.
     fn error_with(&self, range: Range<usize>, other: &[u8]) -> Option<String> {
         let bytes = [&self.bytes[..range.start], other, &self.bytes[range.end..]].concat();
         self.steps.add();
         decode::<T>(&bytes).err()
     }
 
-    /// Returns whether the program knows the former name of a field or a variant, usually as an alias.
+    /// Returns whether the program knows the former name of a field or a variant, usually as an
+    /// alias.
     fn knows_name(&self, difference: &Difference) -> bool {
         let Range { start, end } = difference.key;
         if difference.change == DifferenceKind::Converted {
@@ -154,13 +162,15 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
             let error = self.error_with(start..end, ODD_NAME);
             return error.is_some_and(|it| it.starts_with("unknown variant"));
         }
-        // Replaces the value after the name. An unknown field is ignored with any value, so an error proves that the name is known.
+        // Replaces the value after the name. An unknown field is ignored with any value, so an
+        // error proves that the name is known.
         let value = Value::first(&self.bytes[end..]).map_or(0, |value| value.bytes.len());
         self.error_with(end..end + value, ODD_VALUE).is_some()
     }
 
-    /// Decides which names have only changed. The bytes do not show this: a lost value can equal the default of a new field. A name that
-    /// the program knows as an alias counts as renamed. Any other one counts as lost, or stays converted.
+    /// Decides which names have only changed. The bytes do not show this: a lost value can equal
+    /// the default of a new field. A name that the program knows as an alias counts as renamed. Any
+    /// other one counts as lost, or stays converted.
     fn examine_names(&mut self) {
         let mut differences = std::mem::take(&mut self.differences);
         let mut probes = 0..MAX_PROBES;
@@ -183,7 +193,8 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
         self.differences = differences;
     }
 
-    /// Returns an error if the decoding has lost a field, or has changed a number, a text, a variant or a shape.
+    /// Returns an error if the decoding has lost a field, or has changed a number, a text, a
+    /// variant or a shape.
     pub(super) fn check_complete(&self) -> Result<(), String> {
         self.refuse(is_loss)
     }
@@ -196,7 +207,8 @@ const fn is_loss(difference: &Difference) -> bool {
     )
 }
 
-/// Decodes a command or a state, and returns the values that it lacks. `writer` compares the version of its writer with the own one.
+/// Decodes a command or a state, and returns the values that it lacks. `writer` compares the
+/// version of its writer with the own one.
 #[inline]
 pub(super) fn stored<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
@@ -209,8 +221,9 @@ pub(super) fn stored<T: Serialize + DeserializeOwned>(
     }
 }
 
-/// Applies the table in the module documentation to a command or a state that differs from its bytes. Returns the value and the fields
-/// that it has lost, or an error if a difference is refused.
+/// Applies the table in the module documentation to a command or a state that differs from its
+/// bytes. Returns the value and the fields that it has lost, or an error if a difference is
+/// refused.
 #[cold]
 fn accept<T: Serialize + DeserializeOwned>(
     mut reading: DecodedValue<'_, T>,
@@ -244,7 +257,8 @@ fn accept<T: Serialize + DeserializeOwned>(
     Ok((reading.value, lost.collect()))
 }
 
-/// Like [`stored`] for the initial state of a group. Returns no state if the supplied one, whose encoding is `own`, has to take its place.
+/// Like [`stored`] for the initial state of a group. Returns no state if the supplied one, whose
+/// encoding is `own`, has to take its place.
 pub(super) fn first_state<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     own: &[u8],
@@ -257,9 +271,11 @@ pub(super) fn first_state<T: Serialize + DeserializeOwned>(
     match stored(bytes, Ordering::Greater) {
         // Without a version, a group can still begin with a further field that has no value yet.
         Ok((state, lost)) if lost.iter().all(|it| it.is_blank) => Ok((Some(state), lost)),
-        // The newer program has only renamed or added fields, so a group can begin during such an upgrade.
+        // The newer program has only renamed or added fields, so a group can begin during such an
+        // upgrade.
         _ if writer.is_gt() && has_all_values(bytes, own) => {
-            // The caller records this loss without a name, because it is unknown which fields the newer program has added.
+            // The caller records this loss without a name, because it is unknown which fields the
+            // newer program has added.
             let unknown = LostValue {
                 field: String::new(),
                 path: String::new(),
@@ -281,7 +297,8 @@ pub(super) fn check_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Re
     }
 }
 
-/// Decodes a reply or an answer. Ignores unknown fields, but refuses a changed number and a field that may have been renamed.
+/// Decodes a reply or an answer. Ignores unknown fields, but refuses a changed number and a field
+/// that may have been renamed.
 pub(crate) fn reply<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let steps = StepCounter::default();
     let reading = match decode_and_compare::<T>(bytes, &steps)? {

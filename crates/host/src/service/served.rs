@@ -1,6 +1,8 @@
 //! The state machine that runs a [`Service`].
 //!
-//! The host calls `prepare` and then `apply_now` for each command. Each host supplies an initial state to `new`. These can differ, so that of the first leader goes into the log, and replaces the others.
+//! The host calls `prepare` and then `apply_now` for each command. Each host supplies an initial
+//! state to `new`. These can differ, so that of the first leader goes into the log, and replaces
+//! the others.
 
 use std::any::type_name;
 use std::cmp::Ordering;
@@ -28,13 +30,16 @@ use crate::machine::{
 };
 use crate::status::notice::LostValue;
 
-/// A [`Service`] as a state machine. [`HostBuilder::serve`](crate::HostBuilder::serve) creates it for you.
+/// A [`Service`] as a state machine. [`HostBuilder::serve`](crate::HostBuilder::serve) creates it
+/// for you.
 ///
-/// Pass `Served::new(service)` to the other calls that take a state machine, such as [`group`](crate::Replicated::group) and
-/// [`restore`](crate::HostBuilder::restore). A closure that reads the state can use the wrapper like the service itself.
+/// Pass `Served::new(service)` to the other calls that take a state machine, such as
+/// [`group`](crate::Replicated::group) and [`restore`](crate::HostBuilder::restore). A closure that
+/// reads the state can use the wrapper like the service itself.
 pub struct Served<S: Service> {
     state: S,
-    /// The milliseconds since 1970, and the version of the group. The time is 0 before the first timestamp.
+    /// The milliseconds since 1970, and the version of the group. The time is 0 before the first
+    /// timestamp.
     time: u64,
     version: u32,
     /// The sum of [`Timestamp::passed`] in all entries.
@@ -70,7 +75,8 @@ struct Keyed {
 }
 
 impl<S: Service> Served<S> {
-    /// Wraps the initial state of a service. A new group stores the one of its first leader. An existing group ignores it.
+    /// Wraps the initial state of a service. A new group stores the one of its first leader. An
+    /// existing group ignores it.
     pub fn new(state: S) -> Self {
         const { assert!(S::VERSION > 0, "the first version is 1") };
         Self {
@@ -86,8 +92,8 @@ impl<S: Service> Served<S> {
         }
     }
 
-    /// Returns the values that this program has not understood, and one that it would change in its next snapshot. To find the latter, it
-    /// encodes a whole snapshot and discards the bytes.
+    /// Returns the values that this program has not understood, and one that it would change in its
+    /// next snapshot. To find the latter, it encodes a whole snapshot and discards the bytes.
     pub(crate) fn lost_values(&self) -> io::Result<Vec<LostValue>> {
         let monitor = Arc::<EncodingMonitor>::default();
         io::copy(
@@ -123,7 +129,8 @@ impl<S: Service> Served<S> {
         ))
     }
 
-    /// Decodes data of the program with the version `writer`, and records what this one ignores or drops.
+    /// Decodes data of the program with the version `writer`, and records what this one ignores or
+    /// drops.
     fn decode<T: Serialize + DeserializeOwned>(
         &self,
         writer: u32,
@@ -136,8 +143,9 @@ impl<S: Service> Served<S> {
         Ok(value)
     }
 
-    /// Returns the supplied state for the log: the version of this program (4 bytes, little-endian), and the encoding. Returns `None`
-    /// after the first timestamp, or if the state is too large or does not come back from its encoding.
+    /// Returns the supplied state for the log: the version of this program (4 bytes,
+    /// little-endian), and the encoding. Returns `None` after the first timestamp, or if the state
+    /// is too large or does not come back from its encoding.
     fn first_state(&self) -> Option<&Bytes> {
         let encode = || {
             let mut out = S::VERSION.to_le_bytes().to_vec();
@@ -150,8 +158,9 @@ impl<S: Service> Served<S> {
         self.supplied.as_ref()?.get_or_init(encode).as_ref()
     }
 
-    /// Replaces the initial state that this host has supplied, whose encoding is `own`, by the one that the first leader has `stored`.
-    /// Keeps the supplied object if both are equal, because it can contain more than its encoding.
+    /// Replaces the initial state that this host has supplied, whose encoding is `own`, by the one
+    /// that the first leader has `stored`. Keeps the supplied object if both are equal, because it
+    /// can contain more than its encoding.
     fn adopt(&mut self, writer: u32, stored: &[u8], own: &[u8]) -> Result<(), String> {
         let (state, lost) = reading::first_state::<S>(stored, own, writer.cmp(&S::VERSION))?;
         self.losses.add(writer, lost);
@@ -164,14 +173,20 @@ impl<S: Service> Served<S> {
         Ok(())
     }
 
-    /// Decodes a call or a timer, for a group with the time `now` and this version. A command that needs a higher version is not decoded, because it will be refused.
+    /// Decodes a call or a timer, for a group with the time `now` and this version. A command that
+    /// needs a higher version is not decoded, because it will be refused.
     fn decode_call(
         &self,
         envelope: Envelope<'_>,
         now: u64,
         version: u32,
     ) -> Result<PendingCall<S::Command>, String> {
-        let Envelope { writer, needs, bound, .. } = envelope;
+        let Envelope {
+            writer,
+            needs,
+            bound,
+            ..
+        } = envelope;
         let is_too_new = needs > version;
         planted!(ServiceEarlyCommand => let is_too_new = false);
         let command = if is_too_new {
@@ -197,9 +212,9 @@ impl<S: Service> Served<S> {
         })
     }
 
-    /// Returns the command to apply for a timer entry, which the program version `writer` has written with the command `stored`. That
-    /// command may be outdated, so this uses the current `next_timer`. Returns `None` if no timer is due, or if it has to wait for a
-    /// higher version.
+    /// Returns the command to apply for a timer entry, which the program version `writer` has
+    /// written with the command `stored`. That command may be outdated, so this uses the current
+    /// `next_timer`. Returns `None` if no timer is due, or if it has to wait for a higher version.
     fn due_timer(
         &self,
         (writer, stored): (u32, &S::Command),
@@ -230,10 +245,12 @@ impl<S: Service> Served<S> {
         self.keys.iter_mut().for_each(|it| it.expire(self.passed));
     }
 
-    /// Returns the result for a call that must not be applied: its key is known, or may have been dropped since the first attempt.
-    /// Returns `None` if the call has to be applied. Also drops the expired keys.
+    /// Returns the result for a call that must not be applied: its key is known, or may have been
+    /// dropped since the first attempt. Returns `None` if the call has to be applied. Also drops
+    /// the expired keys.
     fn result_without_effect(&mut self, keyed: Option<&Keyed>) -> Option<Bytes> {
-        // A bound is a time not later than the first attempt of the call. The horizon is the time since which no key was dropped.
+        // A bound is a time not later than the first attempt of the call. The horizon is the time
+        // since which no key was dropped.
         if let Some(it) = keyed.filter(|it| it.bound.is_some()) {
             self.keys
                 .get_or_insert_default()
@@ -243,7 +260,8 @@ impl<S: Service> Served<S> {
         let (keyed, keys) = keyed.zip(self.keys.as_ref())?;
         keys.result(&keyed.key.name, keyed.digest).or_else(|| {
             let (bound, horizon) = keyed.bound.zip(keys.horizon)?;
-            // A recovery can set the clock of the keys back, so a bound from another lineage proves nothing.
+            // A recovery can set the clock of the keys back, so a bound from another lineage proves
+            // nothing.
             let earliest = if bound.lineage == self.lineage {
                 bound.passed
             } else {
@@ -258,7 +276,8 @@ impl<S: Service> Served<S> {
         })
     }
 
-    /// Applies the command that `prepare` has decoded, and returns its encoded result. Deduplicates calls by their idempotency keys.
+    /// Applies the command that `prepare` has decoded, and returns its encoded result. Deduplicates
+    /// calls by their idempotency keys.
     fn apply(&mut self, index: LogIndex) -> Bytes {
         let call = self.prepared.get_mut().take();
         let call = call.expect("each command is prepared before it is applied");
@@ -288,9 +307,9 @@ impl<S: Service> Served<S> {
         result
     }
 
-    /// Replaces everything by a snapshot. `decode` gets the bytes after the header and its extension, and how the version of the writer
-    /// compares with this one. An error of the kind `Unsupported` means that this program cannot read the snapshot. The state is then
-    /// unchanged.
+    /// Replaces everything by a snapshot. `decode` gets the bytes after the header and its
+    /// extension, and how the version of the writer compares with this one. An error of the kind
+    /// `Unsupported` means that this program cannot read the snapshot. The state is then unchanged.
     fn restore(
         &mut self,
         bytes: &[u8],
@@ -322,7 +341,8 @@ impl<S: Service> Served<S> {
         Ok(())
     }
 
-    /// Compares a result or a snapshot with that of another replica, as decoded values. Returns `None` if they cannot be compared.
+    /// Compares a result or a snapshot with that of another replica, as decoded values. Returns
+    /// `None` if they cannot be compared.
     fn is_same(kind: CheckKind, own: &[u8], other: &[u8], is_other_version: bool) -> Option<bool> {
         match (kind, own, other) {
             (CheckKind::States, ..) => snapshot::is_same::<S>(own, other, is_other_version),
@@ -341,8 +361,8 @@ impl<S: Service> Machine for Served<S> {
     const IS_TYPED: bool = true;
     const SERVICE_VERSION: u32 = S::VERSION;
 
-    /// Returns the version of the service, and the functions with which the host examines commands and compares replicas without knowing
-    /// `S`.
+    /// Returns the version of the service, and the functions with which the host examines commands
+    /// and compares replicas without knowing `S`.
     fn rules(&self) -> Option<ServiceHooks> {
         static NEEDS: LazyLock<NeedsVersion> =
             LazyLock::new(|| Arc::new(|command| Envelope::open(command).map_or(0, |it| it.needs)));
@@ -358,8 +378,9 @@ impl<S: Service> Machine for Served<S> {
         })
     }
 
-    /// Adopts the initial state that a leader has put into the log, in the format of `first_state`. Does nothing after the first timestamp.
-    /// Returns an error if this program cannot read that state.
+    /// Adopts the initial state that a leader has put into the log, in the format of `first_state`.
+    /// Does nothing after the first timestamp. Returns an error if this program cannot read that
+    /// state.
     fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String> {
         if self.time != 0 {
             return Ok(());
@@ -381,9 +402,14 @@ impl<S: Service> Machine for Served<S> {
         Ok(())
     }
 
-    /// Decodes a command for `apply`, and advances the time and the version of the group to its timestamp. An error means that this program
-    /// is too old for the entry, so the replica pauses before it.
-    fn prepare(&mut self, command: &Command<'_>, timestamp: Option<Timestamp>) -> Result<(), String> {
+    /// Decodes a command for `apply`, and advances the time and the version of the group to its
+    /// timestamp. An error means that this program is too old for the entry, so the replica pauses
+    /// before it.
+    fn prepare(
+        &mut self,
+        command: &Command<'_>,
+        timestamp: Option<Timestamp>,
+    ) -> Result<(), String> {
         let lineage = timestamp.map_or(self.lineage, |it| it.lineage);
         let timestamp = timestamp.unwrap_or_default();
         let version = timestamp.version.max(self.version);
@@ -409,8 +435,9 @@ impl<S: Service> Machine for Served<S> {
         Ok(())
     }
 
-    /// Returns what the leader acts on: the time, the version, the next timer, and the initial state until the log contains it. Omits a
-    /// timer that needs a higher version than the group has.
+    /// Returns what the leader acts on: the time, the version, the next timer, and the initial
+    /// state until the log contains it. Omits a timer that needs a higher version than the group
+    /// has.
     fn agenda(&self) -> ServiceSchedule {
         let timer = self.state.next_timer();
         let timer = timer.filter(|(_, command)| S::needs_version(command) <= self.version);
@@ -424,14 +451,15 @@ impl<S: Service> Machine for Served<S> {
         }
     }
 
-    /// Prepares a state from a backup for another cluster or group, whose hosts may run an earlier release. Drops the horizon of the
-    /// keys, which such a release cannot read.
+    /// Prepares a state from a backup for another cluster or group, whose hosts may run an earlier
+    /// release. Drops the horizon of the keys, which such a release cannot read.
     fn leave_cluster(&mut self) {
         self.keys.iter_mut().for_each(|it| it.end_horizon());
     }
 
-    /// Returns for how many milliseconds into the past all idempotency keys are still known. `limits` contains the time for which keys
-    /// are kept, in milliseconds, and their memory in bytes.
+    /// Returns for how many milliseconds into the past all idempotency keys are still known.
+    /// `limits` contains the time for which keys are kept, in milliseconds, and their memory in
+    /// bytes.
     fn key_span(&self, limits: (u64, u64)) -> u64 {
         let (keep_milliseconds, _) = limits;
         let keys = self.keys.as_ref();
@@ -455,8 +483,8 @@ impl<S: Service> Machine for Served<S> {
         self.save_inspected(Arc::default())
     }
 
-    /// Clones the state and the keys, and returns a reader that encodes them at its first read. That reader reports its progress and the
-    /// flaws of the encoding through `monitor`.
+    /// Clones the state and the keys, and returns a reader that encodes them at its first read.
+    /// That reader reports its progress and the flaws of the encoding through `monitor`.
     fn save_inspected(&self, monitor: Arc<EncodingMonitor>) -> io::Result<Box<dyn Read + Send>> {
         let header = SnapshotHeader {
             writer: S::VERSION,
@@ -471,7 +499,8 @@ impl<S: Service> Machine for Served<S> {
             horizon: self.keys.as_ref().and_then(|it| it.horizon),
         };
         let extension = HeaderExtension {
-            // The version of the last program that has dropped unknown fields from this state, or 0.
+            // The version of the last program that has dropped unknown fields from this state,
+            // or 0.
             dropped_by: self.losses.summary().dropped_by_snapshot(),
             // The encoding sets this if the state does not come back equal.
             has_changed: false,
@@ -492,8 +521,9 @@ impl<S: Service> Machine for Served<S> {
         self.restore(&bytes, reading::stored)
     }
 
-    /// Restores a large snapshot without keeping its bytes in memory. Fails unless the state certainly has the same encoding in this
-    /// program. After an error, the host calls `load` with the same data.
+    /// Restores a large snapshot without keeping its bytes in memory. Fails unless the state
+    /// certainly has the same encoding in this program. After an error, the host calls `load` with
+    /// the same data.
     fn load_stream(&mut self, from: &mut dyn Read, _: &[u8]) -> io::Result<()> {
         let first = snapshot::read_first_part(&mut *from)?;
         self.restore(&first, |_, _| {

@@ -1,7 +1,7 @@
 //! Gives the hash sets in an answer a fixed order, because a watch compares encodings.
 //!
-//! A set and a vector have the same encoding, and the order of a vector counts. So `depth` finds the sets by their type, and numbers them
-//! among all lists.
+//! A set and a vector have the same encoding, and the order of a vector counts. So `depth` finds
+//! the sets by their type, and numbers them among all lists.
 
 use serde::Serialize;
 
@@ -28,8 +28,9 @@ pub(crate) fn encode_sorted(value: &impl Serialize) -> Result<Vec<u8>, String> {
     Ok(if lists == shape.lists { sorted } else { bytes })
 }
 
-/// Copies a value to `out`, and sorts the elements of each hash set by their digests. `sets` contains the positions of the hash sets
-/// among all lists, and `lists` counts the lists that have begun.
+/// Copies a value to `out`, and sorts the elements of each hash set by their digests. `sets`
+/// contains the positions of the hash sets among all lists, and `lists` counts the lists that have
+/// begun.
 fn copy(value: Value<'_>, sets: &[usize], lists: &mut usize, out: &mut Vec<u8>) {
     let shape = value.shape();
     let (Shape::List(parts) | Shape::Map(parts)) = shape else {

@@ -1,6 +1,8 @@
 //! The snapshot of a service.
 //!
-//! It contains the size of its first part (8 bytes, little-endian), that part, and the state. The first part is a [`SnapshotHeader`], which a [`HeaderExtension`] can follow. Earlier releases ignore the extension. All three are encoded with `format`.
+//! It contains the size of its first part (8 bytes, little-endian), that part, and the state. The
+//! first part is a [`SnapshotHeader`], which a [`HeaderExtension`] can follow. Earlier releases
+//! ignore the extension. All three are encoded with `format`.
 
 use std::fmt::Display;
 use std::io::{self, Chain, Cursor, Read};
@@ -34,7 +36,8 @@ pub(super) struct SnapshotHeader {
 }
 
 impl SnapshotHeader {
-    /// Decodes a header. This function is not generic, so that the crate of each service does not compile the decoder again.
+    /// Decodes a header. This function is not generic, so that the crate of each service does not
+    /// compile the decoder again.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         format::decode(bytes)
     }
@@ -57,17 +60,21 @@ pub(super) struct HeaderExtension {
     pub(super) lineage: u64,
 }
 
-/// Returns the header, its extension and the state. A missing or unreadable extension becomes the default. Returns `None` if the first part is
-/// incomplete.
+/// Returns the header, its extension and the state. A missing or unreadable extension becomes the
+/// default. Returns `None` if the first part is incomplete.
 pub(super) fn split(mut snapshot: &[u8]) -> Option<(&[u8], HeaderExtension, &[u8])> {
     let length = snapshot.try_get_u64_le().ok()?;
     let (first, state) = snapshot.split_at_checked(length.try_into().ok()?)?;
     let (header, extension) = Value::split(first)?;
-    Some((header.bytes, format::decode(extension).unwrap_or_default(), state))
+    Some((
+        header.bytes,
+        format::decode(extension).unwrap_or_default(),
+        state,
+    ))
 }
 
-/// Compares the states in two snapshots as decoded values. Returns `None` if they cannot be compared. `is_other_version` is true if
-/// another version of the program has written `other`.
+/// Compares the states in two snapshots as decoded values. Returns `None` if they cannot be
+/// compared. `is_other_version` is true if another version of the program has written `other`.
 pub(super) fn is_same<S: Service>(
     own: &[u8],
     other: &[u8],
@@ -75,7 +82,8 @@ pub(super) fn is_same<S: Service>(
 ) -> Option<bool> {
     let (header, mine, own) = split(own)?;
     let (_, theirs, other) = split(other)?;
-    // The time is 0 before the first command. The states may still differ then, because that of the leader will replace them.
+    // The time is 0 before the first command. The states may still differ then, because that of the
+    // leader will replace them.
     if format::decode(header).is_ok_and(|it: Time| it.time == 0) {
         return Some(true);
     }
@@ -84,7 +92,8 @@ pub(super) fn is_same<S: Service>(
     (!is_same || mine.has_changed == theirs.has_changed).then_some(is_same)
 }
 
-/// Encodes the size of the first part, and that part. Omits an extension that has the default values.
+/// Encodes the size of the first part, and that part. Omits an extension that has the default
+/// values.
 fn first_part(
     header: &SnapshotHeader,
     extension: HeaderExtension,
@@ -116,8 +125,9 @@ fn unsavable(why: impl Display) -> io::Error {
     ))
 }
 
-/// Encodes a snapshot, checks that its state can be decoded again, and returns its first part and its state. Returns `None` if the
-/// state is too large for the memory. The `monitor` then has a function that streams both.
+/// Encodes a snapshot, checks that its state can be decoded again, and returns its first part and
+/// its state. Returns `None` if the state is too large for the memory. The `monitor` then has a
+/// function that streams both.
 fn write<S: Service>(
     header: &SnapshotHeader,
     mut extension: HeaderExtension,
@@ -149,8 +159,9 @@ fn write<S: Service>(
     Ok(Some([first, out]))
 }
 
-/// Like the end of [`write`], for a large state. Either the clone or its decoded copy is in memory, and usually none of the bytes. Writes
-/// the first part and the state to `spool`, and reads the state back to check that it can be restored.
+/// Like the end of [`write`], for a large state. Either the clone or its decoded copy is in memory,
+/// and usually none of the bytes. Writes the first part and the state to `spool`, and reads the
+/// state back to check that it can be restored.
 fn stream<S: Service>(
     first: &[u8],
     state: S,
@@ -165,7 +176,8 @@ fn stream<S: Service>(
         read_first_part(spool).map_err(|it| it.to_string())
     };
     rewind(spool)?;
-    // This check keeps no bytes, but can fail for harmless reasons. The exact check below then decides.
+    // This check keeps no bytes, but can fail for harmless reasons. The exact check below then
+    // decides.
     if format::decode_stream::<S>(&mut &mut *spool, steps).is_some() {
         return Ok(());
     }
@@ -199,8 +211,8 @@ impl<S> LazySnapshot<S> {
 }
 
 impl<S: Service> Read for LazySnapshot<S> {
-    /// The first call encodes and checks the whole snapshot. If the state is too large, it fails, and the host has to take the stream
-    /// from the monitor.
+    /// The first call encodes and checks the whole snapshot. If the state is too large, it fails,
+    /// and the host has to take the stream from the monitor.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some((header, extension, state, monitor)) = self.unencoded.take() {
             let parts = write(&header, extension, state, &monitor).map_err(unsavable)?;

@@ -1,7 +1,9 @@
-//! The structural comparison: what an encoded value has lost when a program has decoded it and encoded it again.
+//! The structural comparison: what an encoded value has lost when a program has decoded it and
+//! encoded it again.
 //!
-//! serde ignores unknown fields, and attributes such as `flatten` and `other` hide them from any deserializer. So only the second
-//! encoding shows what the program has understood. The order of lists does not count here, because that of a `HashSet` changes.
+//! serde ignores unknown fields, and attributes such as `flatten` and `other` hide them from any
+//! deserializer. So only the second encoding shows what the program has understood. The order of
+//! lists does not count here, because that of a `HashSet` changes.
 //!
 //! In this file, `original` is the first encoding, and `copy` is the second one.
 
@@ -13,10 +15,12 @@ use super::value::{MapEntry, Shape, Value, Values, hash_of, whole};
 
 /// Further differences are left out. This many occur only if the keys of a map are data.
 const MAX_DIFFERENCES: usize = 256;
-/// This number of changed texts get a difference each, because they can be variants, of which a program knows only some.
+/// This number of changed texts get a difference each, because they can be variants, of which a
+/// program knows only some.
 const MAX_TEXTS: usize = 16;
 const MAX_NAME_CHARS: usize = 60;
-/// The number of the keys of a map that identify a struct, or are candidates for a renamed field. A larger map is probably no struct.
+/// The number of the keys of a map that identify a struct, or are candidates for a renamed field. A
+/// larger map is probably no struct.
 const MAX_FIELDS: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -46,7 +50,8 @@ pub(super) struct Difference {
     /// Whether all these values are [blank](Value::is_blank), and whether all are `None`.
     pub(super) is_blank: bool,
     pub(super) is_nil: bool,
-    /// The position of one lost or renamed key in the original, or of a changed text if all places have this text. Otherwise empty.
+    /// The position of one lost or renamed key in the original, or of a changed text if all places
+    /// have this text. Otherwise empty.
     pub(super) key: Range<usize>,
     /// For a lost field: the names that the copy has gained beside it.
     pub(super) rename_candidates: Vec<String>,
@@ -64,7 +69,8 @@ struct ListItem<'a> {
     value: Value<'a>,
 }
 
-/// The items of the original and of the copy that belong together, and the remaining ones of each side.
+/// The items of the original and of the copy that belong together, and the remaining ones of each
+/// side.
 struct Pairing<T> {
     pairs: Vec<(T, T)>,
     only_old: Vec<T>,
@@ -85,7 +91,8 @@ struct DifferenceWalk<'a> {
 pub(super) fn differences(original: &[u8], copy: &[u8]) -> Vec<Difference> {
     let mut walk = DifferenceWalk::new(original);
     if let (Some(original), Some(copy)) = (Value::first(original), Value::first(copy)) {
-        // Usually only the order of a `HashMap` has changed. The hashes show this without any memory.
+        // Usually only the order of a `HashMap` has changed. The hashes show this without any
+        // memory.
         if original.bytes.len() != copy.bytes.len() || hash(original) != hash(copy) {
             walk.compare(original, copy);
         }
@@ -107,7 +114,8 @@ fn label(key: Value<'_>) -> String {
     }
 }
 
-/// Returns how a value has changed, if the two are not both lists or both maps. A wider type is no change.
+/// Returns how a value has changed, if the two are not both lists or both maps. A wider type is no
+/// change.
 fn change_of(original: Value<'_>, copy: Value<'_>) -> Option<DifferenceKind> {
     let are_same_bytes = |list: Values<'_>, bytes: &[u8]| {
         let byte = |value: Value<'_>| {
@@ -145,7 +153,8 @@ fn change_of(original: Value<'_>, copy: Value<'_>) -> Option<DifferenceKind> {
         {
             true
         }
-        // Another shape is no change if the copy still contains all names and simple values of the original.
+        // Another shape is no change if the copy still contains all names and simple values of the
+        // original.
         _ if contains_all(copy, original, true) => return None,
         _ => return Some(DifferenceKind::Converted),
     };
@@ -158,7 +167,8 @@ pub(super) fn has_all_values(outer: &[u8], inner: &[u8]) -> bool {
     both.is_some_and(|(outer, inner)| contains_all(outer, inner, false))
 }
 
-/// Returns whether a value has all simple values of another one in any place, and possibly all its names.
+/// Returns whether a value has all simple values of another one in any place, and possibly all its
+/// names.
 fn contains_all(outer: Value<'_>, inner: Value<'_>, with_names: bool) -> bool {
     // For each hash: how many more times it occurs in `inner` than in `outer`.
     let mut missing: HashMap<u64, i64> = HashMap::new();
@@ -214,8 +224,9 @@ impl<'a> DifferenceWalk<'a> {
         }
     }
 
-    /// Records a change of the value under a key, or of a text, together with the position of that name. Returns the difference if this
-    /// value is its best example until now. The key must be a slice of the original.
+    /// Records a change of the value under a key, or of a text, together with the position of that
+    /// name. Returns the difference if this value is its best example until now. The key must be a
+    /// slice of the original.
     fn note_name(
         &mut self,
         change: DifferenceKind,
@@ -228,15 +239,16 @@ impl<'a> DifferenceWalk<'a> {
         Some(&mut self.found[at])
     }
 
-    /// Records a changed value. The first `MAX_TEXTS` distinct texts get a difference each, with their position, because they can be
-    /// names of variants.
+    /// Records a changed value. The first `MAX_TEXTS` distinct texts get a difference each, with
+    /// their position, because they can be names of variants.
     fn note_value(&mut self, change: DifferenceKind, value: Value<'a>) {
         let has_room = value.name().is_some() && self.texts.len() < MAX_TEXTS;
         if has_room && !self.texts.contains(&value) {
             self.texts.push(value);
         }
         if self.texts.contains(&value) {
-            // The text is its own name, and its hash keeps it apart from the other texts in the same field.
+            // The text is its own name, and its hash keeps it apart from the other texts in the
+            // same field.
             self.note_name(change, MapEntry { key: value, value }, hash_of(value.bytes));
         } else {
             self.note(change, value, 0);
@@ -267,13 +279,19 @@ impl<'a> DifferenceWalk<'a> {
 
     /// Compares the values of two entries with equal keys.
     fn compare_entries(&mut self, old: MapEntry<'a>, new: MapEntry<'a>) {
-        self.inside(PathStep::Key(old.key), |walk| walk.compare(old.value, new.value));
+        self.inside(PathStep::Key(old.key), |walk| {
+            walk.compare(old.value, new.value)
+        });
     }
 
-    /// Compares the values under equal keys, in any order. Records the remaining keys as lost, gained or renamed.
+    /// Compares the values under equal keys, in any order. Records the remaining keys as lost,
+    /// gained or renamed.
     fn compare_maps(&mut self, original: Values<'a>, copy: Values<'a>) {
         // The names of its fields tell one struct from another.
-        let names = copy.entries().take(MAX_FIELDS).map(|entry| hash_of(entry.key.bytes));
+        let names = copy
+            .entries()
+            .take(MAX_FIELDS)
+            .map(|entry| hash_of(entry.key.bytes));
         let struct_hash = names.fold(0, u64::wrapping_add);
         let mut old_entries = original.entries();
         let mut new_entries = copy.entries();
@@ -304,7 +322,8 @@ impl<'a> DifferenceWalk<'a> {
         self.note_fields(lost_fields, gained_fields, struct_hash);
     }
 
-    /// Compares entries whose keys are not texts. Such a key can lose fields itself, so the entries are paired like the items of a list.
+    /// Compares entries whose keys are not texts. Such a key can lose fields itself, so the entries
+    /// are paired like the items of a list.
     fn compare_complex_keys(&mut self, old: Vec<MapEntry<'a>>, new: Vec<MapEntry<'a>>) {
         let compare = |walk: &mut Self, old: MapEntry<'a>, new: Option<MapEntry<'a>>| {
             walk.inside(PathStep::Key(old.key), |walk| match new {
@@ -318,8 +337,14 @@ impl<'a> DifferenceWalk<'a> {
         self.compare_items(old, new, |entry| entry.key, compare);
     }
 
-    /// Records the fields that only one of two maps has. A lost and a gained field count as renamed if they have the same value.
-    fn note_fields(&mut self, lost: Vec<MapEntry<'a>>, gained: Vec<MapEntry<'a>>, struct_hash: u64) {
+    /// Records the fields that only one of two maps has. A lost and a gained field count as renamed
+    /// if they have the same value.
+    fn note_fields(
+        &mut self,
+        lost: Vec<MapEntry<'a>>,
+        gained: Vec<MapEntry<'a>>,
+        struct_hash: u64,
+    ) {
         let Pairing {
             pairs: mut renamed,
             only_old: mut lost,
@@ -339,7 +364,10 @@ impl<'a> DifferenceWalk<'a> {
         for old in lost {
             self.inside(PathStep::Key(old.key), |walk| {
                 if let Some(difference) = walk.note_name(DifferenceKind::Lost, old, struct_hash) {
-                    let names = gained.iter().take(MAX_FIELDS).filter_map(|new| new.key.name());
+                    let names = gained
+                        .iter()
+                        .take(MAX_FIELDS)
+                        .filter_map(|new| new.key.name());
                     difference.rename_candidates = names.map(str::to_owned).collect();
                 }
             });
@@ -359,12 +387,17 @@ impl<'a> DifferenceWalk<'a> {
         changes.all(|change| matches!(change, DifferenceKind::Gained | DifferenceKind::Renamed))
     }
 
-    /// Compares two lists in any order, after their common prefix. An item without a counterpart in the copy counts as converted.
+    /// Compares two lists in any order, after their common prefix. An item without a counterpart in
+    /// the copy counts as converted.
     fn compare_lists(&mut self, original: Values<'a>, copy: Values<'a>) {
-        let common = original.zip(copy).take_while(|(old, new)| old == new).count();
+        let common = original
+            .zip(copy)
+            .take_while(|(old, new)| old == new)
+            .count();
         let rest_of = |list: Values<'a>| {
             let rest = list.enumerate().skip(common);
-            rest.map(|(index, value)| ListItem { index, value }).collect()
+            rest.map(|(index, value)| ListItem { index, value })
+                .collect()
         };
         let compare = |walk: &mut Self, old: ListItem<'a>, new: Option<ListItem<'a>>| {
             walk.inside(PathStep::Index(old.index), |walk| match new {
@@ -375,8 +408,8 @@ impl<'a> DifferenceWalk<'a> {
         self.compare_items(rest_of(original), rest_of(copy), |item| item.value, compare);
     }
 
-    /// Finds the copy of each item by the fields that both sides have, or else by its position among the rest. Calls `compare` for each
-    /// item of `old`, with `None` if no copy remains.
+    /// Finds the copy of each item by the fields that both sides have, or else by its position
+    /// among the rest. Calls `compare` for each item of `old`, with `None` if no copy remains.
     fn compare_items<T: Copy>(
         &mut self,
         old: Vec<T>,
@@ -396,7 +429,8 @@ impl<'a> DifferenceWalk<'a> {
             keys
         });
         // A lost or a gained field would give an item another hash than its copy.
-        let is_common = |key: Value<'a>| old_keys.contains(key.bytes) && new_keys.contains(key.bytes);
+        let is_common =
+            |key: Value<'a>| old_keys.contains(key.bytes) && new_keys.contains(key.bytes);
         let by_hash = pair(old, new, |item| value(item).unordered_hash(&is_common));
         for (old, new) in by_hash.pairs {
             compare(self, old, Some(new));
@@ -407,9 +441,16 @@ impl<'a> DifferenceWalk<'a> {
         }
     }
 
-    /// Records a change at the current path. Returns the position of its difference if this value is the best example until now. The best
-    /// example is the first value, unless a later one is the first that is not `None`, or not blank (false, zero or empty). `struct_hash` keeps the equally named fields of different structs apart.
-    fn note(&mut self, change: DifferenceKind, value: Value<'a>, struct_hash: u64) -> Option<usize> {
+    /// Records a change at the current path. Returns the position of its difference if this value
+    /// is the best example until now. The best example is the first value, unless a later one is
+    /// the first that is not `None`, or not blank (false, zero or empty). `struct_hash` keeps the
+    /// equally named fields of different structs apart.
+    fn note(
+        &mut self,
+        change: DifferenceKind,
+        value: Value<'a>,
+        struct_hash: u64,
+    ) -> Option<usize> {
         let at = self.find_or_add(change, struct_hash)?;
         let is_blank = value.is_blank();
         let is_nil = matches!(value.shape(), Shape::Nil);
@@ -425,13 +466,17 @@ impl<'a> DifferenceWalk<'a> {
         Some(at)
     }
 
-    /// Returns the position in `found` for a change of the innermost field of the current path. Adds a difference without any place if it is new. Returns `None` beyond `MAX_DIFFERENCES`.
+    /// Returns the position in `found` for a change of the innermost field of the current path.
+    /// Adds a difference without any place if it is new. Returns `None` beyond `MAX_DIFFERENCES`.
     fn find_or_add(&mut self, change: DifferenceKind, struct_hash: u64) -> Option<usize> {
         let field = self.path.iter().rev().find_map(|step| match *step {
             PathStep::Key(key) if key.name().is_some() => Some(key),
             PathStep::Key(_) | PathStep::Index(_) => None,
         });
-        let id = (change, field.map_or(0, |key| hash_of(key.bytes)) ^ struct_hash);
+        let id = (
+            change,
+            field.map_or(0, |key| hash_of(key.bytes)) ^ struct_hash,
+        );
         if let Some(&at) = self.positions.get(&id) {
             return Some(at);
         }

@@ -4,7 +4,8 @@ use rmp::Marker;
 
 use super::depth::MAX_DEPTH;
 
-/// The limit for lists and maps inside each other. A variant with fields takes two of them, so each value that `depth` accepts is within it.
+/// The limit for lists and maps inside each other. A variant with fields takes two of them, so each
+/// value that `depth` accepts is within it.
 pub(super) const MAX_LEVELS: usize = 2 * MAX_DEPTH + 4;
 
 /// Stands for NaN in a [rewritten](Value::rewrite) value. It is exact in both sizes of floats.
@@ -41,7 +42,8 @@ pub(super) struct Values<'a> {
     bytes: &'a [u8],
 }
 
-/// The sizes of the header of a value and of its own data, and the number of the values that it contains.
+/// The sizes of the header of a value and of its own data, and the number of the values that it
+/// contains.
 pub(super) struct ValueSizes {
     pub(super) header: usize,
     pub(super) data: usize,
@@ -53,7 +55,8 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |all, &it| all << 8 | u64::from(it))
 }
 
-/// Reads the MessagePack header at the start of `bytes`. Returns `None` if it is incomplete, or has the reserved marker.
+/// Reads the MessagePack header at the start of `bytes`. Returns `None` if it is incomplete, or has
+/// the reserved marker.
 pub(super) fn head(bytes: &[u8]) -> Option<ValueSizes> {
     let length = |size: usize| Some(number(bytes.get(1..=size)?) as usize);
     let (size, data, parts) = match Marker::from_u8(*bytes.first()?) {
@@ -91,7 +94,8 @@ pub(super) fn head(bytes: &[u8]) -> Option<ValueSizes> {
     })
 }
 
-/// Returns whether the first value has more than [`MAX_LEVELS`]. Only the part before a truncation or a wrong marker counts.
+/// Returns whether the first value has more than [`MAX_LEVELS`]. Only the part before a truncation
+/// or a wrong marker counts.
 pub(super) fn is_too_deep(mut bytes: &[u8]) -> bool {
     if bytes.len() <= MAX_LEVELS {
         return false;
@@ -124,7 +128,8 @@ pub(super) const fn mix(number: u64) -> u64 {
     (mixed ^ mixed >> 31).wrapping_add(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Returns a hash of raw bytes. Snapshots contain digests that depend on it, so it must never change.
+/// Returns a hash of raw bytes. Snapshots contain digests that depend on it, so it must never
+/// change.
 pub(super) fn hash_of(bytes: &[u8]) -> u64 {
     let words = bytes.chunks(8).map(number);
     words.fold(mix(bytes.len() as u64), |all, it| mix(all ^ it))
@@ -136,7 +141,8 @@ pub(super) fn whole(float: f64) -> Option<i128> {
 }
 
 impl<'a> Value<'a> {
-    /// Returns the first value, and the bytes after it. The other methods are recursive, so this one refuses a value that is too deep.
+    /// Returns the first value, and the bytes after it. The other methods are recursive, so this
+    /// one refuses a value that is too deep.
     pub(super) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         Self::split_any(bytes).filter(|(value, _)| !is_too_deep(value.bytes))
     }
@@ -165,7 +171,9 @@ impl<'a> Value<'a> {
         // Shifting left and then right by this number of bits extends the sign of a short integer.
         let unused = 64 - 8 * data.len().min(8) as u32;
         match Marker::from_u8(self.bytes[0]) {
-            Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => Shape::List(Values { bytes: data }),
+            Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
+                Shape::List(Values { bytes: data })
+            }
             Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => Shape::Map(Values { bytes: data }),
             Marker::Null | Marker::Reserved => Shape::Nil,
             Marker::True => Shape::Bool(true),
@@ -195,18 +203,20 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Returns a hash that the order of lists and maps does not change. It covers only the entries whose keys `count`.
+    /// Returns a hash that the order of lists and maps does not change. It covers only the entries
+    /// whose keys `count`.
     pub(super) fn unordered_hash(self, counts: &dyn Fn(Self) -> bool) -> u64 {
         self.hash(false, counts)
     }
 
-    /// Returns a hash that only the order of maps does not change. Snapshots contain such hashes, so they never change.
+    /// Returns a hash that only the order of maps does not change. Snapshots contain such hashes,
+    /// so they never change.
     pub(super) fn digest(self) -> u64 {
         self.hash(true, &|_| true)
     }
 
-    /// Hashes a value by its meaning, so the width of a number does not matter. The order of a list matters only if `is_ordered`.
-    /// Includes only the entries of maps whose keys `counts` accepts.
+    /// Hashes a value by its meaning, so the width of a number does not matter. The order of a list
+    /// matters only if `is_ordered`. Includes only the entries of maps whose keys `counts` accepts.
     fn hash(self, is_ordered: bool, counts: &dyn Fn(Self) -> bool) -> u64 {
         let of = |it: Self| it.hash(is_ordered, counts);
         let integer = |it: i128| mix(mix(it as u64) ^ (it >> 64) as u64);
@@ -227,7 +237,8 @@ impl<'a> Value<'a> {
         mix(mix(content) ^ kind)
     }
 
-    /// Returns whether this is what `Default` gives for the usual types: nothing, false, zero, or empty.
+    /// Returns whether this is what `Default` gives for the usual types: nothing, false, zero, or
+    /// empty.
     pub(super) fn is_blank(self) -> bool {
         match self.shape() {
             Shape::Nil | Shape::Bool(false) | Shape::Integer(0) => true,
@@ -246,7 +257,8 @@ impl<'a> Value<'a> {
         std::str::from_utf8(text).ok()
     }
 
-    /// Calls `visit` with this value and with all values in it. The flag is true for the keys of maps.
+    /// Calls `visit` with this value and with all values in it. The flag is true for the keys of
+    /// maps.
     pub(super) fn walk(self, visit: &mut dyn FnMut(Self, bool)) {
         visit(self, false);
         if let Shape::List(list) = self.shape() {
@@ -259,7 +271,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Appends a copy in which the fields that `is_hidden` names are missing, and in which a number stands for each NaN.
+    /// Appends a copy in which the fields that `is_hidden` names are missing, and in which a number
+    /// stands for each NaN.
     pub(super) fn rewrite(self, is_hidden: &dyn Fn(&str) -> bool, out: &mut Vec<u8>) {
         let mut begin = |marker: Marker, number: u32| {
             out.push(marker.to_u8());

@@ -1,7 +1,8 @@
 //! An ordered map for the ids of groups, most of which are consecutive numbers.
 //!
-//! Each write looks its group up many times. With thousands of groups, a `BTreeMap` misses the cache of the processor on several of its levels.
-//! Here, 64 neighbouring ids share a page, and a small hash map finds it. A tree keeps the order, on which repeatable simulations depend.
+//! Each write looks its group up many times. With thousands of groups, a `BTreeMap` misses the
+//! cache of the processor on several of its levels. Here, 64 neighbouring ids share a page, and a
+//! small hash map finds it. A tree keeps the order, on which repeatable simulations depend.
 
 use std::collections::BTreeSet;
 use std::ops::Index;
@@ -53,7 +54,8 @@ impl<K, V> Page<K, V> {
         pairs: Vec::new(),
     };
 
-    /// Returns the index in `pairs` that the id with this bit has, or would get: the number of lower ids in the page.
+    /// Returns the index in `pairs` that the id with this bit has, or would get: the number of
+    /// lower ids in the page.
     const fn position(&self, bit: u64) -> usize {
         (self.bits & (bit - 1)).count_ones() as usize
     }
@@ -170,7 +172,8 @@ impl<K: Id, V> IdMap<K, V> {
         later.map(|(id, value)| (id, value))
     }
 
-    /// Returns the pairs in the order of their ids. It sorts the pages first, because `order` cannot lend them mutably one by one.
+    /// Returns the pairs in the order of their ids. It sorts the pages first, because `order`
+    /// cannot lend them mutably one by one.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         let mut pages = Vec::from_iter(self.pages.iter_mut().map(|(number, page)| (*number, page)));
         pages.sort_unstable_by_key(|(number, _)| *number);

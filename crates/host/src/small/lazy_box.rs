@@ -27,7 +27,8 @@ collection!(VecDeque<T>);
 collection!(BTreeMap<K, V>);
 collection!(SortedMap<K, V>);
 
-/// Each mutable use allocates. So remove elements with [`reduce`](Self::reduce) or [`take`](Self::take).
+/// Each mutable use allocates. So remove elements with [`reduce`](Self::reduce) or
+/// [`take`](Self::take).
 #[derive(Debug, Default)]
 pub(crate) struct LazyBox<C>(Option<Box<C>>);
 
@@ -48,7 +49,8 @@ impl<C: Collection> LazyBox<C> {
         self.0 = None;
     }
 
-    /// Returns the collection if it is allocated, even if it is empty. Unlike `deref_mut`, this never allocates.
+    /// Returns the collection if it is allocated, even if it is empty. Unlike `deref_mut`, this
+    /// never allocates.
     pub(crate) fn get_if_used(&mut self) -> Option<&mut C> {
         self.0.as_deref_mut()
     }

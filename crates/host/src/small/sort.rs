@@ -1,4 +1,5 @@
-//! A stable sort whose machine code all callers share. That of the standard library is copied for each type and each comparison.
+//! A stable sort whose machine code all callers share. That of the standard library is copied for
+//! each type and each comparison.
 
 use std::cmp::Ordering;
 

@@ -1,7 +1,8 @@
 //! An ordered map with little machine code, and the methods of `BTreeMap` that this crate needs.
 //!
-//! The compiler copies a `BTreeMap` for each pair of types, and each `collect` into one brings its own sort. The host has more than a
-//! hundred such pairs. So it uses a `BTreeMap` only in its API, and on the path of each call or message, where that is a little faster.
+//! The compiler copies a `BTreeMap` for each pair of types, and each `collect` into one brings its
+//! own sort. The host has more than a hundred such pairs. So it uses a `BTreeMap` only in its API,
+//! and on the path of each call or message, where that is a little faster.
 //!
 //! This map is a sorted vector, which is divided into short chunks. So a change moves few elements.
 
@@ -21,7 +22,8 @@ const CHUNK: usize = 64;
 
 #[derive(Clone)]
 pub(crate) struct SortedMap<K, V> {
-    /// The keys rise from the first chunk to the last one. A chunk can be empty only if it is the only one.
+    /// The keys rise from the first chunk to the last one. A chunk can be empty only if it is the
+    /// only one.
     chunks: Vec<Vec<(K, V)>>,
     len: usize,
 }
@@ -78,7 +80,11 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let at = self.find(key);
-        if at.is_occupied { Some(&self.chunks[at.chunk][at.offset].1) } else { None }
+        if at.is_occupied {
+            Some(&self.chunks[at.chunk][at.offset].1)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
@@ -86,7 +92,11 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let at = self.find(key);
-        if at.is_occupied { Some(&mut self.chunks[at.chunk][at.offset].1) } else { None }
+        if at.is_occupied {
+            Some(&mut self.chunks[at.chunk][at.offset].1)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
@@ -101,7 +111,11 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let at = self.find(key);
-        if at.is_occupied { Some(self.remove_at(at.chunk, at.offset).1) } else { None }
+        if at.is_occupied {
+            Some(self.remove_at(at.chunk, at.offset).1)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn pop_first(&mut self) -> Option<(K, V)> {
@@ -117,8 +131,8 @@ impl<K, V> SortedMap<K, V> {
         pair
     }
 
-    /// Inserts a pair at the position that `find` has returned. A full chunk is first split in half, but a new last key begins a new
-    /// chunk.
+    /// Inserts a pair at the position that `find` has returned. A full chunk is first split in
+    /// half, but a new last key begins a new chunk.
     #[inline(never)]
     fn insert_at(&mut self, mut at: KeyPosition, pair: (K, V)) -> &mut V {
         if self.chunks.is_empty() {
@@ -249,7 +263,11 @@ impl<'a, K, V> MapEntry<'a, K, V> {
 
     pub(crate) fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
         let Self { map, at, key } = self;
-        if at.is_occupied { &mut map.chunks[at.chunk][at.offset].1 } else { map.insert_at(at, (key, make())) }
+        if at.is_occupied {
+            &mut map.chunks[at.chunk][at.offset].1
+        } else {
+            map.insert_at(at, (key, make()))
+        }
     }
 
     pub(crate) fn or_insert(self, value: V) -> &'a mut V {

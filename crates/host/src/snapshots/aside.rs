@@ -1,5 +1,5 @@
-//! Files that are set aside, because they may contain the last copy of some data: damaged ones, and the data from before a split, a recovery,
-//! an upgrade or a faulty encoding. Nothing removes them.
+//! Files that are set aside, because they may contain the last copy of some data: damaged ones, and
+//! the data from before a split, a recovery, an upgrade or a faulty encoding. Nothing removes them.
 
 use std::io::{self, Read};
 
@@ -37,7 +37,8 @@ impl<F: Files> Snapshots<F> {
         self.fill_aside(name, |file| chunks.try_for_each(|it| file.append(&it?)))
     }
 
-    /// Lets `fill` write a temporary file. Then makes it durable, and renames it to `name` with the ending `.set-aside`.
+    /// Lets `fill` write a temporary file. Then makes it durable, and renames it to `name` with the
+    /// ending `.set-aside`.
     fn fill_aside(
         &self,
         name: &str,
@@ -55,7 +56,9 @@ impl<F: Files> Snapshots<F> {
         self.files.sync_names()
     }
 
-    /// Like `write_set_aside`, but writes `content` and then its CRC-32, which is the format of the backup of one group. Calls `on_chunk` after each chunk, so that the caller can report progress.
+    /// Like `write_set_aside`, but writes `content` and then its CRC-32, which is the format of the
+    /// backup of one group. Calls `on_chunk` after each chunk, so that the caller can report
+    /// progress.
     pub(crate) fn write_state_aside(
         &self,
         name: &str,
@@ -89,7 +92,8 @@ impl<F: Files> Snapshots<F> {
         })
     }
 
-    /// Returns the full name of the file that was written with this name, after making sure that it is durable.
+    /// Returns the full name of the file that was written with this name, after making sure that it
+    /// is durable.
     pub(crate) fn find_set_aside(&self, name: &str) -> io::Result<Option<String>> {
         let file = format!("{name}{SET_ASIDE}");
         let exists = self.files.names()?.contains(&file);
@@ -106,7 +110,8 @@ impl<F: Files> Snapshots<F> {
             .any(|it| it.starts_with(label) && it.ends_with(SET_ASIDE)))
     }
 
-    /// Lists the files that are set aside: their names without the ending `.set-aside`, and their sizes in bytes.
+    /// Lists the files that are set aside: their names without the ending `.set-aside`, and their
+    /// sizes in bytes.
     pub(crate) fn files_set_aside(&self) -> io::Result<Vec<(String, u64)>> {
         let names = self.files.names()?;
         let found = names
@@ -117,7 +122,8 @@ impl<F: Files> Snapshots<F> {
             .collect()
     }
 
-    /// Reads at most `max_bytes` from `offset` on, from a file that `files_set_aside` lists under this name.
+    /// Reads at most `max_bytes` from `offset` on, from a file that `files_set_aside` lists under
+    /// this name.
     pub(crate) fn read_set_aside(
         &self,
         name: &str,
@@ -125,7 +131,10 @@ impl<F: Files> Snapshots<F> {
         max_bytes: u64,
     ) -> io::Result<Vec<u8>> {
         // The name comes from another host.
-        let listed = self.files_set_aside()?.into_iter().find(|(listed, _)| listed == name);
+        let listed = self
+            .files_set_aside()?
+            .into_iter()
+            .find(|(listed, _)| listed == name);
         let (_, size) = listed.ok_or(io::ErrorKind::NotFound)?;
         let mut chunk = vec![0; size.saturating_sub(offset).min(max_bytes) as usize];
         self.files

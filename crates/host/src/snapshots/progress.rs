@@ -1,4 +1,5 @@
-//! Which groups are reading or writing a whole state. That is the only progress that a long opening or restore shows.
+//! Which groups are reading or writing a whole state. That is the only progress that a long opening
+//! or restore shows.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -23,7 +24,11 @@ pub(crate) struct ProgressReader<R> {
 impl ProgressTracker {
     /// Wraps a reader, so that each successful read records progress of `group`.
     pub(crate) fn watch<R>(&self, group: GroupId, reader: R) -> ProgressReader<R> {
-        ProgressReader { reader, group, tracker: self.clone() }
+        ProgressReader {
+            reader,
+            group,
+            tracker: self.clone(),
+        }
     }
 
     /// Returns the groups that have read something since the last call.

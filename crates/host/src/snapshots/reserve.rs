@@ -1,7 +1,8 @@
-//! The files that only keep disk space for later snapshots. Does not decide which snapshot may use the reserve.
+//! The files that only keep disk space for later snapshots. Does not decide which snapshot may use
+//! the reserve.
 //!
-//! The spare file is an old snapshot, which any new one may remove if the disk is full. The reserve is an allocated file for the
-//! snapshots of the catalog group.
+//! The spare file is an old snapshot, which any new one may remove if the disk is full. The reserve
+//! is an allocated file for the snapshots of the catalog group.
 
 use std::io;
 
@@ -28,7 +29,8 @@ impl<F: Files> Snapshots<F> {
         self.size_of(SPARE)
     }
 
-    /// Creates the reserve with a size of `bytes`, unless it is already that large. After an error, removes the file.
+    /// Creates the reserve with a size of `bytes`, unless it is already that large. After an error,
+    /// removes the file.
     pub(crate) fn reserve(&self, bytes: u64) {
         let create = || self.files.create(RESERVE)?.allocate(bytes);
         if self.size_of(RESERVE) < bytes && create().is_err() {
@@ -37,7 +39,8 @@ impl<F: Files> Snapshots<F> {
         }
     }
 
-    /// Creates the temporary file for a new snapshot. With `has_reserve`, that snapshot may remove the reserve if the disk is full.
+    /// Creates the temporary file for a new snapshot. With `has_reserve`, that snapshot may remove
+    /// the reserve if the disk is full.
     pub(crate) fn begin_with(&self, has_reserve: bool) -> io::Result<Partial<F>> {
         let mut partial = self.begin()?;
         partial.has_reserve = has_reserve;

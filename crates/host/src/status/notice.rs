@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 use crate::log::GroupId;
 use crate::status::problem::Label;
 
-/// A fact about an upgrade or a recovery that an operator should know. Unlike a [`Problem`](crate::Problem), it may need no action.
+/// A fact about an upgrade or a recovery that an operator should know. Unlike a
+/// [`Problem`](crate::Problem), it may need no action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Notice {
-    /// This program drops or converts values that an older one has stored. That is right for a removed field, and wrong for a
-    /// forgotten alias. The notice stays until the host stops.
+    /// This program drops or converts values that an older one has stored. That is right for a
+    /// removed field, and wrong for a forgotten alias. The notice stays until the host stops.
     #[non_exhaustive]
     Drops {
         /// The id of the first group in which the host has found such a value.
@@ -23,7 +24,8 @@ pub enum Notice {
         /// The place of this value in its command or state.
         path: String,
     },
-    /// This program ignores values that a newer one has written. It gets them after its upgrade. The notice stays until the host stops.
+    /// This program ignores values that a newer one has written. It gets them after its upgrade.
+    /// The notice stays until the host stops.
     #[non_exhaustive]
     Ignores {
         /// The id of the first group in which the host has found such a value.
@@ -50,25 +52,28 @@ pub enum Notice {
         /// The size of their entries.
         bytes: u64,
     },
-    /// A [recovery](crate::Placement::recover) has replaced the replica on this host, which may have acknowledged writes that the group
-    /// now lacks. The notice stays until the host stops, and the file until you delete it.
+    /// A [recovery](crate::Placement::recover) has replaced the replica on this host, which may
+    /// have acknowledged writes that the group now lacks. The notice stays until the host stops,
+    /// and the file until you delete it.
     #[non_exhaustive]
     WritesSetAside {
         /// The id of the group.
         group: u64,
         /// The name of the group.
         name: String,
-        /// The file in the directory of the host. [`Placement::restore`](crate::Placement::restore) reads it, unless its name begins
-        /// with `damaged`.
+        /// The file in the directory of the host. [`Placement::restore`](crate::Placement::restore)
+        /// reads it, unless its name begins with `damaged`.
         file: String,
     },
-    /// The cluster does not use the stored formats of this release yet. See [`compatible_with`](crate::HostBuilder::compatible_with).
+    /// The cluster does not use the stored formats of this release yet. See
+    /// [`compatible_with`](crate::HostBuilder::compatible_with).
     #[non_exhaustive]
     UpgradeWaits {
         /// The members that have this setting, run an earlier release, or do not answer.
         members: Vec<String>,
     },
-    /// The leaders on this host ask a majority for each read, although it has [`lease_reads`](crate::HostBuilder::lease_reads).
+    /// The leaders on this host ask a majority for each read, although it has
+    /// [`lease_reads`](crate::HostBuilder::lease_reads).
     #[non_exhaustive]
     NoLeases {
         /// The members that lack this setting, or have a shorter election timeout.
@@ -76,11 +81,13 @@ pub enum Notice {
     },
 }
 
-/// A field whose values a program loses or changes when it reads stored data. See [`BackupFile::check`](crate::BackupFile::check).
+/// A field whose values a program loses or changes when it reads stored data. See
+/// [`BackupFile::check`](crate::BackupFile::check).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LostValue {
-    /// The stored name of the field, or of the nearest field around the value. Empty if there is none.
+    /// The stored name of the field, or of the nearest field around the value. Empty if there is
+    /// none.
     pub field: String,
     /// The place of one such value in its command or state, such as `users[3].mail`.
     pub path: String,

@@ -9,12 +9,16 @@ use crate::small::sort_by_key;
 use crate::status::problem::{Label, Problem};
 
 impl Status {
-    /// Returns the name of the member to which a replica belongs, for example that of the [`leader`](Self::leader).
+    /// Returns the name of the member to which a replica belongs, for example that of the
+    /// [`leader`](Self::leader).
     #[must_use]
     pub fn name_of(&self, replica: u64) -> Option<&str> {
         let voter = self.members.iter().find(|(_, id)| **id == replica);
         let other = || Some(&self.replicas.get(&replica)?.name);
-        voter.map(|(name, _)| name).or_else(other).map(String::as_str)
+        voter
+            .map(|(name, _)| name)
+            .or_else(other)
+            .map(String::as_str)
     }
 }
 
@@ -89,7 +93,9 @@ impl fmt::Display for Status {
         for (kind, version) in &self.kind_versions {
             write!(f, "\nversion of the kind {kind:?}: {version}")?;
         }
-        if let Some(release) = &self.compatible_with && !self.has_ended_upgrade {
+        if let Some(release) = &self.compatible_with
+            && !self.has_ended_upgrade
+        {
             write!(f, "\ncompatible with: {release}")?;
         }
         if let Some(version) = self.held_version {
@@ -98,7 +104,8 @@ impl fmt::Display for Status {
         let mut replicas = Vec::from_iter(self.replicas.values().filter(|it| !it.name.is_empty()));
         sort_by_key(&mut replicas, |it| &it.name);
         for replica in replicas {
-            // `learners` names the members that are meant to have no vote. Any other non-voter is shown as catching up.
+            // `learners` names the members that are meant to have no vote. Any other non-voter is
+            // shown as catching up.
             let role = if replica.is_voter {
                 ""
             } else if self.learners.contains(&replica.name) {
@@ -120,7 +127,11 @@ impl fmt::Display for Status {
             )?;
         }
         for change in &self.pending_changes {
-            let kind = if change.is_addition { "addition" } else { "removal" };
+            let kind = if change.is_addition {
+                "addition"
+            } else {
+                "removal"
+            };
             let name = &change.name;
             let obstacle = &change.obstacle;
             write!(f, "\nthe {kind} of {name} waits: {obstacle}")?;

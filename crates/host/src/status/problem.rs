@@ -10,8 +10,9 @@ use serde::Serialize;
 use self::text::list;
 pub(crate) use self::text::{HostKey, Label};
 
-/// A current problem of a host. The host continues, and the problem leaves the [status](crate::Status::problems) when its cause is
-/// gone. `Display` describes the problem, and [`remedy`](Self::remedy) says what to do.
+/// A current problem of a host. The host continues, and the problem leaves the
+/// [status](crate::Status::problems) when its cause is gone. `Display` describes the problem, and
+/// [`remedy`](Self::remedy) says what to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[non_exhaustive]
@@ -46,8 +47,8 @@ pub enum Problem {
         /// The error of the state machine or of the disk.
         error: String,
     },
-    /// A state machine has made no progress with its commands, its snapshot or its opening for five election timeouts. Or the function
-    /// that removes its data does not return.
+    /// A state machine has made no progress with its commands, its snapshot or its opening for five
+    /// election timeouts. Or the function that removes its data does not return.
     #[non_exhaustive]
     MachineHanging {
         /// The id of the group.
@@ -55,14 +56,16 @@ pub enum Problem {
         /// The name of the group, if it is placed.
         group_name: Option<String>,
     },
-    /// Writes or reads of this host have waited for other members for longer than two election timeouts.
+    /// Writes or reads of this host have waited for other members for longer than two election
+    /// timeouts.
     #[non_exhaustive]
     CallsWait {
         /// The id of the group.
         group: u64,
         /// The name of the group, if it is placed.
         group_name: Option<String>,
-        /// The names of the members that do not store entries, do not vote, or do not answer as the leader.
+        /// The names of the members that do not store entries, do not vote, or do not answer as the
+        /// leader.
         members: Vec<String>,
     },
     /// A group has stopped on this host.
@@ -89,7 +92,8 @@ pub enum Problem {
         /// The reason.
         error: String,
     },
-    /// A call of [`transfer_leader`](crate::Replicated::transfer_leader) has waited for longer than two election timeouts.
+    /// A call of [`transfer_leader`](crate::Replicated::transfer_leader) has waited for longer than
+    /// two election timeouts.
     #[non_exhaustive]
     LeadershipWaits {
         /// The id of the group.
@@ -127,8 +131,8 @@ pub enum Problem {
         /// The error of the handshake.
         error: String,
     },
-    /// The certificate of this host expires soon, or other hosts would refuse it. Or the TLS files have changed, but cannot be used, so
-    /// the host continues with the old ones.
+    /// The certificate of this host expires soon, or other hosts would refuse it. Or the TLS files
+    /// have changed, but cannot be used, so the host continues with the old ones.
     #[non_exhaustive]
     Certificates {
         /// The file and the reason.
@@ -152,7 +156,8 @@ pub enum Problem {
         /// The id of its cluster.
         cluster: u64,
     },
-    /// The program does not know a command or a snapshot of a newer one. The replica is [paused](crate::State::Paused).
+    /// The program does not know a command or a snapshot of a newer one. The replica is
+    /// [paused](crate::State::Paused).
     #[non_exhaustive]
     NeedsUpgrade {
         /// The id of the group.
@@ -162,8 +167,9 @@ pub enum Problem {
         /// The command or the snapshot, and the part that is unknown.
         reason: String,
     },
-    /// The results or the state of this replica differ from those of a majority. With [`Divergence::Stop`](crate::Divergence::Stop), the
-    /// replica is [paused](crate::State::Paused), and does not start again with this directory.
+    /// The results or the state of this replica differ from those of a majority. With
+    /// [`Divergence::Stop`](crate::Divergence::Stop), the replica is
+    /// [paused](crate::State::Paused), and does not start again with this directory.
     #[non_exhaustive]
     Diverged {
         /// The id of the group.
@@ -175,7 +181,8 @@ pub enum Problem {
         /// The index of the first result or state that differs.
         last: u64,
     },
-    /// The results or the state of another member differ from those of this replica. No majority shows that this replica is wrong.
+    /// The results or the state of another member differ from those of this replica. No majority
+    /// shows that this replica is wrong.
     #[non_exhaustive]
     MemberDiffers {
         /// The id of the group.
@@ -190,7 +197,8 @@ pub enum Problem {
         last: u64,
     },
     /// The clock of this host differs from those of the other members by more than
-    /// [`max_clock_offset`](crate::HostBuilder::max_clock_offset). Only hosts with a [`Service`](crate::Service) compare their clocks.
+    /// [`max_clock_offset`](crate::HostBuilder::max_clock_offset). Only hosts with a
+    /// [`Service`](crate::Service) compare their clocks.
     Clock,
     /// The [timer](crate::Service::next_timer) of a service does not work.
     Timer {
@@ -199,16 +207,19 @@ pub enum Problem {
         /// What is wrong.
         error: String,
     },
-    /// The disk has less than [`min_free_bytes`](crate::HostBuilder::min_free_bytes), so the host receives no further placed replicas.
+    /// The disk has less than [`min_free_bytes`](crate::HostBuilder::min_free_bytes), so the host
+    /// receives no further placed replicas.
     DiskNearlyFull,
-    /// A placed group has had no majority for [`repair_after`](crate::HostBuilder::repair_after), so it cannot be repaired.
+    /// A placed group has had no majority for [`repair_after`](crate::HostBuilder::repair_after),
+    /// so it cannot be repaired.
     #[non_exhaustive]
     MajorityLost {
         /// The id of the group.
         group: u64,
         /// The name of the group.
         name: String,
-        /// Whether all its replicas have failed or hang on their own hosts. The program is then the likely cause.
+        /// Whether all its replicas have failed or hang on their own hosts. The program is then the
+        /// likely cause.
         have_all_failed: bool,
     },
     /// The replica of a placed group has failed, or cannot be opened or removed.
@@ -221,7 +232,8 @@ pub enum Problem {
         /// The reason.
         error: String,
     },
-    /// A recovery has stopped the replica of a group, and has not let it continue for five election timeouts.
+    /// A recovery has stopped the replica of a group, and has not let it continue for five election
+    /// timeouts.
     #[non_exhaustive]
     AwaitsRecovery {
         /// The id of the group.
@@ -229,8 +241,9 @@ pub enum Problem {
         /// The name of the group, if it is placed.
         group_name: Option<String>,
     },
-    /// The state of a service does not come back equal from its encoding, so a restart changes it. Snapshots continue. Before the first
-    /// such snapshot, the host sets the earlier one and the entries aside.
+    /// The state of a service does not come back equal from its encoding, so a restart changes it.
+    /// Snapshots continue. Before the first such snapshot, the host sets the earlier one and the
+    /// entries aside.
     #[non_exhaustive]
     Encoding {
         /// The id of the group.
@@ -240,8 +253,9 @@ pub enum Problem {
         /// The change, with the path of the value if it is known.
         error: String,
     },
-    /// Services keep more than 16 times [`max_log_bytes`](crate::HostBuilder::max_log_bytes) of entries beside the log, because an upgrade
-    /// is not complete or a state cannot be saved. The host slows the writers down.
+    /// Services keep more than 16 times [`max_log_bytes`](crate::HostBuilder::max_log_bytes) of
+    /// entries beside the log, because an upgrade is not complete or a state cannot be saved. The
+    /// host slows the writers down.
     #[non_exhaustive]
     EntriesPileUp {
         /// The first of these groups.
@@ -251,7 +265,8 @@ pub enum Problem {
         /// The size of the entries.
         bytes: u64,
     },
-    /// Placed groups have fewer working replicas than their policies say, so they tolerate fewer failures.
+    /// Placed groups have fewer working replicas than their policies say, so they tolerate fewer
+    /// failures.
     #[non_exhaustive]
     ReplicasMissing {
         /// The number of these groups.
@@ -259,21 +274,24 @@ pub enum Problem {
         /// The names of the first of them.
         names: Vec<String>,
     },
-    /// This host hears no majority of the voters of a cluster with placement. It may be cut off itself, so it judges no placed group.
+    /// This host hears no majority of the voters of a cluster with placement. It may be cut off
+    /// itself, so it judges no placed group.
     Isolated,
-    /// Fewer members vote than the cluster should [keep](crate::Replicated::keep_voters). Without that number, this appears if the
-    /// cluster would tolerate a further failure with the votes of its learners.
+    /// Fewer members vote than the cluster should [keep](crate::Replicated::keep_voters). Without
+    /// that number, this appears if the cluster would tolerate a further failure with the votes of
+    /// its learners.
     #[non_exhaustive]
     TooFewVoters {
-        /// The number of voters, without those that have not worked for [`repair_after`](crate::HostBuilder::repair_after).
+        /// The number of voters, without those that have not worked for
+        /// [`repair_after`](crate::HostBuilder::repair_after).
         working: usize,
         /// The number that the cluster should have.
         wanted: usize,
         /// The learners that work.
         learners: Vec<String>,
     },
-    /// A stored file is damaged or missing, so the host or one of its groups would not start again. The host replaces the file as soon
-    /// as the groups that need it can save their states.
+    /// A stored file is damaged or missing, so the host or one of its groups would not start again.
+    /// The host replaces the file as soon as the groups that need it can save their states.
     #[non_exhaustive]
     DamagedFile {
         /// The name of the file in the directory of the host.
@@ -281,7 +299,8 @@ pub enum Problem {
         /// What is wrong with it.
         error: String,
     },
-    /// A [restore](crate::Admin::restore) runs, or was interrupted. Its missing groups are unavailable.
+    /// A [restore](crate::Admin::restore) runs, or was interrupted. Its missing groups are
+    /// unavailable.
     #[non_exhaustive]
     RestoreUnfinished {
         /// The number of these groups.
@@ -290,16 +309,19 @@ pub enum Problem {
         names: Vec<String>,
         /// The [moment](crate::BackupSummary::unix_millis) of the backup that has the first one.
         backup_unix_millis: u64,
-        /// The members that cannot receive data now. The restore waits for them only if a group would have no majority.
+        /// The members that cannot receive data now. The restore waits for them only if a group
+        /// would have no majority.
         absent_members: Vec<String>,
     },
-    /// The host has run for five election timeouts, but its cluster has not formed, or has not added it.
+    /// The host has run for five election timeouts, but its cluster has not formed, or has not
+    /// added it.
     #[non_exhaustive]
     NotJoined {
         /// What the host waits for.
         reason: String,
     },
-    /// Keepalives reach another host, but entries do not. This host treats it as unreachable until large packets pass again.
+    /// Keepalives reach another host, but entries do not. This host treats it as unreachable until
+    /// large packets pass again.
     #[non_exhaustive]
     LargePacketsLost {
         /// The address of the other host.
@@ -307,8 +329,8 @@ pub enum Problem {
         /// The name of the member there, if it is known.
         member: Option<String>,
     },
-    /// Wrong clocks have moved the time of a [`Service`](crate::Service) ahead. It never goes back, so it stands still until the clocks
-    /// reach it, and timers wait.
+    /// Wrong clocks have moved the time of a [`Service`](crate::Service) ahead. It never goes back,
+    /// so it stands still until the clocks reach it, and timers wait.
     #[non_exhaustive]
     TimeAhead {
         /// The id of the group.
@@ -324,8 +346,8 @@ pub enum Problem {
         /// The release in the setting.
         release: String,
     },
-    /// Writes or a replica that catches up have waited for a resource for about two election timeouts. The cluster still works at the
-    /// speed of this resource.
+    /// Writes or a replica that catches up have waited for a resource for about two election
+    /// timeouts. The cluster still works at the speed of this resource.
     #[non_exhaustive]
     Overloaded {
         /// The resource.
@@ -333,7 +355,8 @@ pub enum Problem {
         /// The member that has it, or at the other end of the link. `None` for this host.
         member: Option<String>,
     },
-    /// Another host sends messages to this one, but cannot be connected to. It counts as unreachable, so its replicas are replaced.
+    /// Another host sends messages to this one, but cannot be connected to. It counts as
+    /// unreachable, so its replicas are replaced.
     #[non_exhaustive]
     CannotConnect {
         /// The address of the other host.
@@ -392,7 +415,8 @@ pub enum Obstacle {
     CatchingUp,
     /// The member with this name has to be added first.
     Addition(String),
-    /// These remaining members do not answer. Without them, the smaller cluster would tolerate fewer failures.
+    /// These remaining members do not answer. Without them, the smaller cluster would tolerate
+    /// fewer failures.
     Unreachable(Vec<String>),
     /// These groups are not open on this host, so it cannot see their members.
     ClosedGroups(Vec<u64>),

@@ -1,6 +1,7 @@
 //! The parts from which a handle puts a [`Status`] together.
 //!
-//! The part of a group is small, and contains nothing about other hosts. So the engine need not look at it while the group sleeps.
+//! The part of a group is small, and contains nothing about other hosts. So the engine need not
+//! look at it while the group sleeps.
 //!
 //! The engine writes these parts, and the handles of the public API read them.
 
@@ -126,13 +127,15 @@ impl HostFacts {
         Some(member.name.clone())
     }
 
-    /// Explains why a group has no leader. For a running election, names the voters by their answers.
+    /// Explains why a group has no leader. For a running election, names the voters by their
+    /// answers.
     fn explain(&self, reason: &NoLeader) -> String {
         let (NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes)) = reason else {
             return reason.to_string();
         };
         let name = |&id: &NodeId| {
-            // The id is either that of a host, or that of a placed replica, whose lower bits are the id of its host.
+            // The id is either that of a host, or that of a placed replica, whose lower bits are
+            // the id of its host.
             let known = self
                 .name(HostId::of_member(id))
                 .or_else(|| self.name(ReplicaId::of(id).host()));
@@ -148,8 +151,8 @@ impl HostFacts {
         format!("asks for {sort}: yes [{yes}], no [{no}], silent [{silent}]")
     }
 
-    /// Returns the id and the status of a replica, with the name and the reachability of its host. The id of the replica must be that of
-    /// its host: see `with_host_ids`.
+    /// Returns the id and the status of a replica, with the name and the reachability of its host.
+    /// The id of the replica must be that of its host: see `with_host_ids`.
     fn describe(&self, replica: &PublishedReplica) -> (u64, ReplicaStatus) {
         let contact = self
             .contacts
@@ -190,8 +193,8 @@ impl GroupStatus {
         }
     }
 
-    /// Returns the first status of another group on the same host. The group has no leader and no entries yet. It begins with the same
-    /// replicas as this group.
+    /// Returns the first status of another group on the same host. The group has no leader and no
+    /// entries yet. It begins with the same replicas as this group.
     pub(crate) fn of_new_group(&self, now: Instant) -> Self {
         let reason = "the group was just opened";
         Self {
@@ -210,8 +213,8 @@ impl GroupStatus {
         self.is_leader = false;
     }
 
-    /// Replaces the ids of placed replicas by those of their hosts. Such an id also contains an incarnation number, with which the lookup
-    /// of the host in `HostFacts` would fail.
+    /// Replaces the ids of placed replicas by those of their hosts. Such an id also contains an
+    /// incarnation number, with which the lookup of the host in `HostFacts` would fail.
     pub(crate) fn with_host_ids(mut self) -> Self {
         self.replicas
             .iter_mut()
@@ -234,7 +237,8 @@ impl GroupStatus {
             Leader::Unknown(reason) => (None, Some(hosts.explain(reason))),
             Leader::NotAsked(reason) => (None, Some((*reason).to_owned())),
         };
-        // The status of a sleeping group is not rewritten, but stays valid. So a group that has not ended is as fresh as the host.
+        // The status of a sleeping group is not rewritten, but stays valid. So a group that has not
+        // ended is as fresh as the host.
         let updated = match self.state {
             State::Waiting(_) | State::Running | State::Paused(_) => hosts.updated,
             State::Removed | State::Outdated | State::Failed(_) | State::Closed => self.updated,
@@ -320,7 +324,8 @@ impl Published {
         }
     }
 
-    /// Returns the wall-clock time in milliseconds since 1970. A simulated clock derives it from the last tick.
+    /// Returns the wall-clock time in milliseconds since 1970. A simulated clock derives it from
+    /// the last tick.
     pub(crate) fn unix_millis(&self) -> u64 {
         (self.clock.0)(self.hosts.lock().updated)
     }

@@ -12,7 +12,10 @@ pub(crate) struct ChunkReader<I> {
 
 impl<I> ChunkReader<I> {
     pub(crate) const fn new(chunks: I) -> Self {
-        Self { unread: Bytes::new(), chunks }
+        Self {
+            unread: Bytes::new(),
+            chunks,
+        }
     }
 }
 

@@ -1,19 +1,24 @@
-//! The comparison of the logs of several hosts, for the recovery of a cluster that has lost its majority.
+//! The comparison of the logs of several hosts, for the recovery of a cluster that has lost its
+//! majority.
 //!
 //! Decides which log each group continues with:
 //!
 //! 1. The log must contain every entry that a remaining host knows to be committed.
-//! 2. If several logs contain all these entries, the group continues with the log whose last entry has the highest term. If
-//!    several of them end with this term, it continues with the longest one.
+//! 2. If several logs contain all these entries, the group continues with the log whose last entry
+//!    has the highest term. If several of them end with this term, it continues with the longest
+//!    one.
 //!
 //! The new cluster keeps the whole log, even if some of its entries were never committed.
 //!
-//! Rule 1 is necessary because a log can end with the highest term, but lack a committed entry. For example:
+//! Rule 1 is necessary because a log can end with the highest term, but lack a committed entry. For
+//! example:
 //!
-//! 1. The leader of term 3 appends an entry at index 7, but loses its leadership before this entry is committed.
-//! 2. The leader of term 4 has an entry of term 2 at index 7. It commits this entry together with an entry of term 4.
-//! 3. All hosts with entries of term 4 are lost. Now the log of the leader of term 3 ends with the highest term, but lacks the
-//!    committed entry of term 2.
+//! 1. The leader of term 3 appends an entry at index 7, but loses its leadership before this entry
+//!    is committed.
+//! 2. The leader of term 4 has an entry of term 2 at index 7. It commits this entry together with
+//!    an entry of term 4.
+//! 3. All hosts with entries of term 4 are lost. Now the log of the leader of term 3 ends with the
+//!    highest term, but lacks the committed entry of term 2.
 //!
 //! This code uses no sockets.
 
@@ -30,24 +35,27 @@ use crate::log::{Batch, Files, GroupId, GroupLog};
 /// The maximum size of the log entries that are read at once, in bytes.
 const ENTRIES_BYTES: u64 = 16 << 20;
 
-/// A short description of the log of a group. Hosts compare these descriptions to find the latest log.
+/// A short description of the log of a group. Hosts compare these descriptions to find the latest
+/// log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(alias = "Reach")]
 pub struct LogExtent {
     /// The id of the group.
     pub group: u64,
-    /// The index of the last entry that is known to be committed. Another host with a later log sends only the entries after this
-    /// index, because committed entries never change.
+    /// The index of the last entry that is known to be committed. Another host with a later log
+    /// sends only the entries after this index, because committed entries never change.
     pub committed: u64,
     /// The index of the last entry.
     pub index: u64,
-    /// The terms of the entries from the index `committed` to the end of the log. Each pair contains a term, and the index of the
-    /// first of these entries that has this term. For example, `[(2, 5), (4, 8)]` means that the entries 5 to 7 have the term 2,
-    /// and all later entries have the term 4.
+    /// The terms of the entries from the index `committed` to the end of the log. Each pair
+    /// contains a term, and the index of the first of these entries that has this term. For
+    /// example, `[(2, 5), (4, 8)]` means that the entries 5 to 7 have the term 2, and all later
+    /// entries have the term 4.
     pub terms: Vec<(u64, u64)>,
 }
 
-/// The id of an entry in the formats of the host. It is encoded as a pair, even where other structs are maps.
+/// The id of an entry in the formats of the host. It is encoded as a pair, even where other structs
+/// are maps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub(crate) struct EntryId {
@@ -134,29 +142,31 @@ impl LogExtent {
         self.id_at(self.committed)
     }
 
-    /// Returns the id of the entry at `index`, which should be between `committed` and the last index. An earlier index gets the term
-    /// 0.
+    /// Returns the id of the entry at `index`, which should be between `committed` and the last
+    /// index. An earlier index gets the term 0.
     pub(crate) fn id_at(&self, index: u64) -> LogId {
         let earlier = self.terms.iter().rev().find(|&&(_, from)| from <= index);
         LogId::new(earlier.map_or(0, |&(term, _)| term), index)
     }
 
-    /// Returns the log with which a group continues, by the two rules in the overview. `extent` returns the description of an item.
+    /// Returns the log with which a group continues, by the two rules in the overview. `extent`
+    /// returns the description of an item.
     pub(crate) fn latest<T>(logs: &[T], extent: impl Fn(&T) -> &Self) -> Option<&T> {
         let committed = logs.iter().map(|it| extent(it).last_committed()).max()?;
         let complete = logs.iter().filter(|it| !extent(it).lacks(committed));
         complete.max_by_key(|it| extent(it).last())
     }
 
-    /// Returns whether the log lacks this committed entry. If so, the log is outdated, even if it contains other entries after
-    /// this index.
+    /// Returns whether the log lacks this committed entry. If so, the log is outdated, even if it
+    /// contains other entries after this index.
     pub(crate) fn lacks(&self, committed: LogId) -> bool {
         let index = committed.index.0;
         index > self.committed && (index > self.index || self.id_at(index) != committed)
     }
 }
 
-/// Returns the entries of a log from the index `next` on. Reads them in parts, because the whole log may not fit into memory.
+/// Returns the entries of a log from the index `next` on. Reads them in parts, because the whole
+/// log may not fit into memory.
 pub fn entries_from<F: Files>(
     log: &GroupLog<F>,
     mut next: LogIndex,
@@ -176,14 +186,15 @@ pub fn entries_from<F: Files>(
     })
 }
 
-/// Returns the messages that bring the log of another host up to date. `other` describes that log. The entries come from `log`,
-/// which `own` describes. The module documentation defines which of the two logs is later.
+/// Returns the messages that bring the log of another host up to date. `other` describes that log.
+/// The entries come from `log`, which `own` describes. The module documentation defines which of
+/// the two logs is later.
 ///
 /// * If `log` is later, the messages contain the entries that the other host has to add.
-/// * If `log` is later, but compaction has removed all these entries, there is one message without entries. From this message,
-///   the other host learns that it cannot complete its log.
-/// * If `log` is not later, but has a higher commit index, there is one message without entries. From this message, the other
-///   host learns the commit index.
+/// * If `log` is later, but compaction has removed all these entries, there is one message without
+///   entries. From this message, the other host learns that it cannot complete its log.
+/// * If `log` is not later, but has a higher commit index, there is one message without entries.
+///   From this message, the other host learns the commit index.
 /// * Otherwise, there are no messages.
 ///
 /// All messages contain the commit index of `log`.
@@ -226,8 +237,9 @@ const fn append(prev_log: LogId, entries: Entries, committed: LogId) -> AppendEn
     }
 }
 
-/// Returns the changes that add the entries and the commit index from a message to this log. The message comes from
-/// [`later_entries`] on another host. The new entries replace all existing entries from the first difference on.
+/// Returns the changes that add the entries and the commit index from a message to this log. The
+/// message comes from [`later_entries`] on another host. The new entries replace all existing
+/// entries from the first difference on.
 ///
 /// Returns `None` if this log lacks the entry before the new ones.
 pub fn take_over<F: Files>(log: &GroupLog<F>, later: &AppendEntries) -> Option<Batch> {
@@ -249,7 +261,11 @@ pub fn take_over<F: Files>(log: &GroupLog<F>, later: &AppendEntries) -> Option<B
     let hard_state = HardState {
         current_term: old.current_term.max(last.term),
         // The vote counts only in the term in which it was given.
-        voted_for: if old.current_term >= last.term { old.voted_for } else { None },
+        voted_for: if old.current_term >= last.term {
+            old.voted_for
+        } else {
+            None
+        },
         commit_index: old.commit_index.max(last.index.min(*leader_commit)),
     };
     if !new.is_empty() || hard_state != old {
@@ -258,8 +274,8 @@ pub fn take_over<F: Files>(log: &GroupLog<F>, later: &AppendEntries) -> Option<B
     Some(batch)
 }
 
-/// Returns descriptions of the logs of all groups on this host. `log` can belong to any of these groups, because it gives access
-/// to the logs of the others.
+/// Returns descriptions of the logs of all groups on this host. `log` can belong to any of these
+/// groups, because it gives access to the logs of the others.
 ///
 /// # Errors
 ///

@@ -1,13 +1,16 @@
-//! The entries that a job reads from the disk for the Raft node of one group, so that the engine never waits for the disk.
+//! The entries that a job reads from the disk for the Raft node of one group, so that the engine
+//! never waits for the disk.
 //!
-//! The node asks, and learns that the entries are not available yet. When they have arrived, it asks again.
+//! The node asks, and learns that the entries are not available yet. When they have arrived, it
+//! asks again.
 
 use almadia::{Entries, EntriesRequest, LogIndex, Purpose, StorageError};
 
 use crate::log::{Files, GroupLog};
 use crate::small::LazyBox;
 
-/// The node searches the whole range in one call. It cannot campaign while more unapplied entries than this, in bytes, are not in memory.
+/// The node searches the whole range in one call. It cannot campaign while more unapplied entries
+/// than this, in bytes, are not in memory.
 const SCAN_BYTES: u64 = 16 << 20;
 
 /// Has at most one fetch for each purpose.
@@ -22,8 +25,8 @@ enum EntriesFetch {
 }
 
 impl Fetches {
-    /// Returns the requested entries if a job has read them. Otherwise notes the request for `review`, and returns
-    /// `TemporarilyUnavailable`.
+    /// Returns the requested entries if a job has read them. Otherwise notes the request for
+    /// `review`, and returns `TemporarilyUnavailable`.
     pub(super) fn entries<F: Files>(
         &mut self,
         log: &GroupLog<F>,
@@ -35,11 +38,16 @@ impl Fetches {
         if request.first > log.last_index() {
             return Err(StorageError::Unavailable);
         }
-        if let Some(entries) = self.0.iter().find_map(|(_, fetch)| fetch.part(log, &request)) {
+        if let Some(entries) = self
+            .0
+            .iter()
+            .find_map(|(_, fetch)| fetch.part(log, &request))
+        {
             return Ok(entries);
         }
-        let is_running =
-            |(purpose, fetch): &(Purpose, EntriesFetch)| *purpose == request.purpose && matches!(fetch, EntriesFetch::Running);
+        let is_running = |(purpose, fetch): &(Purpose, EntriesFetch)| {
+            *purpose == request.purpose && matches!(fetch, EntriesFetch::Running)
+        };
         if !self.0.iter().any(is_running) {
             if request.purpose == Purpose::Scan {
                 request.max_bytes = SCAN_BYTES;
@@ -60,8 +68,8 @@ impl Fetches {
         self.set(purpose, entries.map(EntriesFetch::Arrived));
     }
 
-    /// Passes the new requests to `start`, and drops the entries that the node has had the chance to take. It repeats its searches, so their
-    /// entries stay until they are applied.
+    /// Passes the new requests to `start`, and drops the entries that the node has had the chance
+    /// to take. It repeats its searches, so their entries stay until they are applied.
     pub(super) fn review(&mut self, applied: LogIndex, mut start: impl FnMut(EntriesRequest)) {
         let stays = |(purpose, fetch): &mut (Purpose, EntriesFetch)| match fetch {
             EntriesFetch::Wanted(request) => {
@@ -80,7 +88,8 @@ impl Fetches {
 }
 
 impl EntriesFetch {
-    /// Returns the beginning of the requested entries, if this fetch has it and the log has not replaced it.
+    /// Returns the beginning of the requested entries, if this fetch has it and the log has not
+    /// replaced it.
     fn part<F: Files>(&self, log: &GroupLog<F>, request: &EntriesRequest) -> Option<Entries> {
         let Self::Arrived(entries) = self else {
             return None;

@@ -11,9 +11,11 @@ use crate::log::{Batch, Files, GroupId, GroupLog};
 pub(crate) struct RecoveryFreeze {
     /// The term of the recovery.
     pub(crate) term: u64,
-    /// The log with which the group continues. A state machine on a disk may have applied other entries.
+    /// The log with which the group continues. A state machine on a disk may have applied other
+    /// entries.
     pub(crate) chosen: Option<LogExtent>,
-    /// Whether the disk of the state machine may have the latest state of the group, and so must not be cleared.
+    /// Whether the disk of the state machine may have the latest state of the group, and so must
+    /// not be cleared.
     pub(crate) keeps_data: bool,
 }
 
@@ -22,7 +24,8 @@ pub(crate) fn write_recovery_freeze(batch: &mut Batch, group: GroupId, freeze: &
     batch.put(group, RECOVERY_FREEZE, &bytes);
 }
 
-/// Returns the durable freeze of a replica, or `None` if it has none or the value cannot be decoded.
+/// Returns the durable freeze of a replica, or `None` if it has none or the value cannot be
+/// decoded.
 pub(crate) fn read_recovery_freeze<F: Files>(log: &GroupLog<F>) -> Option<RecoveryFreeze> {
     rmp_serde::from_slice(&log.value(RECOVERY_FREEZE)?).ok()
 }

@@ -1,10 +1,12 @@
 //! The durable state of a group: its log and its last snapshot.
 //!
-//! Changes of the log and of the snapshot are always written together, so that they match after a crash. After a restart, a state
-//! machine in memory is first restored from the snapshot. Then the remaining log entries are applied again.
+//! Changes of the log and of the snapshot are always written together, so that they match after a
+//! crash. After a restart, a state machine in memory is first restored from the snapshot. Then the
+//! remaining log entries are applied again.
 //!
-//! The `write_*` and `read_*` functions access small values that the log stores for each group under one-byte keys. The log cannot delete
-//! a single value, so an empty one stands for a removed one.
+//! The `write_*` and `read_*` functions access small values that the log stores for each group
+//! under one-byte keys. The log cannot delete a single value, so an empty one stands for a removed
+//! one.
 
 use std::io;
 
@@ -19,12 +21,13 @@ use parking_lot::Mutex;
 use super::fetches::Fetches;
 use crate::log::{Batch, Directory, Files, GroupId, GroupLog, LogError};
 
-/// The key under which the log stores the last snapshot of a group. In addition to the entries, the log can store a few such
-/// values for each group.
+/// The key under which the log stores the last snapshot of a group. In addition to the entries, the
+/// log can store a few such values for each group.
 const SNAPSHOT: u8 = 1;
 /// The key of the first voters of the group.
 const FIRST: u8 = 2;
-/// The key of a flag that the recovery of an earlier release has left. The group is recovered when it is next opened.
+/// The key of a flag that the recovery of an earlier release has left. The group is recovered when
+/// it is next opened.
 const RECOVER: u8 = 3;
 /// The key of the version of a service (4 bytes). Other state machines have none.
 const VERSION: u8 = 4;
@@ -36,10 +39,12 @@ pub(crate) const PLACED: u8 = 6;
 /// The key of the [`RecoveryFreeze`] of the last recovery.
 pub(super) const RECOVERY_FREEZE: u8 = 7;
 
-/// The key of a position and the members there. Only a state machine on a disk has it, because it has no snapshot with them.
+/// The key of a position and the members there. Only a state machine on a disk has it, because it
+/// has no snapshot with them.
 const ON_DISK: u8 = 8;
 
-/// The data of a snapshot that only stands for a stream. The transfer replaces it by the current state, so it never leaves this host.
+/// The data of a snapshot that only stands for a stream. The transfer replaces it by the current
+/// state, so it never leaves this host.
 pub(crate) const PLACEHOLDER: &[u8] = b"stream";
 
 /// An opening reads at most this number of bytes of uncommitted entries in advance.
@@ -51,16 +56,19 @@ pub struct GroupStorage<F: Files = Directory> {
     log: GroupLog<F>,
     /// `None` after [`take_founders`](Self::take_founders).
     first_members: Option<Box<ConfState>>,
-    /// The membership that results from all entries that the state machine has applied. `None` stands for the membership of the
-    /// snapshot, or for the first one.
+    /// The membership that results from all entries that the state machine has applied. `None`
+    /// stands for the membership of the snapshot, or for the first one.
     members: Option<Box<ConfState>>,
     /// `None` if the Raft node reads from the disk itself.
     fetches: Option<OwnFetches>,
-    /// The followers that catch up at a limited rate, each with the first entry that it must not get yet.
+    /// The followers that catch up at a limited rate, each with the first entry that it must not
+    /// get yet.
     pub(crate) ends: Box<[(NodeId, LogIndex)]>,
-    /// Whether a replica that was added after the last snapshot gets this one, because no later one can be written.
+    /// Whether a replica that was added after the last snapshot gets this one, because no later one
+    /// can be written.
     pub(crate) has_final_snapshot: bool,
-    /// Whether the state machine wants to send its snapshots as streams, and whether the next transfer needs a file anyway.
+    /// Whether the state machine wants to send its snapshots as streams, and whether the next
+    /// transfer needs a file anyway.
     pub(crate) streams: bool,
     pub(crate) needs_file: bool,
 }
@@ -85,7 +93,8 @@ pub(crate) fn is_temporary(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 impl<F: Files> GroupStorage<F> {
-    /// Creates the storage of a group from its log. `first_members` are the members with which the group was created.
+    /// Creates the storage of a group from its log. `first_members` are the members with which the
+    /// group was created.
     pub fn new(log: GroupLog<F>, first_members: ConfState) -> Self {
         Self {
             log,
@@ -99,20 +108,21 @@ impl<F: Files> GroupStorage<F> {
         }
     }
 
-    /// Sets the members with which the Raft node starts. Pass the membership that results from all entries that the state machine
-    /// has applied.
+    /// Sets the members with which the Raft node starts. Pass the membership that results from all
+    /// entries that the state machine has applied.
     pub(crate) fn begin_with(&mut self, members: ConfState) {
         self.members = Some(Box::new(members));
     }
 
-    /// Frees both memberships, which the Raft node reads only at its start. Returns the voters with which the group was created.
+    /// Frees both memberships, which the Raft node reads only at its start. Returns the voters with
+    /// which the group was created.
     pub(crate) fn take_founders(&mut self) -> Box<[NodeId]> {
         self.members = None;
         self.first_members.take().unwrap_or_default().voters.into()
     }
 
-    /// Leaves all further reads to jobs. First reads the entries after `committed`: a new leader refuses writes while it does not know
-    /// their size.
+    /// Leaves all further reads to jobs. First reads the entries after `committed`: a new leader
+    /// refuses writes while it does not know their size.
     pub(crate) fn fetch_in_jobs(&mut self, committed: LogIndex) {
         planted!(EngineReadsLog => return);
         let mut fetches = Fetches::default();
@@ -124,21 +134,24 @@ impl<F: Files> GroupStorage<F> {
         self.fetches = Some(OwnFetches(Mutex::new(fetches)));
     }
 
-    /// Passes the new read requests of the Raft node to `start`, and drops the fetched entries that it no longer needs.
+    /// Passes the new read requests of the Raft node to `start`, and drops the fetched entries that
+    /// it no longer needs.
     pub(crate) fn take_fetches(&self, applied: LogIndex, start: impl FnMut(EntriesRequest)) {
         if let Some(fetches) = &self.fetches {
             fetches.0.lock().review(applied, start);
         }
     }
 
-    /// Stores the entries that a job has read, for the next request of the Raft node. `None` lets that request begin another read.
+    /// Stores the entries that a job has read, for the next request of the Raft node. `None` lets
+    /// that request begin another read.
     pub(crate) fn finish_fetch(&self, purpose: Purpose, entries: Option<Entries>) {
         if let Some(fetches) = &self.fetches {
             fetches.0.lock().finish(purpose, entries);
         }
     }
 
-    /// Returns the index of an entry that is about `bytes` bytes after the entry `first`, or `None` if the log ends earlier.
+    /// Returns the index of an entry that is about `bytes` bytes after the entry `first`, or `None`
+    /// if the log ends earlier.
     pub(crate) fn index_after(&self, first: LogIndex, bytes: u64) -> Option<LogIndex> {
         self.log.index_after(first, bytes)
     }
@@ -165,7 +178,8 @@ impl<F: Files> GroupStorage<F> {
             .expect("a running node does not read its first members")
     }
 
-    /// Returns the last snapshot of the state machine, if there is one. Its data may be in a separate file.
+    /// Returns the last snapshot of the state machine, if there is one. Its data may be in a
+    /// separate file.
     ///
     /// Restore a new state machine from this snapshot before you apply log entries.
     ///
@@ -190,8 +204,9 @@ impl<F: Files> Storage for GroupStorage<F> {
         })
     }
 
-    /// Returns entries for the Raft node. Returns `TemporarilyUnavailable` if a job has to read them first, or if the disk fails. Also
-    /// does so if `ends` holds back all of them from their receiver.
+    /// Returns entries for the Raft node. Returns `TemporarilyUnavailable` if a job has to read
+    /// them first, or if the disk fails. Also does so if `ends` holds back all of them from their
+    /// receiver.
     fn entries(&self, request: &EntriesRequest) -> Result<Entries, StorageError> {
         let mut request = *request;
         let is_receiver = |&&(peer, _): &&(NodeId, _)| request.purpose == Purpose::Send(peer);
@@ -225,8 +240,9 @@ impl<F: Files> Storage for GroupStorage<F> {
         Ok(self.log.last_index())
     }
 
-    /// Returns the snapshot to send to the peer `to`. For a state machine that streams its state, returns only a placeholder. Returns
-    /// `TemporarilyUnavailable` if no snapshot has reached `request_index`.
+    /// Returns the snapshot to send to the peer `to`. For a state machine that streams its state,
+    /// returns only a placeholder. Returns `TemporarilyUnavailable` if no snapshot has reached
+    /// `request_index`.
     fn snapshot(&self, request_index: LogIndex, to: NodeId) -> Result<Snapshot, StorageError> {
         let start = self.log.begins_after();
         if self.streams && !self.needs_file && start.index >= request_index.max(LogIndex(1)) {
@@ -253,7 +269,8 @@ impl<F: Files> Storage for GroupStorage<F> {
     }
 }
 
-/// Adds the snapshot, the entries and the hard state of a Raft node to `batch`. Returns whether there was anything to add.
+/// Adds the snapshot, the entries and the hard state of a Raft node to `batch`. Returns whether
+/// there was anything to add.
 ///
 /// A snapshot replaces the whole log. So it is added first, and then the entries that follow it.
 pub fn write(
@@ -278,7 +295,8 @@ pub fn write(
     batch.size_bytes() > size
 }
 
-/// Adds a new snapshot to `batch`. Removes the log entries up to `last_unneeded`, which the snapshot contains.
+/// Adds a new snapshot to `batch`. Removes the log entries up to `last_unneeded`, which the
+/// snapshot contains.
 pub fn write_snapshot(
     batch: &mut Batch,
     group: GroupId,
@@ -289,14 +307,16 @@ pub fn write_snapshot(
     batch.cut(group, last_unneeded);
 }
 
-/// Removes the last snapshot, and the log entries up to `last_unneeded`. Call this only after the state machine itself has stored
-/// the data of the snapshot and the effects of these entries on its disk.
+/// Removes the last snapshot, and the log entries up to `last_unneeded`. Call this only after the
+/// state machine itself has stored the data of the snapshot and the effects of these entries on its
+/// disk.
 pub fn write_durable(batch: &mut Batch, group: GroupId, last_unneeded: LogId) {
     batch.put(group, SNAPSHOT, &[]);
     batch.cut(group, last_unneeded);
 }
 
-/// Adds the first voters of a group to `batch`. So the host can open the group after a restart without asking the other hosts.
+/// Adds the first voters of a group to `batch`. So the host can open the group after a restart
+/// without asking the other hosts.
 pub fn write_first_voters(batch: &mut Batch, group: GroupId, voters: &[u8]) {
     batch.put(group, FIRST, voters);
 }
@@ -308,19 +328,22 @@ pub fn read_first_voters<F: Files>(log: &GroupLog<F>) -> Option<Bytes> {
 
 /// Marks a group that has to be recovered, or removes this flag.
 ///
-/// After the recovery of a cluster, only one host is left, and only its first group is ready. Each other group is recovered when
-/// it is opened. It then continues with the data of this host, and with this host as the only member.
+/// After the recovery of a cluster, only one host is left, and only its first group is ready. Each
+/// other group is recovered when it is opened. It then continues with the data of this host, and
+/// with this host as the only member.
 pub fn write_to_recover(batch: &mut Batch, group: GroupId, is_to_recover: bool) {
     let flag: &[u8] = if is_to_recover { &[1] } else { &[] };
     batch.put(group, RECOVER, flag);
 }
 
-/// Returns whether a group still has to be recovered, because it was not opened since the recovery of the cluster.
+/// Returns whether a group still has to be recovered, because it was not opened since the recovery
+/// of the cluster.
 pub fn is_to_recover<F: Files>(log: &GroupLog<F>) -> bool {
     log.value(RECOVER).is_some_and(|flag| !flag.is_empty())
 }
 
-/// Returns whether opening a group may have to read a snapshot, or to apply entries for a recovery. A removed snapshot counts too.
+/// Returns whether opening a group may have to read a snapshot, or to apply entries for a recovery.
+/// A removed snapshot counts too.
 pub(crate) fn has_state<F: Files>(log: &GroupLog<F>) -> bool {
     log.value(SNAPSHOT).is_some() || is_to_recover(log)
 }
@@ -343,7 +366,8 @@ pub(crate) fn read_version<F: Files>(log: &GroupLog<F>) -> Option<u32> {
     log.value(VERSION)?.try_get_u32_le().ok()
 }
 
-/// Stores the range of indexes in which this replica has diverged, which prevents it from being opened. `None` removes the flag.
+/// Stores the range of indexes in which this replica has diverged, which prevents it from being
+/// opened. `None` removes the flag.
 pub(crate) fn write_diverged(batch: &mut Batch, group: GroupId, span: Option<(u64, u64)>) {
     let indexes = span.into_iter().flat_map(<[u64; 2]>::from);
     let bytes = Vec::from_iter(indexes.flat_map(u64::to_le_bytes));
@@ -355,8 +379,8 @@ pub(crate) fn read_diverged<F: Files>(log: &GroupLog<F>) -> Option<(u64, u64)> {
     Some((value.try_get_u64_le().ok()?, value.try_get_u64_le().ok()?))
 }
 
-/// Records that a state machine stores its state itself, and which members it has at the entry `last`. The value is encoded as a snapshot
-/// without data.
+/// Records that a state machine stores its state itself, and which members it has at the entry
+/// `last`. The value is encoded as a snapshot without data.
 pub(crate) fn write_on_disk(batch: &mut Batch, group: GroupId, last: LogId, members: &ConfState) {
     let position = Snapshot {
         last_included: last,
@@ -371,9 +395,11 @@ pub(crate) fn read_on_disk<F: Files>(log: &GroupLog<F>) -> Option<Snapshot> {
     Snapshot::decode(log.value(ON_DISK)?).ok()
 }
 
-/// Removes the entries and the snapshot of a replica. It keeps its identity, and continues in this term.
+/// Removes the entries and the snapshot of a replica. It keeps its identity, and continues in this
+/// term.
 pub(crate) fn write_emptied<F: Files>(batch: &mut Batch, log: &GroupLog<F>, term: Term) {
-    // The removal includes all values of the group, so those that identify the replica are stored again.
+    // The removal includes all values of the group, so those that identify the replica are stored
+    // again.
     batch.remove(log.id());
     for key in [FIRST, VERSION, PLACED] {
         log.value(key).inspect(|it| batch.put(log.id(), key, it));

@@ -16,23 +16,28 @@ use crate::settings::Settings;
 use crate::small::SortedMap;
 use crate::snapshots::Snapshots;
 
-/// The group id under which the log contains the data that the host stores about itself. No Raft group has this id.
+/// The group id under which the log contains the data that the host stores about itself. No Raft
+/// group has this id.
 const HOST: GroupId = GroupId(0);
 /// The key of [`HostMetadata`].
 const METADATA: u8 = 1;
-/// The key of [`Starts`]: data about the last start of each other host. They show which directories are old copies.
+/// The key of [`Starts`]: data about the last start of each other host. They show which directories
+/// are old copies.
 const STARTS: u8 = 2;
-/// The key of a flag. It means that the directory is an old copy, and that the other hosts refuse it.
+/// The key of a flag. It means that the directory is an old copy, and that the other hosts refuse
+/// it.
 const OUTDATED: u8 = 3;
 /// The key of the features that the other hosts have announced.
 const FEATURES: u8 = 4;
-/// The key of the highest index of the catalog on which this host has acted. Only a host with placement has it.
+/// The key of the highest index of the catalog on which this host has acted. Only a host with
+/// placement has it.
 const ACTED_INDEX: u8 = 5;
 
 /// The key of the fence of the last recovery.
 const FENCE: u8 = 6;
 
-/// The upper limit of all random ids. JSON clients can represent every integer below this limit exactly.
+/// The upper limit of all random ids. JSON clients can represent every integer below this limit
+/// exactly.
 const MAX_ID: u64 = 1 << 53;
 
 /// The random numbers of a host.
@@ -52,7 +57,8 @@ pub(crate) enum RestoreStage {
     Begun,
     /// The catalog has reserved the names.
     Reserved,
-    /// The cluster has further hosts or groups. They can need this host, so it may start without the backup.
+    /// The cluster has further hosts or groups. They can need this host, so it may start without
+    /// the backup.
     Shared,
 }
 
@@ -66,16 +72,18 @@ impl RestoreStage {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct HostMetadata {
     pub(crate) identity: Identity,
-    /// How often a host was started with this directory, or has opened a group again. Writes and reads contain this number.
+    /// How often a host was started with this directory, or has opened a group again. Writes and
+    /// reads contain this number.
     pub(crate) starts: u32,
     /// Whether the host has formed a cluster with only itself, because it had no list of hosts.
     #[serde(default)]
     pub(crate) is_alone: bool,
-    /// The clusters to which this directory belonged before a recovery. Data of a group names one of them until the group is
-    /// recovered too.
+    /// The clusters to which this directory belonged before a recovery. Data of a group names one
+    /// of them until the group is recovered too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) former_clusters: Vec<u64>,
-    /// The id of the backup from which this host has begun the cluster, until all its placed groups are restored.
+    /// The id of the backup from which this host has begun the cluster, until all its placed groups
+    /// are restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restoring: Option<u64>,
     #[serde(default, skip_serializing_if = "RestoreStage::is_first")]
@@ -83,15 +91,18 @@ pub(crate) struct HostMetadata {
     /// The version above which an operator lets no service rise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) held_version: Option<u32>,
-    /// The stored formats that the cluster has begun. After a start, the first group may report them only when it has a leader.
+    /// The stored formats that the cluster has begun. After a start, the first group may report
+    /// them only when it has a leader.
     #[serde(default, skip_serializing_if = "Features::is_empty")]
     pub(crate) formats: Features,
-    /// The longest time for which a leader can still rely on this host not to vote, in milliseconds. `None` without leases.
+    /// The longest time for which a leader can still rely on this host not to vote, in
+    /// milliseconds. `None` without leases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lease_millis: Option<u64>,
 }
 
-/// Returns the data that a host has stored about itself, and whether the other hosts refuse its directory.
+/// Returns the data that a host has stored about itself, and whether the other hosts refuse its
+/// directory.
 pub(crate) fn read_host_metadata(log: &Log<AnyFiles>) -> io::Result<Option<(HostMetadata, bool)>> {
     let own = log.group(HOST);
     let metadata = own.value(METADATA).map(|it| serde_json::from_slice(&it));
@@ -117,15 +128,17 @@ pub(crate) struct HostDirectory {
 }
 
 impl HostDirectory {
-    /// Opens the log and the snapshots. Also stores that the host was started one more time. Creates an id for a new host. Fails if the
-    /// directory is marked as an old copy, or has snapshots but no data about its host.
+    /// Opens the log and the snapshots. Also stores that the host was started one more time.
+    /// Creates an id for a new host. Fails if the directory is marked as an old copy, or has
+    /// snapshots but no data about its host.
     pub(crate) fn open(files: AnyFiles, settings: &Settings) -> Result<Self, OpenError> {
         let failed = |error| OpenError::Directory {
             path: settings.directory.clone(),
             error,
         };
         let mut random = Random(Xoshiro256PlusPlus::seed_from_u64(settings.seed));
-        // Also removes incomplete snapshot files. The random number becomes a part of the names of new incomplete files.
+        // Also removes incomplete snapshot files. The random number becomes a part of the names of
+        // new incomplete files.
         let mut snapshots =
             Snapshots::open_with(files.clone(), random.id(), settings.limits.step_bytes)
                 .map_err(failed)?;
@@ -152,7 +165,8 @@ impl HostDirectory {
         check_values(&log).map_err(failed)?;
         planted!(StartUncounted => metadata.starts = 0);
         metadata.starts += 1;
-        // A leader may still rely on the promise of the last run not to vote, even if the new settings promise less.
+        // A leader may still rely on the promise of the last run not to vote, even if the new
+        // settings promise less.
         metadata.lease_millis = metadata.lease_millis.max(settings.lease_millis());
         let start = Start {
             count: metadata.starts,
@@ -209,7 +223,8 @@ fn decode<T: DeserializeOwned + Default>(log: &Log<AnyFiles>, key: u8) -> io::Re
     })
 }
 
-/// Fails if a value cannot be decoded. With a default in its place, the host could admit lost hosts or old copies of directories.
+/// Fails if a value cannot be decoded. With a default in its place, the host could admit lost hosts
+/// or old copies of directories.
 fn check_values(log: &Log<AnyFiles>) -> io::Result<()> {
     decode::<Starts>(log, STARTS)?;
     decode::<SortedMap<HostId, Features>>(log, FEATURES)?;
@@ -225,7 +240,8 @@ fn put(batch: &mut Batch, key: u8, value: &impl Serialize) {
     batch.put(HOST, key, &encode(value));
 }
 
-/// Stores the starts and the features of the other hosts. No limit holds these writes back, and many hosts can start at once.
+/// Stores the starts and the features of the other hosts. No limit holds these writes back, and
+/// many hosts can start at once.
 #[derive(Default)]
 pub(super) struct PeerRecordWriter {
     written: [Vec<u8>; 2],
@@ -235,8 +251,8 @@ pub(super) struct PeerRecordWriter {
 }
 
 impl PeerRecordWriter {
-    /// Adds only what has changed, and at most once in a tick. If it was already called in this tick, it only sets `is_due`, and the
-    /// caller has to call it again.
+    /// Adds only what has changed, and at most once in a tick. If it was already called in this
+    /// tick, it only sets `is_due`, and the caller has to call it again.
     pub(super) fn write(
         &mut self,
         (batch, now): (&mut Batch, Tick),
@@ -258,7 +274,8 @@ impl PeerRecordWriter {
     }
 }
 
-/// Adds a change to `batch` that marks this directory as an old copy. A host does not start with a marked directory.
+/// Adds a change to `batch` that marks this directory as an old copy. A host does not start with a
+/// marked directory.
 pub(crate) fn write_outdated(batch: &mut Batch) {
     batch.put(HOST, OUTDATED, &[1]);
 }
@@ -267,7 +284,8 @@ pub(super) fn write_starts(batch: &mut Batch, starts: &Starts) {
     put(batch, STARTS, starts);
 }
 
-/// Adds the fence to `batch`: the decision of the last unsafe recovery about which hosts remain in the cluster.
+/// Adds the fence to `batch`: the decision of the last unsafe recovery about which hosts remain in
+/// the cluster.
 pub(crate) fn write_fence(batch: &mut Batch, fence: Option<&HostFence>) {
     put(batch, FENCE, &fence);
 }
@@ -277,7 +295,8 @@ pub(crate) fn write_acted_index(batch: &mut Batch, index: u64) {
     put(batch, ACTED_INDEX, &index);
 }
 
-/// Returns the index from `write_acted_index`, or `None` on a host without placement. `log` can belong to any group.
+/// Returns the index from `write_acted_index`, or `None` on a host without placement. `log` can
+/// belong to any group.
 pub(crate) fn read_acted_index(log: &GroupLog<AnyFiles>) -> Option<u64> {
     serde_json::from_slice(&log.other(HOST).value(ACTED_INDEX)?).ok()
 }

@@ -1,6 +1,7 @@
 //! The jobs that write and clean the log.
 //!
-//! A write combines all waiting batches, so that they share one fsync. `storage.rs` decides when these jobs run.
+//! A write combines all waiting batches, so that they share one fsync. `storage.rs` decides when
+//! these jobs run.
 
 use std::collections::VecDeque;
 
@@ -23,7 +24,8 @@ pub(crate) enum LogJob {
     Clean(Box<Cleaning<AnyFiles>>),
     /// Write a kept file. Only this job runs beside the others.
     Copy(Box<Cleaning<AnyFiles>>),
-    /// Check that the files of the log still exist, and that the disk works. Record where the log ends.
+    /// Check that the files of the log still exist, and that the disk works. Record where the log
+    /// ends.
     Check,
     /// Write the remaining batches, and record where the log ends.
     Close,
@@ -101,7 +103,8 @@ impl LogWriter {
         self.waiting.lock().push_back(batch);
     }
 
-    /// Writes a batch durably on the calling thread, before the waiting ones. These must not concern the same group.
+    /// Writes a batch durably on the calling thread, before the waiting ones. These must not
+    /// concern the same group.
     pub(crate) fn write_now(&self, batch: &Batch) -> Result<(), LogError> {
         self.log.lock().write(batch)
     }
@@ -111,7 +114,8 @@ impl LogWriter {
         self.log.lock()
     }
 
-    /// Runs a job, which can block. Returns `None` after `Close`, and after a `Write` that has found no waiting batch.
+    /// Runs a job, which can block. Returns `None` after `Close`, and after a `Write` that has
+    /// found no waiting batch.
     pub(crate) fn run(&self, job: LogJob) -> Option<LogReport> {
         match job {
             LogJob::Write => self.with_log(|log| self.write(log)),
@@ -125,7 +129,8 @@ impl LogWriter {
             }
             LogJob::Check => self.with_log(|log| {
                 let probe = log.probe();
-                // A log that is no longer busy deletes the old files that it has retained for reuse.
+                // A log that is no longer busy deletes the old files that it has retained for
+                // reuse.
                 log.review_reuse();
                 let files = log.check_files();
                 Some(LogOutcome::Checked {
@@ -136,7 +141,8 @@ impl LogWriter {
             }),
             LogJob::Close => self.with_log(|log| {
                 while let Some(LogOutcome::Written(_)) = self.write(log) {}
-                // With this record, the next start notices if the end of the log is missing. An error is ignored.
+                // With this record, the next start notices if the end of the log is missing. An
+                // error is ignored.
                 drop(log.record_end());
                 log.remove_unused_files();
                 None
@@ -156,8 +162,8 @@ impl LogWriter {
         })
     }
 
-    /// Writes the oldest waiting batches with one fsync. After an error, they stay in the queue for another attempt. Returns `None` if
-    /// an earlier job has already written all batches.
+    /// Writes the oldest waiting batches with one fsync. After an error, they stay in the queue for
+    /// another attempt. Returns `None` if an earlier job has already written all batches.
     fn write(&self, log: &mut Log<AnyFiles>) -> Option<LogOutcome> {
         // On a full disk, a larger batch would not fit into the reserved space.
         let max_bytes = MAX_WRITE_BYTES.min(log.reserve_bytes() / 4) as usize;
@@ -191,8 +197,9 @@ impl LogWriter {
         Some(LogOutcome::WriteFailed(error))
     }
 
-    /// Measures the free space, and returns it only if the disk can fill soon. In this case, also reserves space for a snapshot of the
-    /// catalog, which could otherwise miss the deletions that free the disk.
+    /// Measures the free space, and returns it only if the disk can fill soon. In this case, also
+    /// reserves space for a snapshot of the catalog, which could otherwise miss the deletions that
+    /// free the disk.
     fn review_space(&self, log: &Log<AnyFiles>) -> Option<u64> {
         let DiskSpace {
             free_bytes: free,
@@ -200,7 +207,8 @@ impl LogWriter {
         } = self.snapshots.space()?;
         metrics::gauge!("almadia_disk_free_bytes").set(free as f64);
         metrics::gauge!("almadia_disk_size_bytes").set(size as f64);
-        // The disk can fill soon if its free space is below `LOW_SPACE_BYTES` plus twice the limit of the log.
+        // The disk can fill soon if its free space is below `LOW_SPACE_BYTES` plus twice the limit
+        // of the log.
         if free.saturating_sub(LOW_SPACE_BYTES) / 2 >= log.max_bytes() {
             return None;
         }
@@ -212,7 +220,8 @@ impl LogWriter {
         Some(free + self.snapshots.spare_bytes())
     }
 
-    /// Cleans the log to its target size, or to twice its reserve on a full disk. Then tries to restore the reserve.
+    /// Cleans the log to its target size, or to twice its reserve on a full disk. Then tries to
+    /// restore the reserve.
     fn clean(&self, log: &mut Log<AnyFiles>, mut cleaning: Box<Cleaning<AnyFiles>>) -> LogOutcome {
         log.grown_bytes = cleaning.grown_bytes;
         log.plan_reuse();

@@ -1,4 +1,5 @@
-//! Creates examples of any type that serde can decode: one for each combination of variants, with all optional parts and without them.
+//! Creates examples of any type that serde can decode: one for each combination of variants, with
+//! all optional parts and without them.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,8 @@ use serde::de::{
     SeqAccess, VariantAccess, Visitor,
 };
 
-/// Returns the examples, and a description of each struct and variant in them. Equal bytes would hide that two flags have changed places.
+/// Returns the examples, and a description of each struct and variant in them. Equal bytes would
+/// hide that two flags have changed places.
 pub(super) fn of<T: DeserializeOwned>() -> (Vec<T>, BTreeSet<String>) {
     let mut all = Vec::new();
     let mut source = Source::default();
@@ -18,7 +20,11 @@ pub(super) fn of<T: DeserializeOwned>() -> (Vec<T>, BTreeSet<String>) {
             source.used = 0;
             source.count = 0;
             all.push(T::deserialize(&mut source).expect("the type names its parts"));
-            let Some(last) = source.choices.iter().rposition(|choice| choice.variant + 1 < choice.variants) else {
+            let Some(last) = source
+                .choices
+                .iter()
+                .rposition(|choice| choice.variant + 1 < choice.variants)
+            else {
                 break source.choices.clear();
             };
             source.choices.truncate(last + 1);
@@ -80,7 +86,11 @@ impl<'a> Deserializer<'a> for &mut Source {
     }
 
     fn deserialize_option<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.is_full { visitor.visit_some(self) } else { visitor.visit_none() }
+        if self.is_full {
+            visitor.visit_some(self)
+        } else {
+            visitor.visit_none()
+        }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'a>>(
@@ -93,11 +103,17 @@ impl<'a> Deserializer<'a> for &mut Source {
     }
 
     fn deserialize_seq<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Elements { remaining: self.is_full.into(), source: self })
+        visitor.visit_seq(Elements {
+            remaining: self.is_full.into(),
+            source: self,
+        })
     }
 
     fn deserialize_map<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_map(Elements { remaining: self.is_full.into(), source: self })
+        visitor.visit_map(Elements {
+            remaining: self.is_full.into(),
+            source: self,
+        })
     }
 
     fn deserialize_tuple<V: Visitor<'a>>(
@@ -105,7 +121,10 @@ impl<'a> Deserializer<'a> for &mut Source {
         length: usize,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        visitor.visit_seq(Elements { remaining: length, source: self })
+        visitor.visit_seq(Elements {
+            remaining: length,
+            source: self,
+        })
     }
 
     fn deserialize_tuple_struct<V: Visitor<'a>>(
@@ -135,12 +154,18 @@ impl<'a> Deserializer<'a> for &mut Source {
         visitor: V,
     ) -> Result<V::Value, Error> {
         if self.used == self.choices.len() {
-            self.choices.push(VariantChoice { variant: 0, variants: variants.len() });
+            self.choices.push(VariantChoice {
+                variant: 0,
+                variants: variants.len(),
+            });
         }
         let variant = variants[self.choices[self.used].variant];
         self.used += 1;
         self.shapes.insert(format!("{name}::{variant}"));
-        visitor.visit_enum(Variant { name: variant, source: self })
+        visitor.visit_enum(Variant {
+            name: variant,
+            source: self,
+        })
     }
 }
 

@@ -1,6 +1,8 @@
-//! Compares the messages and the stored values of this code with the bytes of the releases, in `tests/samples`.
+//! Compares the messages and the stored values of this code with the bytes of the releases, in
+//! `tests/samples`.
 //!
-//! A line there has the name of a format, and then `bytes` with a sample in hexadecimal, or `type` with a description.
+//! A line there has the name of a format, and then `bytes` with a sample in hexadecimal, or `type`
+//! with a description.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,8 +15,8 @@ use serde::de::DeserializeOwned;
 use super::examples;
 use crate::service::own_types::decode_own;
 
-/// The names of types are in no format. These have changed since their descriptions were recorded: the end of the name of a format,
-/// the old name, and the new one.
+/// The names of types are in no format. These have changed since their descriptions were recorded:
+/// the end of the name of a format, the old name, and the new one.
 const RENAMED: [(&str, &str, &str); 43] = [
     ("answer", "Answer:", "HelloAnswer:"),
     ("catalog", "Purpose:", "ReservationPurpose:"),
@@ -115,7 +117,8 @@ fn extends(new: &str, old: &str) -> bool {
     }
 }
 
-/// Checks that each recorded sample is decoded and encoded without a change, and that each variant and each field has a sample.
+/// Checks that each recorded sample is decoded and encoded without a change, and that each variant
+/// and each field has a sample.
 pub(crate) fn pin<T: DeserializeOwned>(
     name: &str,
     encode: impl Fn(&T) -> Vec<u8>,
@@ -178,7 +181,8 @@ pub(crate) fn pin_bytes(name: &str, samples: &[impl AsRef<[u8]>]) {
     require(lines);
 }
 
-/// Like [`pin_bytes`], for a format that begins with a kind. Each constant of the type `u8` in `source` is a kind, and needs a sample.
+/// Like [`pin_bytes`], for a format that begins with a kind. Each constant of the type `u8` in
+/// `source` is a kind, and needs a sample.
 pub(crate) fn pin_kinds(name: &str, samples: &[impl AsRef<[u8]>], source: &str) {
     pin_bytes(name, samples);
     let kinds = source.lines().filter_map(|it| {

@@ -1,6 +1,7 @@
 //! The links that other hosts open.
 //!
-//! Decides which hosts may connect: those of this cluster, unless their directory is an old copy. Receives their frames.
+//! Decides which hosts may connect: those of this cluster, unless their directory is an old copy.
+//! Receives their frames.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ use crate::tuning::{
 pub(super) struct Inbound {
     pub(super) from: HostId,
     start: Start,
-    /// Whether the sender expects acknowledgements and pings an idle link. The first release does neither.
+    /// Whether the sender expects acknowledgements and pings an idle link. The first release does
+    /// neither.
     confirms: bool,
     /// Whether bytes have arrived since the last acknowledgement.
     has_news: bool,
@@ -38,8 +40,9 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
-    /// Acknowledges received bytes periodically, and closes the link if it is silent for too long. `is_at_limit` means that the limit of
-    /// connections was hit. The timeout is then shorter, so that the dead links of restarted hosts make room.
+    /// Acknowledges received bytes periodically, and closes the link if it is silent for too long.
+    /// `is_at_limit` means that the limit of connections was hit. The timeout is then shorter, so
+    /// that the dead links of restarted hosts make room.
     pub(super) fn tick(&mut self, link: Link, is_at_limit: bool, connections: &mut Connections) {
         let now = connections.now;
         if self.confirms && self.has_news && now - self.confirmed >= CONFIRM_INTERVAL {
@@ -61,8 +64,9 @@ impl Inbound {
 }
 
 impl Transport {
-    /// Answers the handshake of another host. After a welcome, records the address of the caller and assigns the link to the part that
-    /// serves its purpose. After any other answer, closes the link.
+    /// Answers the handshake of another host. After a welcome, records the address of the caller
+    /// and assigns the link to the part that serves its purpose. After any other answer, closes the
+    /// link.
     pub(super) fn called(&mut self, link: Link, hello: &Hello) {
         let features = hello.features.shared_with(self.own_features);
         let answer = self.answer(hello, features);
@@ -100,7 +104,8 @@ impl Transport {
                     .opened(link, from, features, &mut self.connections);
                 Role::Receiving
             }
-            // Current releases use this purpose for requests with replies. Earlier ones use it to fetch entries for a recovery.
+            // Current releases use this purpose for requests with replies. Earlier ones use it to
+            // fetch entries for a recovery.
             Purpose::Compare(..) if features.has(Features::RECOVERY) => {
                 Role::Asked(RequestStream::accepted(now))
             }
@@ -113,8 +118,9 @@ impl Transport {
         self.roles.insert(link, role);
     }
 
-    /// Decides the answer to a handshake. Checks the protocol version, the fences of recoveries, the cluster, and whether the caller runs
-    /// on an old copy of its directory. Records the start and the features of an admitted caller.
+    /// Decides the answer to a handshake. Checks the protocol version, the fences of recoveries,
+    /// the cluster, and whether the caller runs on an old copy of its directory. Records the start
+    /// and the features of an admitted caller.
     fn answer(&mut self, hello: &Hello, features: Features) -> HelloAnswer {
         if hello.version != VERSION {
             return HelloAnswer::Refused(format!(
@@ -142,7 +148,8 @@ impl Transport {
         if let Some(refusal) = self.refusal(cluster, to) {
             return refusal;
         }
-        // Two hosts that both wait to join have nothing to exchange, and must stay without a history until they learn the fence of the cluster.
+        // Two hosts that both wait to join have nothing to exchange, and must stay without a
+        // history until they learn the fence of the cluster.
         if self.are_both_new(hello) {
             return HelloAnswer::Other;
         }
@@ -164,7 +171,8 @@ impl Transport {
         }
     }
 
-    /// Remembers a caller from another cluster, for the status and the bootstrap. The number of such addresses is limited.
+    /// Remembers a caller from another cluster, for the status and the bootstrap. The number of
+    /// such addresses is limited.
     fn note_foreign_host(&mut self, hello: &Hello, cluster: ClusterId) {
         planted!(StrangersIgnored => return);
         let address = hello.address.as_deref().unwrap_or("an unknown address");
@@ -174,16 +182,22 @@ impl Transport {
         }
     }
 
-    /// Returns the addresses of the hosts that have recently called this one, and belong to another cluster than it has or plans.
+    /// Returns the addresses of the hosts that have recently called this one, and belong to another
+    /// cluster than it has or plans.
     pub(crate) fn foreign_hosts(&self) -> impl Iterator<Item = (&String, ClusterId)> {
         let own = self.identity().plan.as_ref().map(|it| it.cluster);
-        let all = self.foreign_hosts.iter().map(|(address, &(cluster, _))| (address, cluster));
+        let all = self
+            .foreign_hosts
+            .iter()
+            .map(|(address, &(cluster, _))| (address, cluster));
         all.filter(move |&(_, cluster)| Some(cluster) != own)
     }
 
-    /// Records the features and the settings of a caller. The features that it reports about third hosts only fill gaps.
+    /// Records the features and the settings of a caller. The features that it reports about third
+    /// hosts only fill gaps.
     fn note_features(&mut self, hello: &Hello) {
-        // The network can deliver a greeting of an earlier run late, and that run may have had another release.
+        // The network can deliver a greeting of an earlier run late, and that run may have had
+        // another release.
         if self.starts.is_outdated(hello.from, hello.start) {
             return;
         }
@@ -198,8 +212,8 @@ impl Transport {
         }
     }
 
-    /// Learns from a caller that asks for the greeting. During the bootstrap, it can be a host to greet in turn. Later, a greeting from
-    /// the same cluster is a request to become a member.
+    /// Learns from a caller that asks for the greeting. During the bootstrap, it can be a host to
+    /// greet in turn. Later, a greeting from the same cluster is a request to become a member.
     pub(super) fn was_greeted(&mut self, hello: &Hello) {
         let Some(address) = &hello.address else {
             return;
@@ -224,7 +238,8 @@ impl Transport {
         }
     }
 
-    /// Returns the refusal for a caller that wants to reach the host `to` of a cluster, or `None` if this is that host.
+    /// Returns the refusal for a caller that wants to reach the host `to` of a cluster, or `None`
+    /// if this is that host.
     fn refusal(&self, ClusterId(cluster): ClusterId, to: HostId) -> Option<HelloAnswer> {
         let Some(ClusterId(own)) = self.cluster else {
             return Some(HelloAnswer::Other);
@@ -237,8 +252,9 @@ impl Transport {
         (self.identity().replica != to).then_some(HelloAnswer::Other)
     }
 
-    /// Decodes the complete frames of an incoming link, and queues them for the engine. Closes the link on a malformed frame. Drops the
-    /// frames of a peer that this host cannot reach properly, so that the peer counts as silent.
+    /// Decodes the complete frames of an incoming link, and queues them for the engine. Closes the
+    /// link on a malformed frame. Drops the frames of a peer that this host cannot reach properly,
+    /// so that the peer counts as silent.
     pub(super) fn receive_frames(&mut self, link: Link) {
         let now = self.connections.now;
         let is_blocked =
@@ -276,7 +292,8 @@ impl Transport {
                 // If the peer later starts with a lower last write, its directory is an old copy.
                 self.starts.reported(from, keepalive.last_write);
             }
-            // Until the peer has accepted a connection from this process, this host itself may be an old copy.
+            // Until the peer has accepted a connection from this process, this host itself may be
+            // an old copy.
             let may_be_old_copy = !peer.has_admitted;
             planted!(OldCopyApplies => let may_be_old_copy = false);
             if may_be_old_copy {
@@ -289,8 +306,9 @@ impl Transport {
     }
 }
 
-/// Removes the commit index from a heartbeat. The leader relies on what an earlier process has acknowledged. If the directory is an
-/// old copy, the log can contain other entries up to this index, and the host would apply them.
+/// Removes the commit index from a heartbeat. The leader relies on what an earlier process has
+/// acknowledged. If the directory is an old copy, the log can contain other entries up to this
+/// index, and the host would apply them.
 fn clear_commit_index(frame: &mut Frame) {
     if let Frame::Message(_, message) = frame {
         if let Body::Heartbeat(heartbeat) = &mut message.body {

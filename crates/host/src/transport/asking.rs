@@ -1,6 +1,8 @@
-//! The requests of a recovery or a backup. The reply uses the same link, so the caller needs no listener.
+//! The requests of a recovery or a backup. The reply uses the same link, so the caller needs no
+//! listener.
 //!
-//! The caller sends one frame. The other host sends empty frames while it works, and then one frame with its reply.
+//! The caller sends one frame. The other host sends empty frames while it works, and then one frame
+//! with its reply.
 
 use std::time::Duration;
 
@@ -54,8 +56,8 @@ impl RequestStream {
         }
     }
 
-    /// Sends an empty frame as a keepalive while this host works on the reply. Closes the link after a timeout, or if it has been unused
-    /// for too long.
+    /// Sends an empty frame as a keepalive while this host works on the reply. Closes the link
+    /// after a timeout, or if it has been unused for too long.
     pub(super) fn tick(&mut self, link: Link, connections: &mut Connections) {
         let silence = self
             .progressed
@@ -77,8 +79,8 @@ impl RequestStream {
 }
 
 impl Transport {
-    /// Sends a request to a host. One [`TransportEvent::Replied`] with the returned link follows. `member` has the address of a host
-    /// that this one may not know.
+    /// Sends a request to a host. One [`TransportEvent::Replied`] with the returned link follows.
+    /// `member` has the address of a host that this one may not know.
     pub(crate) fn ask(&mut self, to: HostId, member: Option<Member>, request: &[u8]) -> Link {
         let known = member.map(|it| (to, it)).into_iter().collect();
         self.learn(&Members {
@@ -92,12 +94,14 @@ impl Transport {
             is_spare: false,
             progressed: None,
         };
-        // Between hosts with `Features::RECOVERY`, this purpose stands for any request. `send_request` continues after the handshake.
+        // Between hosts with `Features::RECOVERY`, this purpose stands for any request.
+        // `send_request` continues after the handshake.
         self.dial(to, Purpose::Compare, Role::Asking(to, exchange))
     }
 
-    /// Like `ask`, but reuses an idle link of an earlier `ask_again` if there is one, and keeps the link open after the reply. Only a
-    /// handshake checks whether a recovery has excluded a host, so the request must change no stored data.
+    /// Like `ask`, but reuses an idle link of an earlier `ask_again` if there is one, and keeps the
+    /// link open after the reply. Only a handshake checks whether a recovery has excluded a host,
+    /// so the request must change no stored data.
     pub(crate) fn ask_again(&mut self, to: HostId, request: &[u8]) -> Link {
         let spare = self
             .roles
@@ -116,7 +120,8 @@ impl Transport {
         link
     }
 
-    /// Answers a [`TransportEvent::Asked`]. The caller then closes the link, or sends its next request.
+    /// Answers a [`TransportEvent::Asked`]. The caller then closes the link, or sends its next
+    /// request.
     pub(crate) fn reply(&mut self, link: Link, reply: &[u8]) {
         if let Some(Role::Asked(exchange)) = self.roles.get_mut(&link) {
             *exchange = RequestStream::accepted(self.connections.now);
@@ -124,7 +129,8 @@ impl Transport {
         }
     }
 
-    /// Sends the waiting request after the handshake with a host that has these features. Fails it if that release knows no requests.
+    /// Sends the waiting request after the handshake with a host that has these features. Fails it
+    /// if that release knows no requests.
     pub(super) fn send_request(&mut self, link: Link, features: Features) {
         if !features.has(Features::RECOVERY) {
             return self.end_request(link, Err(NoReply::OldRelease));
@@ -143,7 +149,8 @@ impl Transport {
         self.events.push_back(TransportEvent::Replied(link, result));
     }
 
-    /// Reads the frames on the link of a request, at either end, and reports each request or reply. Empty frames are keepalives.
+    /// Reads the frames on the link of a request, at either end, and reports each request or reply.
+    /// Empty frames are keepalives.
     pub(super) fn receive_exchange(&mut self, link: Link) {
         let now = self.connections.now;
         while let Some((buffer, role)) =

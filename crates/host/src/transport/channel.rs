@@ -1,14 +1,17 @@
 //! One direction of the messages between two hosts.
 //!
-//! A host sends frames only over links that it has dialed. It has two channels to each peer, so that heartbeats and votes do not
-//! wait behind large entries. The receiver confirms from time to time that bytes have arrived. A channel whose bytes are not
-//! confirmed is replaced, even if the opposite direction works.
+//! A host sends frames only over links that it has dialed. It has two channels to each peer, so
+//! that heartbeats and votes do not wait behind large entries. The receiver confirms from time to
+//! time that bytes have arrived. A channel whose bytes are not confirmed is replaced, even if the
+//! opposite direction works.
 //!
-//! The budget of the peer keeps a channel short. A broken channel drops its frames, and so does one that has no budget and is full.
-//! That is safe, because Raft and the callers' hosts send important ones again.
+//! The budget of the peer keeps a channel short. A broken channel drops its frames, and so does one
+//! that has no budget and is full. That is safe, because Raft and the callers' hosts send important
+//! ones again.
 //!
-//! The features of a link depend on the release of the peer. With `SUPERVISION`, it confirms bytes and knows pings. With `FLOW`, it also
-//! answers ack requests with receipts, from which the budget learns how many bytes are in flight.
+//! The features of a link depend on the release of the peer. With `SUPERVISION`, it confirms bytes
+//! and knows pings. With `FLOW`, it also answers ack requests with receipts, from which the budget
+//! learns how many bytes are in flight.
 
 use std::time::Duration;
 
@@ -120,10 +123,12 @@ impl Channel {
     /// Adds a frame. Returns false if the frame is dropped, because too many bytes wait.
     pub(super) fn push(&mut self, frame: &Frame, connections: &Connections) -> bool {
         let reserve = if !is_bulk(frame) {
-            // Retried commands could otherwise displace the acknowledgements without which they are never committed.
+            // Retried commands could otherwise displace the acknowledgements without which they are
+            // never committed.
             MAX_FRAME_BYTES
         } else if matches!(frame, Frame::Commands(..)) && self.expects_receipts() {
-            // The budget limits commands, and their sender would retry them only after a long time. Routes ask for the room first.
+            // The budget limits commands, and their sender would retry them only after a long time.
+            // Routes ask for the room first.
             MAX_FRAME_BYTES / 2
         } else {
             0
@@ -137,7 +142,8 @@ impl Channel {
         true
     }
 
-    /// Asks the peer for a receipt, from which flow control learns that the earlier bytes have arrived.
+    /// Asks the peer for a receipt, from which flow control learns that the earlier bytes have
+    /// arrived.
     pub(super) fn push_ack_request(&mut self) {
         Frame::AckRequest.encode(&mut self.pending);
     }
@@ -148,8 +154,8 @@ impl Channel {
             .map_or(!self.is_lost, |it| it.has(Features::FLOW))
     }
 
-    /// Returns whether the channel has frames or is being tested, and may try to connect now. The caller sets `is_tested` to learn whether a
-    /// peer that it hears accepts connections again.
+    /// Returns whether the channel has frames or is being tested, and may try to connect now. The
+    /// caller sets `is_tested` to learn whether a peer that it hears accepts connections again.
     pub(super) fn wants_link(&self, now: Duration, is_tested: bool) -> bool {
         self.link.is_none() && (is_tested || !self.pending.is_empty()) && now >= self.retry_at
     }
@@ -180,7 +186,8 @@ impl Channel {
         self.features.is_some_and(|it| it.has(feature))
     }
 
-    /// Records that the handshake is complete, with the features that both hosts know. Resets the backoff.
+    /// Records that the handshake is complete, with the features that both hosts know. Resets the
+    /// backoff.
     pub(super) fn opened(&mut self, features: Features, now: Duration) {
         self.features = Some(features);
         self.opened = now;
@@ -202,8 +209,8 @@ impl Channel {
                 .is_some_and(|it| now - it > CONFIRM_TIMEOUT)
     }
 
-    /// Adds enough pings to fill a packet, once for each link. This tests whether large packets reach the peer, which fails with a wrong
-    /// MTU.
+    /// Adds enough pings to fill a packet, once for each link. This tests whether large packets
+    /// reach the peer, which fails with a wrong MTU.
     pub(super) fn pad(&mut self, now: Duration) {
         if self.since_padding.is_none() {
             self.since_padding = Some(0);
@@ -219,8 +226,8 @@ impl Channel {
         self.since_padding = None;
     }
 
-    /// Returns whether the padding has reached the peer. That takes three acknowledgements, because two can be for earlier bytes: one on
-    /// its way, and one that was due.
+    /// Returns whether the padding has reached the peer. That takes three acknowledgements, because
+    /// two can be for earlier bytes: one on its way, and one that was due.
     pub(super) fn has_carried_padding(&self) -> bool {
         self.since_padding > Some(2)
     }
@@ -230,8 +237,8 @@ impl Channel {
         self.retry_at = Duration::ZERO;
     }
 
-    /// Records that the link has failed. The waiting frames are dropped, because they are too old when the host runs again. The backoff
-    /// before the next attempt doubles, up to `MAX_BACKOFF`.
+    /// Records that the link has failed. The waiting frames are dropped, because they are too old
+    /// when the host runs again. The backoff before the next attempt doubles, up to `MAX_BACKOFF`.
     pub(super) fn failed(&mut self, now: Duration) {
         let backoff = (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
         *self = Self {
@@ -242,18 +249,27 @@ impl Channel {
         };
     }
 
-    /// Tests an open link, and closes it if it is dead or no longer needed. `heard` is the time of the last frame from the peer.
+    /// Tests an open link, and closes it if it is dead or no longer needed. `heard` is the time of
+    /// the last frame from the peer.
     pub(super) fn tick(&mut self, connections: &mut Connections, heard: Duration) {
         let now = connections.now;
         let (Some(link), Some(_)) = (self.link, self.features) else {
             return;
         };
-        // A peer of the first release confirms nothing. Any frame from it then counts as a sign of life, and its link is renewed
-        // regularly.
+        // A peer of the first release confirms nothing. Any frame from it then counts as a sign of
+        // life, and its link is renewed regularly.
         let confirms = self.has(Features::SUPERVISION);
         let since = self.unconfirmed_since;
-        let since = if confirms { since } else { since.map(|since| since.max(heard)) };
-        let limit = connections.extended(if confirms { CONFIRM_TIMEOUT } else { SILENCE_TIMEOUT });
+        let since = if confirms {
+            since
+        } else {
+            since.map(|since| since.max(heard))
+        };
+        let limit = connections.extended(if confirms {
+            CONFIRM_TIMEOUT
+        } else {
+            SILENCE_TIMEOUT
+        });
         let is_old = !confirms && now - self.opened > UNCONFIRMED_LIFETIME;
         let unsent_bytes = connections.unsent_bytes(link);
         let is_blocked = !confirms && unsent_bytes > 0 && now - self.drained > SILENCE_TIMEOUT;

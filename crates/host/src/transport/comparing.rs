@@ -1,6 +1,7 @@
 //! The log entries that this host sends to a host that recovers the cluster.
 //!
-//! The other host first reports where each of its logs ends. Jobs then read the entries that it lacks, one message at a time.
+//! The other host first reports where each of its logs ends. Jobs then read the entries that it
+//! lacks, one message at a time.
 
 use std::iter;
 use std::time::Duration;
@@ -59,14 +60,15 @@ impl Comparing {
         }
     }
 
-    /// Registers a link after its handshake. `from` is this host and `to` is the caller, as in the messages that will be sent.
+    /// Registers a link after its handshake. `from` is this host and `to` is the caller, as in the
+    /// messages that will be sent.
     pub(super) fn opened(&mut self, link: Link, from: NodeId, to: NodeId, now: Duration) {
         self.links
             .insert(link, (ComparisonStage::AwaitsExtents { from, to }, now));
     }
 
-    /// Reads the request, which says where each log of the caller ends, and starts to read the missing entries. Closes the link on any
-    /// further bytes.
+    /// Reads the request, which says where each log of the caller ends, and starts to read the
+    /// missing entries. Closes the link on any further bytes.
     pub(super) fn received(&mut self, link: Link, connections: &mut Connections) {
         let (Some((stage, _)), Some(buffer)) =
             (self.links.get_mut(&link), connections.buffer(link))
@@ -91,7 +93,8 @@ impl Comparing {
         self.jobs.push(read_next(link, Box::new(frames)));
     }
 
-    /// Sends the message that a job has read, or an empty frame after the last one. Closes the link if the log cannot be read.
+    /// Sends the message that a job has read, or an empty frame after the last one. Closes the link
+    /// if the log cannot be read.
     pub(super) fn was_read(&mut self, compared: ComparisonStep, connections: &mut Connections) {
         let ComparisonStep { link, rest, next } = compared;
         let Some(state) = self.links.get_mut(&link) else {
@@ -114,7 +117,8 @@ impl Comparing {
         connections.send_watched(link, bytes.freeze());
     }
 
-    /// Reads the next message once the previous one is sent, or closes the link after the final frame.
+    /// Reads the next message once the previous one is sent, or closes the link after the final
+    /// frame.
     pub(super) fn sent(&mut self, link: Link, connections: &mut Connections) {
         let Some((stage, _)) = self.links.get_mut(&link) else {
             return;
@@ -142,7 +146,8 @@ impl Comparing {
     }
 }
 
-/// Returns the messages that bring all logs of another host up to date. `others` describes these logs.
+/// Returns the messages that bring all logs of another host up to date. `others` describes these
+/// logs.
 fn frames(
     log: GroupLog<AnyFiles>,
     others: Vec<LogExtent>,

@@ -1,7 +1,7 @@
 //! Connections from their opening to the end of their handshake, and the bytes that wait on them.
 //!
-//! A dialed link tries a list of addresses, until the wanted host answers its [`Hello`]. The other modules of `transport` then decide
-//! what the bytes mean.
+//! A dialed link tries a list of addresses, until the wanted host answers its [`Hello`]. The other
+//! modules of `transport` then decide what the bytes mean.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -40,7 +40,8 @@ pub(super) struct Connections {
     pub(super) limits: Limits,
     /// See [`Settings::slowness`].
     slowness: f64,
-    /// The time for which the host has run. A pause of the process does not count, because the host could not read during it.
+    /// The time for which the host has run. A pause of the process does not count, because the host
+    /// could not read during it.
     pub(super) now: Duration,
     pub(super) actions: VecDeque<NetAction>,
     pub(super) events: VecDeque<LinkEvent>,
@@ -65,7 +66,8 @@ struct Connection {
     /// The end of the time for the handshake.
     deadline: Duration,
     buffer: BytesMut,
-    /// The numbers of bytes that were passed to the network, for which a report was requested, and that were reported as sent.
+    /// The numbers of bytes that were passed to the network, for which a report was requested, and
+    /// that were reported as sent.
     queued: u64,
     requested: u64,
     sent: u64,
@@ -132,7 +134,8 @@ impl Connections {
         link
     }
 
-    /// Gives up the current address of a link, and tries the next one. Ends the link if there is none.
+    /// Gives up the current address of a link, and tries the next one. Ends the link if there is
+    /// none.
     pub(super) fn try_next(&mut self, link: Link) {
         let Some(previous) = self.remove(link) else {
             return;
@@ -164,8 +167,9 @@ impl Connections {
         self.events.push_back(LinkEvent::Ended(link));
     }
 
-    /// Starts a DNS lookup for an address that is unresolved or has failed, unless one runs or has just ended. Also moves the first known
-    /// socket address to the end, so that the next attempt begins with another one.
+    /// Starts a DNS lookup for an address that is unresolved or has failed, unless one runs or has
+    /// just ended. Also moves the first known socket address to the end, so that the next attempt
+    /// begins with another one.
     fn look_up(&mut self, address: &str) {
         if self.names.note_miss(address, self.now) {
             self.actions
@@ -178,8 +182,8 @@ impl Connections {
         self.names.forget(address);
     }
 
-    /// Connects a link to its current address, if its socket addresses are known. Also queues its `Hello`, and restarts the time for the
-    /// handshake.
+    /// Connects a link to its current address, if its socket addresses are known. Also queues its
+    /// `Hello`, and restarts the time for the handshake.
     fn connect(&mut self, link: Link) {
         let deadline = self.now + self.extended(CONNECT_TIMEOUT);
         let Some(connection) = self.all.get_mut(&link) else {
@@ -212,7 +216,8 @@ impl Connections {
         self.send(link, json(answer));
     }
 
-    /// Queues bytes on a link, unless it has ended. A `LinkEvent::Sent` follows only about once for each `RECEIPT_BYTES`.
+    /// Queues bytes on a link, unless it has ended. A `LinkEvent::Sent` follows only about once for
+    /// each `RECEIPT_BYTES`.
     pub(super) fn send(&mut self, link: Link, bytes: Bytes) {
         self.queue(link, bytes, RECEIPT_BYTES);
     }
@@ -222,7 +227,8 @@ impl Connections {
         self.queue(link, bytes, 0);
     }
 
-    /// Passes bytes to the network. Asks for a `NetEvent::Sent` once at least `report_bytes` were queued since the last such request.
+    /// Passes bytes to the network. Asks for a `NetEvent::Sent` once at least `report_bytes` were
+    /// queued since the last such request.
     fn queue(&mut self, link: Link, bytes: Bytes, report_bytes: u64) {
         let Some(connection) = self.all.get_mut(&link) else {
             return;
@@ -235,10 +241,12 @@ impl Connections {
         let report_as = is_watched.then_some(connection.queued);
         connection.requested = report_as.unwrap_or(connection.requested);
         let id = connection.id(link);
-        self.actions.push_back(NetAction::Send(id, bytes, report_as));
+        self.actions
+            .push_back(NetAction::Send(id, bytes, report_as));
     }
 
-    /// Returns the number of bytes that wait until the system accepts them. The last few small writes do not count.
+    /// Returns the number of bytes that wait until the system accepts them. The last few small
+    /// writes do not count.
     pub(super) fn unsent_bytes(&self, link: Link) -> u64 {
         self.all.get(&link).map_or(0, |it| it.requested - it.sent)
     }
@@ -272,7 +280,8 @@ impl Connections {
         Some(connection)
     }
 
-    /// Advances the clock, moves the links whose handshakes have timed out to their next addresses, and forgets old problems.
+    /// Advances the clock, moves the links whose handshakes have timed out to their next addresses,
+    /// and forgets old problems.
     pub(super) fn tick(&mut self, elapsed: Duration) {
         self.now += elapsed;
         let now = self.now;
@@ -285,7 +294,8 @@ impl Connections {
             .retain(|_, (_, since)| now - *since < PROBLEM_TIME);
     }
 
-    /// Processes an event of the network, and queues the resulting link events and actions. Ignores the events of replaced connections.
+    /// Processes an event of the network, and queues the resulting link events and actions. Ignores
+    /// the events of replaced connections.
     pub(super) fn handle(&mut self, event: NetEvent) {
         match event {
             NetEvent::Resolved(address, sockets) => self.resolved(&address, sockets),
@@ -335,14 +345,15 @@ impl Connections {
         }
     }
 
-    /// Returns the state of a connection, unless its link has ended or has moved on to another address.
+    /// Returns the state of a connection, unless its link has ended or has moved on to another
+    /// address.
     fn current(&mut self, id: ConnectionId) -> Option<&mut Connection> {
         let connection = self.all.get_mut(&id.link)?;
         (connection.attempt == id.attempt).then_some(connection)
     }
 
-    /// Handles the end of a connection, and records a TLS error as a problem. Before the end of the handshake, the link tries its next
-    /// address.
+    /// Handles the end of a connection, and records a TLS error as a problem. Before the end of the
+    /// handshake, the link tries its next address.
     fn closed(&mut self, id: ConnectionId, tls_error: Option<String>) {
         let Some(connection) = self.current(id) else {
             return;
@@ -366,7 +377,8 @@ impl Connections {
         }
     }
 
-    /// Records the result of a DNS lookup. The links that wait for it connect, or try their next addresses after an error.
+    /// Records the result of a DNS lookup. The links that wait for it connect, or try their next
+    /// addresses after an error.
     fn resolved(&mut self, address: &str, sockets: Result<Vec<core::net::SocketAddr>, String>) {
         self.names
             .resolved(address, sockets.as_deref().unwrap_or_default(), self.now);
@@ -394,8 +406,9 @@ impl Connections {
         }
     }
 
-    /// Decodes the first frame of a link once it is complete: the `Hello` of a caller, or the answer to the own one. The link is then
-    /// open. Records a refusal as a problem of the address, and clears that problem after any other answer.
+    /// Decodes the first frame of a link once it is complete: the `Hello` of a caller, or the
+    /// answer to the own one. The link is then open. Records a refusal as a problem of the address,
+    /// and clears that problem after any other answer.
     fn shake_hands(&mut self, link: Link) {
         let Some(connection) = self.all.get_mut(&link) else {
             return;
@@ -440,7 +453,8 @@ impl Connections {
         }
     }
 
-    /// Records a problem at an address, in place of the last one there. `tick` forgets it after `PROBLEM_TIME`.
+    /// Records a problem at an address, in place of the last one there. `tick` forgets it after
+    /// `PROBLEM_TIME`.
     fn report(&mut self, address: &str, problem: Problem) {
         self.problems
             .insert(address.to_owned(), (problem, self.now));

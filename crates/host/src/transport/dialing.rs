@@ -1,4 +1,5 @@
-//! The links that this host opens: the addresses that it tries, its handshake, and the answers of other hosts.
+//! The links that this host opens: the addresses that it tries, its handshake, and the answers of
+//! other hosts.
 
 use std::collections::BTreeSet;
 
@@ -32,16 +33,17 @@ impl Transport {
         }
     }
 
-    /// Returns the protocol features that the peers have announced. The handshake passes them on, because a new host may never hear from
-    /// a lost member.
+    /// Returns the protocol features that the peers have announced. The handshake passes them on,
+    /// because a new host may never hear from a lost member.
     fn features_of_peers(&self) -> Vec<(HostId, Features)> {
         let ids = self.peers.keys().copied();
         let known = ids.filter_map(|id| Some((id, *self.features.get(&id)?)));
         known.take(MAX_OTHERS).collect()
     }
 
-    /// Opens a link to a replica. Tries its known addresses first, and then all listed addresses. `purpose` builds the purpose from the
-    /// cluster and `to`. `role` names the part that serves the link.
+    /// Opens a link to a replica. Tries its known addresses first, and then all listed addresses.
+    /// `purpose` builds the purpose from the cluster and `to`. `role` names the part that serves
+    /// the link.
     pub(super) fn dial(
         &mut self,
         to: HostId,
@@ -71,8 +73,8 @@ impl Transport {
         }
     }
 
-    /// Makes sure that the next greeting from an address comes from the host that a new lookup finds there. Forgets the result of DNS,
-    /// and closes a running request for a greeting.
+    /// Makes sure that the next greeting from an address comes from the host that a new lookup
+    /// finds there. Forgets the result of DNS, and closes a running request for a greeting.
     pub(crate) fn resolve_again(&mut self, address: &str) {
         self.connections.forget(address);
         for (&link, role) in &self.roles {
@@ -82,7 +84,8 @@ impl Transport {
         }
     }
 
-    /// Asks all known hosts for their greetings: the listed ones, the peers, and those that have connected to this one.
+    /// Asks all known hosts for their greetings: the listed ones, the peers, and those that have
+    /// connected to this one.
     pub(crate) fn greet(&mut self) {
         let mut addresses = self.greeting.listed.clone();
         addresses.extend(self.peers.values().filter_map(|peer| peer.address.clone()));
@@ -90,8 +93,9 @@ impl Transport {
         addresses.into_iter().for_each(|address| self.call(address));
     }
 
-    /// Handles the answer to the handshake of a link that this host has dialed. After a welcome, the link begins its work, and the
-    /// address is remembered. If another host answers or refuses, the link tries its next address.
+    /// Handles the answer to the handshake of a link that this host has dialed. After a welcome,
+    /// the link begins its work, and the address is remembered. If another host answers or refuses,
+    /// the link tries its next address.
     pub(super) fn answered(&mut self, link: Link, address: String, answer: HelloAnswer) {
         let features = match answer {
             HelloAnswer::Welcome => Features::NONE,

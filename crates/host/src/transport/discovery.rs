@@ -24,7 +24,8 @@ pub(crate) struct Discovery {
 struct AddressProbe {
     link: Option<Link>,
     next: Duration,
-    /// Whether an attempt has ended. An attempt that still waits for DNS does not count, because a host may run there.
+    /// Whether an attempt has ended. An attempt that still waits for DNS does not count, because a
+    /// host may run there.
     was_asked: bool,
 }
 
@@ -73,7 +74,8 @@ impl Discovery {
         self.take_link_events();
     }
 
-    /// Records the greetings that have arrived, and schedules the next attempt for each link that has ended.
+    /// Records the greetings that have arrived, and schedules the next attempt for each link that
+    /// has ended.
     fn take_link_events(&mut self) {
         while let Some(event) = self.connections.events.pop_front() {
             match event {
@@ -101,7 +103,8 @@ impl Discovery {
         self.connections.actions.pop_front()
     }
 
-    /// Returns whether each address has had an attempt and the time has passed. Without addresses, returns true at once.
+    /// Returns whether each address has had an attempt and the time has passed. Without addresses,
+    /// returns true at once.
     pub(crate) fn is_finished(&self) -> bool {
         let are_asked = self.addresses.values().all(|it| it.was_asked);
         self.addresses.is_empty() || are_asked && self.connections.now >= self.duration

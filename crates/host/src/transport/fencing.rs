@@ -1,13 +1,16 @@
 //! The links with hosts that a recovery has excluded.
 //!
-//! The fence of a recovery excludes all hosts that it does not list as remaining. A directory that has never admitted another host has no old data, so a fence excludes it only if it names that host as lost.
+//! The fence of a recovery excludes all hosts that it does not list as remaining. A directory that
+//! has never admitted another host has no old data, so a fence excludes it only if it names that
+//! host as lost.
 
 use super::wire::{Hello, HelloAnswer};
 use super::{Role, Transport, TransportEvent};
 use crate::membership::{Features, FenceStatus, HostFence};
 
 impl Transport {
-    /// Returns the decision of the last unsafe recovery about which hosts remain in the cluster, if there was one.
+    /// Returns the decision of the last unsafe recovery about which hosts remain in the cluster, if
+    /// there was one.
     pub(crate) const fn fence(&self) -> Option<&HostFence> {
         self.fence.as_ref()
     }
@@ -21,9 +24,11 @@ impl Transport {
         }
     }
 
-    /// Returns whether this host and a caller both wait to join their cluster, and have heard nothing from it.
+    /// Returns whether this host and a caller both wait to join their cluster, and have heard
+    /// nothing from it.
     ///
-    /// Such a caller has nothing to send. If it were admitted, this directory would count as having a history, and would still lack the fence. The members would then exclude it.
+    /// Such a caller has nothing to send. If it were admitted, this directory would count as having
+    /// a history, and would still lack the fence. The members would then exclude it.
     pub(super) fn are_both_new(&self, hello: &Hello) -> bool {
         let identity = self.identity();
         let own = self.fence_status();
@@ -32,8 +37,9 @@ impl Transport {
         is_new && hello.has_no_history && hello.fence.is_none() && !is_founder(hello.from)
     }
 
-    /// Refuses the hosts that a fence excludes from now on. The caller has to store it. Also closes the incoming links for frames from
-    /// hosts that do not remain, and all incoming snapshots and log comparisons.
+    /// Refuses the hosts that a fence excludes from now on. The caller has to store it. Also closes
+    /// the incoming links for frames from hosts that do not remain, and all incoming snapshots and
+    /// log comparisons.
     pub(crate) fn set_fence(&mut self, fence: HostFence) {
         for (&link, role) in &self.roles {
             let stays = match role {
@@ -53,8 +59,9 @@ impl Transport {
         self.fence = Some(fence);
     }
 
-    /// Compares the fences of this host and of a caller from the same cluster. Returns the answer if one of them is excluded. If only
-    /// this host is excluded, also reports that to the engine. If neither is, adopts the fence of the caller if it is a later one.
+    /// Compares the fences of this host and of a caller from the same cluster. Returns the answer
+    /// if one of them is excluded. If only this host is excluded, also reports that to the engine.
+    /// If neither is, adopts the fence of the caller if it is a later one.
     pub(super) fn check_fences(&mut self, hello: &Hello) -> Option<HelloAnswer> {
         let caller = FenceStatus {
             host: hello.from,

@@ -1,7 +1,7 @@
 //! The socket addresses behind the configured addresses of hosts.
 //!
-//! A lookup can take many seconds. So its result is kept, also while the next lookup runs or fails, and each name has at most one
-//! lookup at a time.
+//! A lookup can take many seconds. So its result is kept, also while the next lookup runs or fails,
+//! and each name has at most one lookup at a time.
 
 use core::net::SocketAddr;
 use std::time::Duration;
@@ -20,7 +20,8 @@ struct ResolvedName {
 }
 
 impl Names {
-    /// Returns the known socket addresses for an address, in the order in which they should be tried.
+    /// Returns the known socket addresses for an address, in the order in which they should be
+    /// tried.
     pub(super) fn sockets(&self, address: &str) -> Vec<SocketAddr> {
         match (address.parse(), self.0.get(address)) {
             (Ok(socket), _) => vec![socket],
@@ -28,8 +29,9 @@ impl Names {
         }
     }
 
-    /// Records that the wanted host was not found at the known socket addresses. Returns whether a lookup has to begin. The caller must
-    /// then start it. The first socket address moves to the end.
+    /// Records that the wanted host was not found at the known socket addresses. Returns whether a
+    /// lookup has to begin. The caller must then start it. The first socket address moves to the
+    /// end.
     pub(super) fn note_miss(&mut self, address: &str, now: Duration) -> bool {
         if address.parse::<SocketAddr>().is_ok() {
             return false;
@@ -55,7 +57,8 @@ impl Names {
         let name = self.0.entry(address.to_owned()).or_default();
         name.is_looked_up = false;
         name.next_lookup = now + LOOKUP_INTERVAL;
-        // The same result keeps the order that `note_miss` has produced, and a failure keeps the old addresses.
+        // The same result keeps the order that `note_miss` has produced, and a failure keeps the
+        // old addresses.
         let is_same = sockets.len() == name.sockets.len()
             && sockets.iter().all(|it| name.sockets.contains(it));
         if !sockets.is_empty() && !is_same {

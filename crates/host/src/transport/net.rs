@@ -12,7 +12,8 @@ pub struct ConnectionId {
     pub(crate) attempt: u32,
 }
 
-/// The id of a logical connection to another host. It stays the same while a dial tries several addresses.
+/// The id of a logical connection to another host. It stays the same while a dial tries several
+/// addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Link {
     Dialed(u64),
@@ -35,16 +36,18 @@ impl ConnectionId {
 pub enum NetAction {
     /// Look up the addresses of this name, and report [`NetEvent::Resolved`].
     Resolve(String),
-    /// Connect to the first of these addresses that answers. The text is the name for which its certificate must be valid.
+    /// Connect to the first of these addresses that answers. The text is the name for which its
+    /// certificate must be valid.
     Connect(ConnectionId, String, Vec<SocketAddr>),
-    /// Write these bytes after all earlier ones, as soon as the connection is open. If there is a number, report it in
-    /// [`NetEvent::Sent`] when the system has accepted the bytes.
+    /// Write these bytes after all earlier ones, as soon as the connection is open. If there is a
+    /// number, report it in [`NetEvent::Sent`] when the system has accepted the bytes.
     Send(ConnectionId, Bytes, Option<u64>),
     /// Stop reading from the connection (false), or continue (true).
     Read(ConnectionId, bool),
     /// Close the connection. Bytes that the system has not accepted yet are lost.
     Close(ConnectionId),
-    /// Use the TLS files again if they have changed, check the own certificate, and report [`NetEvent::Certificates`].
+    /// Use the TLS files again if they have changed, check the own certificate, and report
+    /// [`NetEvent::Certificates`].
     ReloadCertificates,
 }
 
@@ -59,7 +62,8 @@ pub enum NetEvent {
     Received(ConnectionId, BytesMut),
     /// The system has accepted the bytes of the [`NetAction::Send`] with this number.
     Sent(ConnectionId, u64),
-    /// The connection has ended, or could not be opened. There is a text if the cause is an error of TLS.
+    /// The connection has ended, or could not be opened. There is a text if the cause is an error
+    /// of TLS.
     Closed(ConnectionId, Option<String>),
     /// The result of [`NetAction::ReloadCertificates`].
     Certificates(Result<(), String>),

@@ -1,8 +1,11 @@
-//! The peers that connect to this host, but accept no connection from it. A firewall or a wrong address has this effect.
+//! The peers that connect to this host, but accept no connection from it. A firewall or a wrong
+//! address has this effect.
 //!
-//! Such a peer stores no entry, although its keepalives arrive. So this host drops its frames, and all other parts see a silent host.
+//! Such a peer stores no entry, although its keepalives arrive. So this host drops its frames, and
+//! all other parts see a silent host.
 //!
-//! **Invariant:** while this host drops the frames of a peer, it keeps trying to connect. Afterwards, the peer learns of the loss.
+//! **Invariant:** while this host drops the frames of a peer, it keeps trying to connect.
+//! Afterwards, the peer learns of the loss.
 
 use std::time::Duration;
 
@@ -21,8 +24,9 @@ pub(super) struct OneWay {
 }
 
 impl Transport {
-    /// Marks each peer that has been heard for `ONE_WAY_TIME` while no connection to it opens, so that its frames are dropped. When this
-    /// ends, closes the links from that peer, so that it notices the loss. Runs in each tick.
+    /// Marks each peer that has been heard for `ONE_WAY_TIME` while no connection to it opens, so
+    /// that its frames are dropped. When this ends, closes the links from that peer, so that it
+    /// notices the loss. Runs in each tick.
     pub(super) fn review_one_way_peers(&mut self) {
         let now = self.connections.now;
         let limit = self.connections.extended(ONE_WAY_TIME);
@@ -31,8 +35,10 @@ impl Transport {
             let cannot_connect = peer.channels.iter().any(|channel| channel.is_lost)
                 && !peer.channels.iter().any(Channel::is_open);
             peer.one_way.is_heard = now - peer.heard <= self.connections.extended(SILENCE_TIMEOUT);
-            // A known problem outlasts silence, because a pause or a restart of the peer does not open its port.
-            let is_one_way = cannot_connect && (peer.one_way.is_heard || peer.one_way.problem.is_some());
+            // A known problem outlasts silence, because a pause or a restart of the peer does not
+            // open its port.
+            let is_one_way =
+                cannot_connect && (peer.one_way.is_heard || peer.one_way.problem.is_some());
             planted!(HeardIsWorking => let is_one_way = false);
             if !is_one_way {
                 if std::mem::take(&mut peer.one_way).problem.is_some() {

@@ -1,10 +1,13 @@
-//! The paths to other hosts that carry keepalives, but no entries. A wrong MTU has this effect, because only full packets are lost.
+//! The paths to other hosts that carry keepalives, but no entries. A wrong MTU has this effect,
+//! because only full packets are lost.
 //!
-//! If one channel to a peer stalls while the other one works, this host tests the path: it sends padding on the data channel. If that channel
-//! stalls too, the path is blocked. This host then exchanges no frames with the peer until padding gets through. So all other parts see
-//! a silent host, and elect other leaders, route around it and replace its replicas.
+//! If one channel to a peer stalls while the other one works, this host tests the path: it sends
+//! padding on the data channel. If that channel stalls too, the path is blocked. This host then
+//! exchanges no frames with the peer until padding gets through. So all other parts see a silent
+//! host, and elect other leaders, route around it and replace its replicas.
 //!
-//! A snapshot that stalls also begins a test. The padding consists of pings, which each host that confirms bytes knows.
+//! A snapshot that stalls also begins a test. The padding consists of pings, which each host that
+//! confirms bytes knows.
 
 use std::mem;
 use std::time::Duration;
@@ -25,8 +28,8 @@ pub(super) struct PathTest {
 }
 
 impl Transport {
-    /// Begins to test the path to a peer, unless a test runs. Does nothing for an unknown peer, or for one that confirms no bytes.
-    /// `pad_if_testing_path` adds the padding with the next frame.
+    /// Begins to test the path to a peer, unless a test runs. Does nothing for an unknown peer, or
+    /// for one that confirms no bytes. `pad_if_testing_path` adds the padding with the next frame.
     pub(crate) fn test_path(&mut self, to: HostId) {
         planted!(PathUntested => return);
         let is_possible =
@@ -50,8 +53,8 @@ impl Transport {
             .is_some_and(|it| it.problem.is_some())
     }
 
-    /// Adds padding to the data channel during a test, once for each link. `send` calls this for each frame. A former member gets no frames,
-    /// so its test ends.
+    /// Adds padding to the data channel during a test, once for each link. `send` calls this for
+    /// each frame. A former member gets no frames, so its test ends.
     pub(super) fn pad_if_testing_path(&mut self, to: HostId) {
         if self.path_tests.contains_key(&to) {
             let now = self.connections.now;
@@ -59,8 +62,9 @@ impl Transport {
         }
     }
 
-    /// Records whether a link has ended by stalling while the other channel is open, which hints at a wrong MTU. Call this before the channel
-    /// forgets the link. During a test, the stall of an open link also keeps the test from expiring.
+    /// Records whether a link has ended by stalling while the other channel is open, which hints at
+    /// a wrong MTU. Call this before the channel forgets the link. During a test, the stall of an
+    /// open link also keeps the test from expiring.
     pub(super) fn note_possible_mtu_stall(&mut self, to: HostId, kind: ChannelKind) {
         let now = self.connections.now;
         let channel = self.channel(to, kind);
@@ -75,8 +79,9 @@ impl Transport {
         }
     }
 
-    /// Handles an acknowledgement on a channel. If the other channel has stalled meanwhile, this begins a test of the path, or blocks the path
-    /// during a test. Acknowledged padding ends the test.
+    /// Handles an acknowledgement on a channel. If the other channel has stalled meanwhile, this
+    /// begins a test of the path, or blocks the path during a test. Acknowledged padding ends the
+    /// test.
     pub(super) fn note_confirmation(&mut self, to: HostId, kind: ChannelKind) {
         let now = self.connections.now;
         let channel = self.channel(to, kind);
@@ -97,7 +102,8 @@ impl Transport {
         }
     }
 
-    /// Marks the path to a peer as losing large packets. Closes the links for frames in both directions, and reports this to the engine.
+    /// Marks the path to a peer as losing large packets. Closes the links for frames in both
+    /// directions, and reports this to the engine.
     fn block(&mut self, to: HostId) {
         let now = self.connections.now;
         let address = self.address(to).cloned().unwrap_or_default();
@@ -119,7 +125,8 @@ impl Transport {
         self.events.push_back(TransportEvent::Blocked(to));
     }
 
-    /// Ends the test of a path. If the path was blocked, frames flow again, and the peer is made to notice the loss.
+    /// Ends the test of a path. If the path was blocked, frames flow again, and the peer is made to
+    /// notice the loss.
     fn end_test(&mut self, to: HostId) {
         if self
             .path_tests
@@ -136,7 +143,8 @@ impl Transport {
         }
     }
 
-    /// Closes the links on which a peer sends frames to this host, so that the peer notices that its frames were lost.
+    /// Closes the links on which a peer sends frames to this host, so that the peer notices that
+    /// its frames were lost.
     pub(super) fn close_links_from(&mut self, peer: HostId) {
         for (&link, role) in &self.roles {
             if matches!(role, Role::Inbound(it) if it.from == peer) {
@@ -145,19 +153,21 @@ impl Transport {
         }
     }
 
-    /// Ends the tests that have had no sign of lost packets for `PROBLEM_TIME`, for example because the peer has stopped.
+    /// Ends the tests that have had no sign of lost packets for `PROBLEM_TIME`, for example because
+    /// the peer has stopped.
     pub(super) fn expire_path_tests(&mut self) {
         let now = self.connections.now;
         let old = self
             .path_tests
             .iter()
             .filter(|(_, test)| now - test.suspected > PROBLEM_TIME);
-            for to in Vec::from_iter(old.map(|(&to, _)| to)) {
+        for to in Vec::from_iter(old.map(|(&to, _)| to)) {
             self.end_test(to);
         }
     }
 
-    /// Returns the peers whose frames this host drops, each with the reason: large packets are lost, or the peer accepts no connection.
+    /// Returns the peers whose frames this host drops, each with the reason: large packets are
+    /// lost, or the peer accepts no connection.
     pub(super) fn blocked_paths(&self) -> impl Iterator<Item = (HostId, &Problem)> {
         // An error of TLS or DNS says more.
         let is_unexplained = |it: &Peer| {

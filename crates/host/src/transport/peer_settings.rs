@@ -1,6 +1,8 @@
-//! What follows from the settings and the releases of other hosts: whether an upgrade may end, and whether leases are safe.
+//! What follows from the settings and the releases of other hosts: whether an upgrade may end, and
+//! whether leases are safe.
 //!
-//! Each handshake carries the storage formats that its sender allows, and its lease time. That is the time for which the sender promises not to vote after it has heard a leader.
+//! Each handshake carries the storage formats that its sender allows, and its lease time. That is
+//! the time for which the sender promises not to vote after it has heard a leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,8 +37,9 @@ impl KnownSettings {
         }
     }
 
-    /// Records the settings in the handshake of a peer, and whether its lease time is shorter than that of this host. A peer that
-    /// announces no lease time counts as shorter. A release that sends no settings is not recorded.
+    /// Records the settings in the handshake of a peer, and whether its lease time is shorter than
+    /// that of this host. A peer that announces no lease time counts as shorter. A release that
+    /// sends no settings is not recorded.
     pub(super) fn note(&mut self, hello: &Hello) {
         self.others.remove(&hello.from);
         self.with_shorter_lease.remove(&hello.from);
@@ -48,8 +51,8 @@ impl KnownSettings {
         }
     }
 
-    /// Refuses a caller whose release lacks the storage formats that the cluster has begun. A removed host is admitted, because it can
-    /// still have to leave further groups.
+    /// Refuses a caller whose release lacks the storage formats that the cluster has begun. A
+    /// removed host is admitted, because it can still have to leave further groups.
     pub(super) fn refusal(&self, hello: &Hello) -> Option<HelloAnswer> {
         let is_admitted = hello.features.has(self.required) || self.removed.contains(&hello.from);
         let host = hello
@@ -81,8 +84,8 @@ impl Transport {
         self.peer_settings.removed = removed;
     }
 
-    /// Returns the recently heard hosts that make leases unsafe, because they could vote for another leader before a lease of this host
-    /// ends.
+    /// Returns the recently heard hosts that make leases unsafe, because they could vote for
+    /// another leader before a lease of this host ends.
     pub(crate) fn hosts_with_shorter_lease(&self) -> impl Iterator<Item = HostId> {
         let with_shorter_lease = self
             .peer_settings

@@ -1,8 +1,11 @@
 //! The ack requests and the receipts on the data channels, and the [`Budget`] of each peer.
 //!
-//! The budget limits the bytes that a peer has not yet covered by a receipt. A replica or a route that has used up its allowance waits for its turn. Only a peer with `Features::FLOW` answers ack requests.
+//! The budget limits the bytes that a peer has not yet covered by a receipt. A replica or a route
+//! that has used up its allowance waits for its turn. Only a peer with `Features::FLOW` answers ack
+//! requests.
 //!
-//! A receipt is one byte in the opposite direction of its connection, where it waits behind no frame. The periodic acknowledgement, which only shows that the link works, is the byte 0.
+//! A receipt is one byte in the opposite direction of its connection, where it waits behind no
+//! frame. The periodic acknowledgement, which only shows that the link works, is the byte 0.
 
 use std::time::{Duration, Instant};
 
@@ -19,8 +22,13 @@ const RECEIPT: u8 = 1;
 const LATE_RECEIPT: u8 = 2;
 
 impl Peer {
-    /// Adds an ack request to the data channel, if the peer supports them and `takes` finds one due. Does nothing without `now`.
-    pub(super) fn request_ack(&mut self, now: Option<Instant>, takes: fn(&mut Budget, Instant) -> bool) {
+    /// Adds an ack request to the data channel, if the peer supports them and `takes` finds one
+    /// due. Does nothing without `now`.
+    pub(super) fn request_ack(
+        &mut self,
+        now: Option<Instant>,
+        takes: fn(&mut Budget, Instant) -> bool,
+    ) {
         let channel = &mut self.channels[ChannelKind::Data as usize];
         let (Some(budget), Some(now)) = (&mut self.budget, now) else {
             return;
@@ -30,8 +38,8 @@ impl Peer {
         }
     }
 
-    /// Returns the send budget for this peer, and creates it on first use. It limits the senders only if receipts can be expected.
-    /// `unit_bytes` is the smallest size of its window.
+    /// Returns the send budget for this peer, and creates it on first use. It limits the senders
+    /// only if receipts can be expected. `unit_bytes` is the smallest size of its window.
     fn budget(&mut self, unit_bytes: u64) -> &mut Budget {
         let budget = self.budget.get_or_insert_with(|| Budget::new(unit_bytes));
         budget.is_limited = self.channels[ChannelKind::Data as usize].expects_receipts();
@@ -54,7 +62,8 @@ impl Transport {
             .budget(self.connections.limits.window_bytes)
     }
 
-    /// Returns the size of the commands that a sender may send now. Without a budget, only the size of the channel limits them.
+    /// Returns the size of the commands that a sender may send now. Without a budget, only the size
+    /// of the channel limits them.
     pub(crate) fn allowance(&mut self, to: HostId, sender: Sender) -> u64 {
         match self.budget(to).allowance(sender) {
             u64::MAX => self.room(to),
@@ -62,8 +71,9 @@ impl Transport {
         }
     }
 
-    /// Returns whether commands for a host need no early retry, because an event or a new epoch would show their loss. This holds for the
-    /// own host, and for an open data channel with receipts.
+    /// Returns whether commands for a host need no early retry, because an event or a new epoch
+    /// would show their loss. This holds for the own host, and for an open data channel with
+    /// receipts.
     pub(crate) fn is_reliable(&self, to: HostId) -> bool {
         let to = self.resolve_host(to.member());
         to == self.identity().replica
@@ -73,8 +83,8 @@ impl Transport {
                 .is_some_and(|it| it.channels[ChannelKind::Data as usize].has(Features::FLOW))
     }
 
-    /// Returns a peer whose budget has room, and the sender that has its turn now. The caller lets it send, and must then call `end_turn`
-    /// on the budget of that peer.
+    /// Returns a peer whose budget has room, and the sender that has its turn now. The caller lets
+    /// it send, and must then call `end_turn` on the budget of that peer.
     pub(crate) fn begin_turn(&mut self) -> Option<(HostId, Sender)> {
         let mut wanted = self
             .peers
@@ -89,8 +99,9 @@ impl Transport {
         })
     }
 
-    /// Answers the ack requests that have arrived, unless their senders have to wait for the disk of this host. Delaying the receipts slows the
-    /// senders down. A delayed receipt is marked as late, so that it is not taken for a slow link.
+    /// Answers the ack requests that have arrived, unless their senders have to wait for the disk
+    /// of this host. Delaying the receipts slows the senders down. A delayed receipt is marked as
+    /// late, so that it is not taken for a slow link.
     pub(crate) fn send_receipts(&mut self, is_disk_busy: bool) {
         self.unanswered_links.retain(|link| {
             let Some(Role::Inbound(inbound)) = self.roles.get_mut(link) else {
@@ -111,7 +122,9 @@ impl Transport {
         });
     }
 
-    /// Frees a part of the budget for each receipt among the bytes that a peer has sent back. The receipt for a probe (an ack request on an empty link) also measures the round trip, unless it has waited for the disk.
+    /// Frees a part of the budget for each receipt among the bytes that a peer has sent back. The
+    /// receipt for a probe (an ack request on an empty link) also measures the round trip, unless
+    /// it has waited for the disk.
     pub(super) fn take_receipts(&mut self, from: HostId, answers: &[u8]) {
         let Some(now) = self.instant else {
             return;
@@ -127,8 +140,9 @@ impl Transport {
         }
     }
 
-    /// Ticks the budget of each peer, and gives the snapshot transfers to this peer their share of the link. `Budget::tick` returns that
-    /// share in bytes only while writes wait for the link. Otherwise the transfers are not limited by it.
+    /// Ticks the budget of each peer, and gives the snapshot transfers to this peer their share of
+    /// the link. `Budget::tick` returns that share in bytes only while writes wait for the link.
+    /// Otherwise the transfers are not limited by it.
     pub(super) fn tick_budgets(&mut self) {
         for (&id, peer) in &mut self.peers {
             self.sending
@@ -142,11 +156,12 @@ impl Transport {
             .filter_map(|(&id, it)| Some((id, it.budget.as_ref()?)))
     }
 
-    /// Returns the longest round trip to a connected peer. An earlier release sends no receipts, and counts with `unknown`.
+    /// Returns the longest round trip to a connected peer. An earlier release sends no receipts,
+    /// and counts with `unknown`.
     pub(crate) fn longest_round_trip(&self, unknown: Duration) -> Duration {
-        let connected = self.budgets().filter(|(id, _)| {
-            self.peers[id].channels[ChannelKind::Data as usize].is_open()
-        });
+        let connected = self
+            .budgets()
+            .filter(|(id, _)| self.peers[id].channels[ChannelKind::Data as usize].is_open());
         connected
             .map(|(id, it)| {
                 if self.is_reliable(id) {
@@ -159,8 +174,9 @@ impl Transport {
             .unwrap_or_default()
     }
 
-    /// Returns the links and the disks of peers that are bottlenecks now, because senders wait for their budgets. With `do_callers_wait`,
-    /// writes are waiting for admission on this host. A link whose latency shows a queue then counts too.
+    /// Returns the links and the disks of peers that are bottlenecks now, because senders wait for
+    /// their budgets. With `do_callers_wait`, writes are waiting for admission on this host. A link
+    /// whose latency shows a queue then counts too.
     pub(crate) fn full_resources(&self, do_callers_wait: bool) -> impl Iterator<Item = Resource> {
         self.budgets()
             .filter(move |(_, it)| it.is_full(do_callers_wait))

@@ -1,9 +1,11 @@
 //! The snapshots that this host receives.
 //!
-//! Jobs write the arriving bytes into a file. The Raft node gets the `InstallSnapshot` message only when this file is complete,
-//! checked and durable. The file of an interrupted transfer stays for a while, so that the next attempt can continue it.
+//! Jobs write the arriving bytes into a file. The Raft node gets the `InstallSnapshot` message only
+//! when this file is complete, checked and durable. The file of an interrupted transfer stays for a
+//! while, so that the next attempt can continue it.
 //!
-//! A transfer begins with a header: the message, and the size of the snapshot. The size of a stream is not known in advance, so its header has an id instead.
+//! A transfer begins with a header: the message, and the size of the snapshot. The size of a stream
+//! is not known in advance, so its header has an id instead.
 
 use std::io;
 use std::time::Duration;
@@ -71,8 +73,9 @@ impl Download {
         })
     }
 
-    /// Adds bytes to the file, and returns the download for the next call. With a `checksum`, `content` is the end of the snapshot. The
-    /// file is then verified and made durable, and the result is `None`.
+    /// Adds bytes to the file, and returns the download for the next call. With a `checksum`,
+    /// `content` is the end of the snapshot. The file is then verified and made durable, and the
+    /// result is `None`.
     fn append(
         mut self,
         snapshots: &Snapshots<AnyFiles>,
@@ -97,7 +100,8 @@ impl Download {
             return Err(damaged());
         }
         file.append(&checksum.to_le_bytes())?;
-        file.finish(self.identity.group, self.identity.id).map(|()| None)
+        file.finish(self.identity.group, self.identity.id)
+            .map(|()| None)
     }
 }
 
@@ -129,8 +133,8 @@ pub(super) struct Receiving {
     transfers: SortedMap<Link, IncomingTransfer>,
     /// The interrupted transfers, and the time until which they are kept.
     interrupted: SortedMap<GroupId, (Download, Duration)>,
-    /// The groups whose last transfers have filled the disk. Their next ones begin only if they fit into `scarce_bytes`.
-    /// For a stream, the size that it has reached has to fit.
+    /// The groups whose last transfers have filled the disk. Their next ones begin only if they fit
+    /// into `scarce_bytes`. For a stream, the size that it has reached has to fit.
     too_large: SortedMap<GroupId, u64>,
     pub(super) scarce_bytes: Option<u64>,
     pub(super) jobs: Vec<TransportJob>,
@@ -182,8 +186,8 @@ impl Receiving {
         self.transfers.insert(link, transfer);
     }
 
-    /// Processes new bytes of a transfer. Once its header is complete, closes the link if `accepts` refuses the snapshot, or if it cannot
-    /// fit on the disk.
+    /// Processes new bytes of a transfer. Once its header is complete, closes the link if `accepts`
+    /// refuses the snapshot, or if it cannot fit on the disk.
     pub(super) fn received(
         &mut self,
         link: Link,
@@ -211,10 +215,13 @@ impl Receiving {
             if !accepts(&announcement) {
                 return connections.close(link);
             }
-            let needed = self.too_large.get(&identity.group).map(|&reached| match identity.stream {
-                Some(_) => reached,
-                None => identity.size,
-            });
+            let needed =
+                self.too_large
+                    .get(&identity.group)
+                    .map(|&reached| match identity.stream {
+                        Some(_) => reached,
+                        None => identity.size,
+                    });
             if self
                 .scarce_bytes
                 .zip(needed)
@@ -229,11 +236,13 @@ impl Receiving {
         self.write(link, connections);
     }
 
-    /// Starts the download, in place of an earlier transfer of the same group. Resumes an interrupted download of the same snapshot if
-    /// possible, and sends the offset at which the sender has to continue.
+    /// Starts the download, in place of an earlier transfer of the same group. Resumes an
+    /// interrupted download of the same snapshot if possible, and sends the offset at which the
+    /// sender has to continue.
     fn begin(&mut self, link: Link, identity: SnapshotIdentity, connections: &mut Connections) {
         // The sender has given up an earlier link, which may not have ended on this side.
-        let is_of_group = |it: &IncomingTransfer| it.identity.is_some_and(|it| it.group == identity.group);
+        let is_of_group =
+            |it: &IncomingTransfer| it.identity.is_some_and(|it| it.group == identity.group);
         let earlier = self.transfers.iter().find(|(_, it)| is_of_group(it));
         if let Some((&earlier, transfer)) = earlier {
             let is_writing = transfer.download.is_none();
@@ -247,7 +256,10 @@ impl Receiving {
         let Some(transfer) = self.transfers.get_mut(&link) else {
             return;
         };
-        let mut kept = self.interrupted.remove(&identity.group).map(|(download, _)| download);
+        let mut kept = self
+            .interrupted
+            .remove(&identity.group)
+            .map(|(download, _)| download);
         let same = kept.take_if(|it| it.identity == identity && transfer.resumes);
         self.jobs.extend(kept.map(Download::discard));
         let download = same.unwrap_or_else(|| Download {
@@ -267,7 +279,8 @@ impl Receiving {
         transfer.download = Some(download);
     }
 
-    /// Passes the received bytes to a job, unless one runs. Stops reading while the disk is too far behind.
+    /// Passes the received bytes to a job, unless one runs. Stops reading while the disk is too far
+    /// behind.
     fn write(&mut self, link: Link, connections: &mut Connections) {
         let (Some(transfer), Some(buffer)) =
             (self.transfers.get_mut(&link), connections.buffer(link))
@@ -297,8 +310,8 @@ impl Receiving {
         }
     }
 
-    /// Continues a transfer after a job has written its bytes. Acknowledges a complete snapshot with the byte 1. At the end or after an
-    /// error, closes the link and records the outcome.
+    /// Continues a transfer after a job has written its bytes. Acknowledges a complete snapshot
+    /// with the byte 1. At the end or after an error, closes the link and records the outcome.
     pub(super) fn was_written(&mut self, appended: Appended, connections: &mut Connections) {
         let Appended { link, result } = appended;
         let Some(transfer) = self.transfers.get_mut(&link) else {
@@ -335,7 +348,8 @@ impl Receiving {
         }
     }
 
-    /// Keeps the file of a transfer whose link has ended. If a job has the file, this happens after the job.
+    /// Keeps the file of a transfer whose link has ended. If a job has the file, this happens after
+    /// the job.
     pub(super) fn ended(&mut self, link: Link, now: Duration) {
         if self
             .transfers
@@ -347,15 +361,17 @@ impl Receiving {
         if let Some(download) = self.transfers.remove(&link).and_then(|it| it.download) {
             if self.interrupted.len() < self.max_transfers {
                 let until = now + KEEP_PARTIAL_TIME;
-                self.interrupted.insert(download.identity.group, (download, until));
+                self.interrupted
+                    .insert(download.identity.group, (download, until));
             } else {
                 self.jobs.push(download.discard());
             }
         }
     }
 
-    /// Ends the transfers of the groups that no longer run, and of senders that are silent. Sends keepalives to the senders that can
-    /// resume. Discards the interrupted downloads that have expired, or whose groups no longer run.
+    /// Ends the transfers of the groups that no longer run, and of senders that are silent. Sends
+    /// keepalives to the senders that can resume. Discards the interrupted downloads that have
+    /// expired, or whose groups no longer run.
     pub(super) fn tick(
         &mut self,
         is_open: &dyn Fn(GroupId) -> bool,
@@ -382,7 +398,8 @@ impl Receiving {
         let old = kept.filter(|&(&group, &(_, until))| now > until || !is_open(group));
         for group in old.map(|(&group, _)| group).collect::<Vec<_>>() {
             let download = self.interrupted.remove(&group);
-            self.jobs.extend(download.map(|(download, _)| download.discard()));
+            self.jobs
+                .extend(download.map(|(download, _)| download.discard()));
         }
     }
 
@@ -411,7 +428,8 @@ impl IncomingTransfer {
         self.identity.is_some() && self.download.is_none()
     }
 
-    /// Removes the bytes for the next job from the buffer, unless a job runs. There is a checksum at the end of the snapshot.
+    /// Removes the bytes for the next job from the buffer, unless a job runs. There is a checksum
+    /// at the end of the snapshot.
     fn take_content(&self, buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u32>), Malformed> {
         match self.download.as_ref().map(|it| it.identity) {
             None => Ok((Vec::new(), None)),
@@ -425,8 +443,8 @@ impl IncomingTransfer {
         }
     }
 
-    /// Takes the id of the last group that was split off from the `data` field of the `InstallSnapshot` message. `None` if the sender has
-    /// set none.
+    /// Takes the id of the last group that was split off from the `data` field of the
+    /// `InstallSnapshot` message. `None` if the sender has set none.
     fn take_last_child(&mut self) -> Option<GroupId> {
         let (_, message) = self.message.as_mut()?;
         let Body::InstallSnapshot(snapshot) = &mut message.body else {
@@ -438,8 +456,12 @@ impl IncomingTransfer {
             .map(GroupId)
     }
 
-    /// Reads the message and the size with which a transfer begins. Returns `None` if they have not arrived completely.
-    fn read_header(&mut self, buffer: &mut BytesMut) -> Result<Option<SnapshotIdentity>, Malformed> {
+    /// Reads the message and the size with which a transfer begins. Returns `None` if they have not
+    /// arrived completely.
+    fn read_header(
+        &mut self,
+        buffer: &mut BytesMut,
+    ) -> Result<Option<SnapshotIdentity>, Malformed> {
         if self.message.is_none() {
             let Some(frame) = read_frame(buffer, MAX_HELLO_BYTES)? else {
                 return Ok(None);

@@ -1,9 +1,11 @@
 //! The snapshots that this host sends.
 //!
-//! Each snapshot has a link of its own, so that it does not delay other messages. Jobs read the file in chunks, as fast as the
-//! link and the rate limit allow. They also compute its checksum, so the sender notices if its own file is damaged.
+//! Each snapshot has a link of its own, so that it does not delay other messages. Jobs read the
+//! file in chunks, as fast as the link and the rate limit allow. They also compute its checksum, so
+//! the sender notices if its own file is damaged.
 //!
-//! Two limits apply: `allowance` is the rate limit of all transfers, and `credit` is the share of one transfer on a busy link.
+//! Two limits apply: `allowance` is the rate limit of all transfers, and `credit` is the share of
+//! one transfer on a busy link.
 
 mod streamed;
 
@@ -41,8 +43,9 @@ pub(super) struct OutgoingSnapshot {
 }
 
 impl OutgoingSnapshot {
-    /// Returns the first bytes of the transfer: the `InstallSnapshot` message and the size. The state follows separately, so the `data`
-    /// field of the message carries `last_child`, the id of the last group that was split off.
+    /// Returns the first bytes of the transfer: the `InstallSnapshot` message and the size. The
+    /// state follows separately, so the `data` field of the message carries `last_child`, the id of
+    /// the last group that was split off.
     fn header(&self, size: u64) -> BytesMut {
         let mut message = self.message.clone();
         if let (Body::InstallSnapshot(snapshot), GroupId(1..)) =
@@ -96,8 +99,9 @@ pub(super) struct FileChunk {
 }
 
 impl UnreadSnapshot {
-    /// Opens the file and returns `None` at the first call. Later calls return the next chunk of at most `max_bytes` bytes, and whether
-    /// it is the last. The last chunk also contains the checksum.
+    /// Opens the file and returns `None` at the first call. Later calls return the next chunk of at
+    /// most `max_bytes` bytes, and whether it is the last. The last chunk also contains the
+    /// checksum.
     fn read(
         &mut self,
         snapshots: &Snapshots<AnyFiles>,
@@ -158,7 +162,8 @@ pub(super) struct Sending {
     transfers: SortedMap<Link, OutgoingTransfer>,
     bytes_per_second: u64,
     chunk_bytes: u64,
-    /// The number of bytes that the rate limit still allows. It becomes negative by at most one chunk for each transfer.
+    /// The number of bytes that the rate limit still allows. It becomes negative by at most one
+    /// chunk for each transfer.
     allowance: i64,
     pub(super) streams: Streams,
     pub(super) jobs: Vec<TransportJob>,
@@ -166,8 +171,8 @@ pub(super) struct Sending {
 }
 
 impl Sending {
-    /// `chunk_bytes` is the largest chunk, and is lowered to an eighth of the rate. `start` is the number of this start of the host,
-    /// which makes the ids of streams unique.
+    /// `chunk_bytes` is the largest chunk, and is lowered to an eighth of the rate. `start` is the
+    /// number of this start of the host, which makes the ids of streams unique.
     pub(super) fn new(
         snapshots: Snapshots<AnyFiles>,
         bytes_per_second: u64,
@@ -219,7 +224,8 @@ impl Sending {
         });
     }
 
-    /// Cancels the offers of older snapshots whose files are not open yet, because these files will be removed. Returns their receivers.
+    /// Cancels the offers of older snapshots whose files are not open yet, because these files will
+    /// be removed. Returns their receivers.
     pub(super) fn withdraw(
         &mut self,
         group: GroupId,
@@ -236,8 +242,8 @@ impl Sending {
         old
     }
 
-    /// Removes and returns a waiting snapshot, if another transfer may begin. Stalled transfers do not count against the limit if this
-    /// snapshot is for another host.
+    /// Removes and returns a waiting snapshot, if another transfer may begin. Stalled transfers do
+    /// not count against the limit if this snapshot is for another host.
     pub(super) fn next_offer(&mut self) -> Option<OutgoingSnapshot> {
         let stalled = self.stalled_hosts();
         let is_for_other = self
@@ -251,15 +257,16 @@ impl Sending {
         self.waiting.pop_front()
     }
 
-    /// Returns the receiver of each transfer that stands still. A host whose disk hangs keeps its transfers alive, and would otherwise
-    /// keep all other hosts waiting.
+    /// Returns the receiver of each transfer that stands still. A host whose disk hangs keeps its
+    /// transfers alive, and would otherwise keep all other hosts waiting.
     fn stalled_hosts(&self) -> Vec<HostId> {
         let all = self.transfers.values();
         let stalled = all.filter(|it| it.standstill > TRANSFER_CONFIRM_TIMEOUT);
         stalled.map(|it| it.offer.host).collect()
     }
 
-    /// Registers a transfer whose link is being dialed. It has no timeout yet, because the handshake has its own.
+    /// Registers a transfer whose link is being dialed. It has no timeout yet, because the
+    /// handshake has its own.
     pub(super) fn begin(&mut self, link: Link, offer: OutgoingSnapshot) {
         let transfer = OutgoingTransfer {
             offer,
@@ -295,7 +302,9 @@ impl Sending {
     /// Starts a job that opens the snapshot file of this link, or reads its next chunk.
     fn read(&mut self, link: Link, mut source: UnreadSnapshot) {
         let offer = self.transfers.get(&link).map(|it| &it.offer);
-        if let Some((group, id)) = offer.and_then(|it| Some((it.key.group, snapshot_id(&it.message)?))) {
+        if let Some((group, id)) =
+            offer.and_then(|it| Some((it.key.group, snapshot_id(&it.message)?)))
+        {
             let snapshots = self.snapshots.clone();
             let max_bytes = self.chunk_bytes;
             self.jobs.push(job(move || {
@@ -305,8 +314,9 @@ impl Sending {
         }
     }
 
-    /// Continues a transfer after a job: sends the header once the file is open, and later each chunk. Fails the transfer after an error.
-    /// A missing or damaged file counts as lost, so that the group writes it again.
+    /// Continues a transfer after a job: sends the header once the file is open, and later each
+    /// chunk. Fails the transfer after an error. A missing or damaged file counts as lost, so that
+    /// the group writes it again.
     pub(super) fn was_read(&mut self, chunk: FileChunk, connections: &mut Connections) {
         let FileChunk { link, source, read } = chunk;
         let Some(transfer) = self.transfers.get_mut(&link) else {
@@ -315,7 +325,11 @@ impl Sending {
         match read {
             Ok(None) => {
                 connections.send(link, transfer.offer.header(source.size).freeze());
-                transfer.stage = if transfer.resumes { SendStage::AwaitsOffset } else { SendStage::Content };
+                transfer.stage = if transfer.resumes {
+                    SendStage::AwaitsOffset
+                } else {
+                    SendStage::Content
+                };
                 transfer.restart_timeout(connections.now);
             }
             // Also a wrong checksum is sent, so that the receiver discards what it has.
@@ -323,7 +337,11 @@ impl Sending {
             Err(error) => {
                 use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
                 let is_lost = matches!(error.kind(), NotFound | InvalidData | UnexpectedEof);
-                let error = if is_lost { SendError::Lost(error) } else { SendError::Disk(error) };
+                let error = if is_lost {
+                    SendError::Lost(error)
+                } else {
+                    SendError::Disk(error)
+                };
                 return self.finish(link, Err(error), connections);
             }
         }
@@ -333,8 +351,8 @@ impl Sending {
         self.continue_all(connections);
     }
 
-    /// Handles the answers of the receiver: the offset at which to resume, the acknowledgements of chunks, and the byte 1 when the
-    /// snapshot is durable.
+    /// Handles the answers of the receiver: the offset at which to resume, the acknowledgements of
+    /// chunks, and the byte 1 when the snapshot is durable.
     pub(super) fn received(&mut self, link: Link, connections: &mut Connections) {
         let now = connections.now;
         let (Some(transfer), Some(buffer)) =
@@ -354,7 +372,8 @@ impl Sending {
                     source.offset = offset.min(source.size);
                     source.hasher = Hasher::new_with_initial(checksum);
                 }
-                // A stream cannot go back, so it fails if it no longer has the bytes at this offset.
+                // A stream cannot go back, so it fails if it no longer has the bytes at this
+                // offset.
                 (None, Some(id)) if !self.streams.resume(id, offset) => {
                     return self.fail_stream(id, SendError::Connection, connections);
                 }
@@ -375,8 +394,8 @@ impl Sending {
         }
     }
 
-    /// Continues the transfers after a link has sent bytes. A receiver that cannot resume sends no acknowledgements, so this counts as
-    /// its progress.
+    /// Continues the transfers after a link has sent bytes. A receiver that cannot resume sends no
+    /// acknowledgements, so this counts as its progress.
     pub(super) fn sent(&mut self, link: Link, connections: &mut Connections) {
         if let Some(transfer) = self.transfers.get_mut(&link).filter(|it| !it.resumes) {
             transfer.restart_timeout(connections.now);
@@ -384,7 +403,8 @@ impl Sending {
         self.continue_all(connections);
     }
 
-    /// Sends the ready chunks of the streams. Starts to read the next chunk of each file whose link has room, if the limits allow it.
+    /// Sends the ready chunks of the streams. Starts to read the next chunk of each file whose link
+    /// has room, if the limits allow it.
     fn continue_all(&mut self, connections: &mut Connections) {
         let has_allowance = self.allowance > 0;
         self.continue_streams(connections);
@@ -413,15 +433,20 @@ impl Sending {
             .is_some_and(|it| it.has_stalled(now))
     }
 
-    /// Fails the transfer of a link that has closed early. Blames the own file if its checksum was wrong, and otherwise the connection.
+    /// Fails the transfer of a link that has closed early. Blames the own file if its checksum was
+    /// wrong, and otherwise the connection.
     pub(super) fn ended(&mut self, link: Link, connections: &mut Connections) {
         let source = self.transfers.get(&link).and_then(|it| it.source.as_ref());
-        let error = if source.is_some_and(|it| it.is_damaged) { SendError::Lost(damaged()) } else { SendError::Connection };
+        let error = if source.is_some_and(|it| it.is_damaged) {
+            SendError::Lost(damaged())
+        } else {
+            SendError::Connection
+        };
         self.finish(link, Err(error), connections);
     }
 
-    /// Ends a transfer, closes its link and records the outcome. A stream stays open after a failure, so that the next attempt can resume
-    /// it.
+    /// Ends a transfer, closes its link and records the outcome. A stream stays open after a
+    /// failure, so that the next attempt can resume it.
     fn finish(&mut self, link: Link, result: Result<(), SendError>, connections: &mut Connections) {
         if let Some(OutgoingTransfer { offer, .. }) = self.transfers.remove(&link) {
             connections.close(link);
@@ -433,13 +458,14 @@ impl Sending {
         }
     }
 
-    /// Refills the rate limit, closes the transfers that have timed out, and moves the snapshots for stalled hosts to the end of the
-    /// queue.
+    /// Refills the rate limit, closes the transfers that have timed out, and moves the snapshots
+    /// for stalled hosts to the end of the queue.
     pub(super) fn tick(&mut self, elapsed: Duration, connections: &mut Connections) {
         let earned = (self.bytes_per_second as f64 * elapsed.as_secs_f64()).clamp(1.0, 1e15) as i64;
         self.allowance = earned.min(self.allowance + earned);
         if self.transfers.is_empty() && self.waiting.is_empty() {
-            // Streams outlast their transfers, and are closed when they have been unused for too long.
+            // Streams outlast their transfers, and are closed when they have been unused for too
+            // long.
             return self.streams.tick(connections.now, &BTreeSet::new());
         }
         for (&link, transfer) in &mut self.transfers {
@@ -462,7 +488,8 @@ impl Sending {
         self.continue_all(connections);
     }
 
-    /// Gives the transfers to a host these bytes for one tick, or ends their limit. Each gets enough that it does not stand still.
+    /// Gives the transfers to a host these bytes for one tick, or ends their limit. Each gets
+    /// enough that it does not stand still.
     pub(super) fn share_link(&mut self, host: HostId, bytes: Option<u64>) {
         let count = self
             .transfers
@@ -499,7 +526,8 @@ impl Sending {
 }
 
 impl OutgoingTransfer {
-    /// Sends a chunk, and charges it to the credit. `Sending::sent` follows when the operating system has accepted it.
+    /// Sends a chunk, and charges it to the credit. `Sending::sent` follows when the operating
+    /// system has accepted it.
     fn send(&mut self, link: Link, chunk: Bytes, is_last: bool, connections: &mut Connections) {
         metrics::counter!("almadia_snapshot_bytes_sent").increment(chunk.len() as u64);
         self.credit = self.credit.map(|it| it - chunk.len() as i64);
@@ -520,10 +548,14 @@ impl OutgoingTransfer {
         self.credit.is_none_or(|it| it > 0)
     }
 
-    /// Restarts the timeout of the transfer after progress. A receiver that can resume also acknowledges regularly, so it has another
-    /// timeout.
+    /// Restarts the timeout of the transfer after progress. A receiver that can resume also
+    /// acknowledges regularly, so it has another timeout.
     fn restart_timeout(&mut self, now: Duration) {
-        let timeout = if self.resumes { TRANSFER_CONFIRM_TIMEOUT } else { TRANSFER_PROGRESS_TIMEOUT };
+        let timeout = if self.resumes {
+            TRANSFER_CONFIRM_TIMEOUT
+        } else {
+            TRANSFER_PROGRESS_TIMEOUT
+        };
         self.deadline = now + timeout;
     }
 }

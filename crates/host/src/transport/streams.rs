@@ -1,10 +1,12 @@
 //! The snapshots that are sent while a state machine produces them, without a file.
 //!
-//! The Raft node offers only a placeholder. The state is captured when the receiver has accepted a link, so a waiting transfer keeps no
-//! reader open. A reader cannot go back. So a stream keeps each chunk until the receiver has written it, and outlasts a broken link.
+//! The Raft node offers only a placeholder. The state is captured when the receiver has accepted a
+//! link, so a waiting transfer keeps no reader open. A reader cannot go back. So a stream keeps
+//! each chunk until the receiver has written it, and outlasts a broken link.
 //!
-//! **Invariant:** a receiver continues a file only with the stream that has begun it, at the byte at which the file ends. No two streams of
-//! a directory have the same id. The sender also computes the checksum of all bytes itself.
+//! **Invariant:** a receiver continues a file only with the stream that has begun it, at the byte
+//! at which the file ends. No two streams of a directory have the same id. The sender also computes
+//! the checksum of all bytes itself.
 //!
 //! | sender | receiver |
 //! |---|---|
@@ -40,7 +42,8 @@ pub(crate) struct StreamHead {
     pub(crate) last_child: GroupId,
 }
 
-/// Takes a snapshot of a replica. It runs in the queue of the group, so the state does not change meanwhile.
+/// Takes a snapshot of a replica. It runs in the queue of the group, so the state does not change
+/// meanwhile.
 pub(crate) type Capture =
     Box<dyn FnOnce() -> io::Result<(StreamHead, Box<dyn Read + Send>)> + Send>;
 
@@ -97,7 +100,8 @@ pub(super) struct Streams {
     pub(super) jobs: Vec<TransportJob>,
 }
 
-/// Reads and frames the next chunk of at most `max_bytes` bytes. At the end of the reader, the chunk is empty and carries the checksum.
+/// Reads and frames the next chunk of at most `max_bytes` bytes. At the end of the reader, the
+/// chunk is empty and carries the checksum.
 fn read_chunk(
     mut reader: Box<dyn Read + Send>,
     mut hasher: Hasher,
@@ -123,7 +127,8 @@ fn read_chunk(
     ))
 }
 
-/// Removes the complete chunks from received bytes. Returns their contents, and the checksum if the stream has ended.
+/// Removes the complete chunks from received bytes. Returns their contents, and the checksum if the
+/// stream has ended.
 pub(super) fn take_chunks(buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u32>), Malformed> {
     let mut contents = Vec::new();
     while let Ok(length) = (&buffer[..]).try_get_u32_le() {
@@ -142,8 +147,8 @@ pub(super) fn take_chunks(buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u
 }
 
 impl SnapshotStream {
-    /// Returns false if the captured state is too old for the receiver: the log does not continue it, or its membership lacks the
-    /// receiver.
+    /// Returns false if the captured state is too old for the receiver: the log does not continue
+    /// it, or its membership lacks the receiver.
     fn is_usable(&self) -> bool {
         self.head
             .as_deref()
@@ -177,8 +182,9 @@ impl Streams {
         }
     }
 
-    /// Returns the id of the stream for a message with a placeholder, and whether this stream is new. Continues an open stream to the
-    /// same receiver if its state is still usable. Otherwise `capture` takes a new state later.
+    /// Returns the id of the stream for a message with a placeholder, and whether this stream is
+    /// new. Continues an open stream to the same receiver if its state is still usable. Otherwise
+    /// `capture` takes a new state later.
     pub(super) fn open(
         &mut self,
         group: GroupId,
@@ -233,13 +239,15 @@ impl Streams {
         let ids = Vec::from_iter(
             self.open
                 .iter()
-                .filter(|(_, stream)| condition(stream)).map(|(&id, _)| id),
+                .filter(|(_, stream)| condition(stream))
+                .map(|(&id, _)| id),
         );
         ids.iter().for_each(|&it| self.close(it));
         !ids.is_empty()
     }
 
-    /// Drops a reader in a job, because this can remove files and so block. The job then reports that the stream is gone.
+    /// Drops a reader in a job, because this can remove files and so block. The job then reports
+    /// that the stream is gone.
     fn discard(&mut self, group: GroupId, reader: impl Send + 'static) {
         self.jobs.push(job(move || {
             drop(reader);
@@ -278,7 +286,8 @@ impl Streams {
                         Product::Head(Box::new(head)),
                     )
                 };
-                // The capture follows the queued apply jobs, so the state has the entry that has added the receiver.
+                // The capture follows the queued apply jobs, so the state has the entry that has
+                // added the receiver.
                 let queue = Queue::Apply(stream.group.0);
                 self.jobs.push(TransportJob {
                     queue,
@@ -292,8 +301,8 @@ impl Streams {
         }
     }
 
-    /// Takes the result of a job. Returns the id of its stream, and whether the receiver can use it. Close the stream if not. Returns
-    /// `None` if the stream was closed meanwhile.
+    /// Takes the result of a job. Returns the id of its stream, and whether the receiver can use
+    /// it. Close the stream if not. Returns `None` if the stream was closed meanwhile.
     pub(super) fn produced(
         &mut self,
         Produced { id, result }: Produced,
@@ -324,7 +333,8 @@ impl Streams {
         self.open.get(&id)?.head.as_deref()
     }
 
-    /// Lets a new link continue after the content that the receiver has. Returns false if these bytes are gone.
+    /// Lets a new link continue after the content that the receiver has. Returns false if these
+    /// bytes are gone.
     pub(super) fn resume(&mut self, id: StreamId, written_bytes: u64) -> bool {
         self.open.get_mut(&id).is_some_and(|stream| {
             while stream.written_bytes < written_bytes && !stream.chunks.is_empty() {

@@ -24,7 +24,8 @@ pub(super) struct Measurements {
 }
 
 impl Transport {
-    /// Counts and logs the failure of a channel, with its probable cause. Call this before the channel forgets the link that has ended.
+    /// Counts and logs the failure of a channel, with its probable cause. Call this before the
+    /// channel forgets the link that has ended.
     pub(super) fn log_failure(&mut self, to: HostId, kind: ChannelKind) {
         let peer = self.peers.entry(to).or_default();
         peer.measurements.failures += 1;
@@ -40,7 +41,8 @@ impl Transport {
         self.event_log.record(line.host(to));
     }
 
-    /// Records the round trip of an empty link for the metrics, and updates the usual time. Logs it if it is far above that time.
+    /// Records the round trip of an empty link for the metrics, and updates the usual time. Logs it
+    /// if it is far above that time.
     pub(super) fn note_round_trip(&mut self, to: HostId, took: Duration) {
         let Measurements {
             round_trips,
@@ -66,8 +68,8 @@ impl Transport {
         gauge!("almadia_peer_queue_bytes", peer.iter())
     }
 
-    /// Publishes the traffic, the failures and the round trips of a peer since the last call, and its current queue. `labels` name the
-    /// peer.
+    /// Publishes the traffic, the failures and the round trips of a peer since the last call, and
+    /// its current queue. `labels` name the peer.
     pub(crate) fn record_metrics(&mut self, id: HostId, labels: &[Label]) {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;

@@ -2,12 +2,12 @@
 //!
 //! Owns the format of all data on a connection. Knows no sockets.
 //!
-//! A frame consists of the length of its content, a CRC-32 of the content, and the content itself. The length and the CRC-32 have
-//! 4 bytes each. A connection begins with a [`Hello`], which the other host answers with an [`HelloAnswer`], both as JSON. All
-//! integers are little-endian.
+//! A frame consists of the length of its content, a CRC-32 of the content, and the content itself.
+//! The length and the CRC-32 have 4 bytes each. A connection begins with a [`Hello`], which the
+//! other host answers with an [`HelloAnswer`], both as JSON. All integers are little-endian.
 //!
-//! A host closes a connection on a frame that it does not know. So each host announces its [`Features`] in its `Hello`, and the
-//! other host uses only these.
+//! A host closes a connection on a frame that it does not know. So each host announces its
+//! [`Features`] in its `Hello`, and the other host uses only these.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -19,14 +19,15 @@ use serde::{Deserialize, Serialize};
 use crate::log::GroupId;
 use crate::membership::{ClusterId, Features, Greeting, HostFence, HostId, Member, Start};
 
-/// The version of the message format. Two hosts can exchange messages only if they have the same version.
+/// The version of the message format. Two hosts can exchange messages only if they have the same
+/// version.
 pub(crate) const VERSION: u32 = 1;
 /// The size of the header before the content of a frame, in bytes.
 const HEADER_BYTES: usize = 8;
 /// The maximum size of a [`Hello`] or an [`HelloAnswer`], in bytes. A host refuses a larger one.
 pub(super) const MAX_HELLO_BYTES: usize = 64 << 10;
-/// The maximum size of the content of a frame, in bytes. A host refuses a larger one. The largest Raft message contains one entry
-/// of [`MAX_WRITE_BYTES`](crate::MAX_WRITE_BYTES).
+/// The maximum size of the content of a frame, in bytes. A host refuses a larger one. The largest
+/// Raft message contains one entry of [`MAX_WRITE_BYTES`](crate::MAX_WRITE_BYTES).
 pub(crate) const MAX_FRAME_BYTES: usize = 64 << 20;
 
 const MESSAGE: u8 = 1;
@@ -50,7 +51,8 @@ const ACK_REQUEST: u8 = 18;
 const SYNC_TIME: u8 = 19;
 const APPLY_LAG: u8 = 20;
 
-/// The first frame on a connection. The host that has opened the connection sends it. Later releases can add fields.
+/// The first frame on a connection. The host that has opened the connection sends it. Later
+/// releases can add fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) version: u32,
@@ -62,13 +64,15 @@ pub(crate) struct Hello {
     /// The address at which other hosts can reach the sender, if it is known.
     pub(crate) address: Option<String>,
     pub(crate) purpose: Purpose,
-    /// Describes the last start of the sender: how often it was started, and the last write in its log at that time. From this,
-    /// the receiver detects whether the directory of the sender is an old copy.
+    /// Describes the last start of the sender: how often it was started, and the last write in its
+    /// log at that time. From this, the receiver detects whether the directory of the sender is an
+    /// old copy.
     #[serde(default)]
     pub(crate) start: Start,
     #[serde(default)]
     pub(crate) features: Features,
-    /// The features that other replicas have announced to the sender. A new host may never hear from a lost member.
+    /// The features that other replicas have announced to the sender. A new host may never hear
+    /// from a lost member.
     #[serde(default)]
     pub(crate) others: Vec<(HostId, Features)>,
     /// The last recovery that the sender knows.
@@ -83,7 +87,8 @@ pub(crate) struct Hello {
     pub(crate) peer_settings: Option<PeerSettings>,
 }
 
-/// The settings of a host on which others depend. Unlike features, these are neither stored nor passed on.
+/// The settings of a host on which others depend. Unlike features, these are neither stored nor
+/// passed on.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct PeerSettings {
     /// The stored formats that the cluster may begin.
@@ -99,17 +104,20 @@ pub(crate) enum Purpose {
     Greet,
     /// To send any number of frames to this replica of this cluster.
     Frames(ClusterId, HostId),
-    /// To send one snapshot to this replica. The caller is the host that has opened the connection. It first sends a frame with
-    /// the InstallSnapshot message, and then the size of the snapshot as an integer of 8 bytes. The snapshot and its checksum
-    /// follow. When the snapshot is durable, the replica answers with the byte 1.
+    /// To send one snapshot to this replica. The caller is the host that has opened the connection.
+    /// It first sends a frame with the InstallSnapshot message, and then the size of the snapshot
+    /// as an integer of 8 bytes. The snapshot and its checksum follow. When the snapshot is
+    /// durable, the replica answers with the byte 1.
     ///
-    /// With [`Features::RESUMPTION`], the caller waits after the size. The replica answers with the number of bytes that it already
-    /// has (8 bytes), and their CRC-32 (4 bytes). The caller continues from there. Until the end, the replica sends the byte 0
-    /// from time to time.
+    /// With [`Features::RESUMPTION`], the caller waits after the size. The replica answers with the
+    /// number of bytes that it already has (8 bytes), and their CRC-32 (4 bytes). The caller
+    /// continues from there. Until the end, the replica sends the byte 0 from time to time.
     Snapshot(ClusterId, HostId),
-    /// To ask this replica for the log entries that the caller lacks. The caller sends a frame with a JSON list. For each Raft
-    /// group of the caller, the list contains a [`LogExtent`](crate::storage::LogExtent), which describes where the log of the
-    /// group ends. The replica answers with frames that contain the missing entries, and then with an empty frame.
+    /// To ask this replica for the log entries that the caller lacks. The caller sends a frame with
+    /// a JSON list. For each Raft group of the caller, the list contains a
+    /// [`LogExtent`](crate::storage::LogExtent), which describes where the log of the group ends.
+    /// The replica answers with frames that contain the missing entries, and then with an empty
+    /// frame.
     ///
     /// With [`Features::RECOVERY`], the link carries one request of a recovery instead.
     Compare(ClusterId, HostId),
@@ -121,14 +129,17 @@ pub(crate) enum HelloAnswer {
     Greeting(Greeting),
     /// The caller may send its data.
     Welcome,
-    /// Like [`Welcome`](Self::Welcome), and both hosts know these features. Only sent to a caller that has announced features.
+    /// Like [`Welcome`](Self::Welcome), and both hosts know these features. Only sent to a caller
+    /// that has announced features.
     WelcomeWith(Features),
-    /// The receiver of the [`Hello`] is not the replica that the sender wants to reach, or it belongs to no cluster yet.
+    /// The receiver of the [`Hello`] is not the replica that the sender wants to reach, or it
+    /// belongs to no cluster yet.
     Other,
-    /// The host refuses the connection. The text contains the reason, for example that the caller belongs to another cluster.
+    /// The host refuses the connection. The text contains the reason, for example that the caller
+    /// belongs to another cluster.
     Refused(String),
-    /// The sender of the [`Hello`] uses an old copy of its directory, or a recovery has excluded it. So the sender must not take part
-    /// in the cluster.
+    /// The sender of the [`Hello`] uses an old copy of its directory, or a recovery has excluded
+    /// it. So the sender must not take part in the cluster.
     Outdated,
 }
 
@@ -140,15 +151,18 @@ pub(crate) enum Frame {
     Commands(GroupId, Vec<Bytes>),
     /// The receiver is no longer a member of the group.
     Removed(GroupId),
-    /// This replica wants to be a member of the group. The message goes to the leader, because only the leader can decide.
+    /// This replica wants to be a member of the group. The message goes to the leader, because only
+    /// the leader can decide.
     Candidate(GroupId, HostId, Member),
-    /// A keepalive message, which shows that the sender is running. The heartbeats of idle groups are too rare for this purpose.
+    /// A keepalive message, which shows that the sender is running. The heartbeats of idle groups
+    /// are too rare for this purpose.
     Alive(Keepalive),
     /// Tests a connection that has nothing else to carry.
     Ping,
     /// The replica of the sender must not become the leader of the group.
     Ineligible(GroupId),
-    /// The group still needs the vote of the receiver, which the first group has removed. Contains the first voters of the group.
+    /// The group still needs the vote of the receiver, which the first group has removed. Contains
+    /// the first voters of the group.
     Needed(GroupId, Bytes),
     /// A message of the consistency check.
     Note(GroupId, Bytes),
@@ -190,7 +204,8 @@ pub(crate) struct Keepalive {
     pub(crate) is_disk_full: bool,
     /// Whether the sender must lead no group, because it is about to stop or its log does not work.
     pub(crate) is_ineligible: bool,
-    /// Whether many replicas still wait for their turns, so that the host should not get its leaders back yet. Needs [`Features::QUIET`].
+    /// Whether many replicas still wait for their turns, so that the host should not get its
+    /// leaders back yet. Needs [`Features::QUIET`].
     pub(crate) is_behind: bool,
 }
 
@@ -198,8 +213,8 @@ pub(crate) struct Keepalive {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
-/// Counts a message that this host drops, because it cannot decode it. The warnings become rarer, so a peer cannot flood the log. `sort`
-/// names the kind of the message in the log.
+/// Counts a message that this host drops, because it cannot decode it. The warnings become rarer,
+/// so a peer cannot flood the log. `sort` names the kind of the message in the log.
 pub(crate) fn report_undecodable(sort: &str, from: Option<HostId>) {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     metrics::counter!("almadia_undecodable_messages").increment(1);
@@ -227,8 +242,8 @@ pub(crate) fn write_frame(out: &mut BytesMut, content: impl FnOnce(&mut BytesMut
     header[4..].copy_from_slice(&crc32fast::hash(content).to_le_bytes());
 }
 
-/// Removes the next frame from the buffer, and returns its content. Returns `None` if the buffer does not contain the whole frame
-/// yet.
+/// Removes the next frame from the buffer, and returns its content. Returns `None` if the buffer
+/// does not contain the whole frame yet.
 pub(crate) fn read_frame(
     buffer: &mut BytesMut,
     max_bytes: usize,
@@ -258,8 +273,8 @@ pub(crate) fn write_json(out: &mut BytesMut, value: &impl Serialize) {
 }
 
 impl Frame {
-    /// Appends the whole frame to `out`. Its content begins with the kind (1 byte) and a number (8 bytes): the group id, or the value of
-    /// a frame without a group.
+    /// Appends the whole frame to `out`. Its content begins with the kind (1 byte) and a number (8
+    /// bytes): the group id, or the value of a frame without a group.
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let (kind, number) = match *self {
             Self::Message(group, _) => (MESSAGE, group.0),
@@ -305,7 +320,12 @@ impl Frame {
                 out.put_slice(&json);
             }
             Self::Alive(keepalive) => {
-                let flags = [keepalive.is_disk_full, keepalive.is_ineligible, keepalive.is_behind].map(u8::from);
+                let flags = [
+                    keepalive.is_disk_full,
+                    keepalive.is_ineligible,
+                    keepalive.is_behind,
+                ]
+                .map(u8::from);
                 out.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2);
             }
             Self::Needed(_, content)
@@ -330,7 +350,8 @@ impl Frame {
         }
     }
 
-    /// Decodes the content of a frame. The number after the kind is a group id, or the value of a frame that belongs to no group.
+    /// Decodes the content of a frame. The number after the kind is a group id, or the value of a
+    /// frame that belongs to no group.
     pub(crate) fn decode(mut content: Bytes) -> Result<Self, Malformed> {
         let mut header = || Some((content.try_get_u8().ok()?, content.try_get_u64_le().ok()?));
         let (kind, group) = header().ok_or(Malformed)?;
@@ -412,7 +433,8 @@ impl Frame {
         )
     }
 
-    /// Decodes a frame that arrives on a connection of the host `sender`. Refuses a Raft message that names another sender.
+    /// Decodes a frame that arrives on a connection of the host `sender`. Refuses a Raft message
+    /// that names another sender.
     pub(super) fn decode_from(content: Bytes, sender: HostId) -> Result<Self, Malformed> {
         let mut frame = Self::decode(content)?;
         if let Self::Message(_, message) = &mut frame {
@@ -420,7 +442,8 @@ impl Frame {
             if matches!(message.body, Body::TransferLeader { .. }) {
                 message.from = sender.member_node().ok_or(Malformed)?;
             }
-            // The id of the replica is either that of its host as a whole, or has it in its lower bits.
+            // The id of the replica is either that of its host as a whole, or has it in its lower
+            // bits.
             if HostId::of_member(message.from) != sender && HostId::of_node(message.from) != sender
             {
                 return Err(Malformed);
@@ -445,8 +468,8 @@ pub(crate) struct SleepPoint {
     pub(crate) last: LogIndex,
 }
 
-/// Divides items into lists that have about `max_bytes`, so that each list fits into a frame. The last item of a list can exceed that
-/// size.
+/// Divides items into lists that have about `max_bytes`, so that each list fits into a frame. The
+/// last item of a list can exceed that size.
 pub(crate) fn in_parts<T>(
     items: impl IntoIterator<Item = T>,
     max_bytes: u64,

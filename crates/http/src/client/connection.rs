@@ -25,7 +25,8 @@ use crate::files::{failure, read_certificates};
 /// No host sends a larger result or event.
 pub(super) const MAX_RESULT_BYTES: usize = 256 << 20;
 const CONNECT_TIME: Duration = Duration::from_secs(3);
-/// A host or a proxy can close an idle connection after only 10 seconds. A request could cross that.
+/// A host or a proxy can close an idle connection after only 10 seconds. A request could cross
+/// that.
 const IDLE_TIME: Duration = Duration::from_secs(5);
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;

@@ -1,7 +1,8 @@
 //! The hosts that lead the groups. A call to such a host saves one way through the network.
 //!
-//! A reply names the leader by its id, because no host knows the URLs under which a client reaches the others. The client asks each of its
-//! URLs for the id in the background. So no call waits for a host that has not answered since its last failure.
+//! A reply names the leader by its id, because no host knows the URLs under which a client reaches
+//! the others. The client asks each of its URLs for the id in the background. So no call waits for
+//! a host that has not answered since its last failure.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -37,7 +38,8 @@ impl Leaders {
         self.hosts[at] = id;
     }
 
-    /// Records that the host at a URL has passed a call to a leader. Returns whether to ask all URLs for their ids now.
+    /// Records that the host at a URL has passed a call to a leader. Returns whether to ask all
+    /// URLs for their ids now.
     pub(super) fn passed_on(
         &mut self,
         at: usize,

@@ -14,13 +14,14 @@ use super::connection::{MAX_RESULT_BYTES, broken};
 use super::{FIRST_PAUSE, RemoteGroup, decode};
 use crate::error::{Error, ErrorKind};
 
-/// A connection without any bytes for this time is dead. Hosts of every release send a comment at least once in a minute.
+/// A connection without any bytes for this time is dead. Hosts of every release send a comment at
+/// least once in a minute.
 const SILENCE: Duration = Duration::from_secs(75);
 
 /// Delivers the answer to a query whenever it changes. [`RemoteGroup::watch`] returns it.
 ///
-/// Like a [`Watch`](almadia_host::Watch), it never goes back in time, and can miss an answer that lasts only for a moment. It notices a host
-/// that has vanished without a sign after 75 seconds.
+/// Like a [`Watch`](almadia_host::Watch), it never goes back in time, and can miss an answer that
+/// lasts only for a moment. It notices a host that has vanished without a sign after 75 seconds.
 #[must_use = "nothing is watched before `next`"]
 pub struct RemoteWatch<S> {
     group: RemoteGroup<S>,
@@ -105,13 +106,15 @@ impl<S: Placeable> RemoteWatch<S> {
         }
     }
 
-    /// Returns the answer as soon as it differs from the last one. The first call does not wait for a change.
+    /// Returns the answer as soon as it differs from the last one. The first call does not wait for
+    /// a change.
     ///
     /// You can drop the future, and can call again after an error.
     ///
     /// # Errors
     ///
-    /// The same errors as [`RemoteGroup::query`]. The timeout applies only while the watch has no host.
+    /// The same errors as [`RemoteGroup::query`]. The timeout applies only while the watch has no
+    /// host.
     pub async fn next(&mut self) -> Result<S::Answer, Error> {
         loop {
             let answer = match &mut self.events {
@@ -138,7 +141,8 @@ impl<S: Placeable> RemoteWatch<S> {
         }
     }
 
-    /// A host can refuse a watch with an event in place of a status. So an attempt succeeds only with the first answer.
+    /// A host can refuse a watch with an event in place of a status. So an attempt succeeds only
+    /// with the first answer.
     async fn connect(group: &RemoteGroup<S>, question: &Bytes) -> Result<(Events, Vec<u8>), Error> {
         let connected = group.client.persist(&group.path, |host, _| async move {
             let request = group.request("watch", question);

@@ -94,11 +94,13 @@ pub(super) enum Command {
         /// Leaves out the groups that are unavailable
         #[arg(long)]
         partial: bool,
-        /// Replaces the file even if it has the backup of another cluster. --yes does not confirm this
+        /// Replaces the file even if it has the backup of another cluster. --yes does not confirm
+        /// this
         #[arg(long)]
         overwrite: bool,
     },
-    /// Creates the placed groups of a backup in a running cluster, or continues this after an interruption
+    /// Creates the placed groups of a backup in a running cluster, or continues this after an
+    /// interruption
     Restore(Restore),
     /// Gives up all unfinished restores. The groups that are complete stay
     AbandonRestore,
@@ -215,7 +217,8 @@ pub(super) enum GroupCommand {
 
 #[derive(Subcommand)]
 pub(super) enum UpgradeCommand {
-    /// Lets each host in --url keep the services at this version, so that the hosts can go back to its program
+    /// Lets each host in --url keep the services at this version, so that the hosts can go back to
+    /// its program
     Hold {
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         version: u32,

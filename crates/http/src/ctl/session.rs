@@ -18,10 +18,10 @@ use tokio::time::{sleep, timeout};
 
 use super::arguments::Options;
 use super::terminal;
+use crate::chunks;
 use crate::client::connection::{Connector, Request, read_all};
 use crate::error::{Error, ErrorKind};
 use crate::files::{failure, read_tokens};
-use crate::pieces;
 use crate::protocol::{FAILED, JSON};
 
 const PROGRESS_TIME: Duration = Duration::from_secs(2);
@@ -34,7 +34,8 @@ const PROBE_TIME: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Condition {
     Ready,
-    /// It belongs to its cluster, but can be cut off. After the loss of a majority, no host is better.
+    /// It belongs to its cluster, but can be cut off. After the loss of a majority, no host is
+    /// better.
     Member,
     /// It waits to join, was removed, or refuses the request.
     Outside,
@@ -67,7 +68,8 @@ impl Call {
         self
     }
 
-    /// Lets the first member get the call, ready or not. The hosts that a recovery excludes may be the ready ones.
+    /// Lets the first member get the call, ready or not. The hosts that a recovery excludes may be
+    /// the ready ones.
     pub(super) const fn for_recovery(mut self) -> Self {
         self.prefers_ready = false;
         self
@@ -172,7 +174,8 @@ impl Session {
         condition
     }
 
-    /// Removes and returns the first of the best hosts. One that is cut off would wait for ever, or answer with outdated data.
+    /// Removes and returns the first of the best hosts. One that is cut off would wait for ever, or
+    /// answer with outdated data.
     async fn take_best(&self, hosts: &mut Vec<usize>, call: &Call) -> usize {
         let mut found = Vec::new();
         if hosts.len() > 1 {
@@ -230,7 +233,8 @@ impl Session {
         }
     }
 
-    /// Sends a request to one host after the other, until one is available. If none is, returns the error of the best one.
+    /// Sends a request to one host after the other, until one is available. If none is, returns the
+    /// error of the best one.
     pub(super) async fn first_response(
         &self,
         call: &Call,
@@ -271,7 +275,8 @@ impl Session {
         .await
     }
 
-    /// Like [`on_any`](Self::on_any), with a large body from the file `source`. `write` can run once for each host.
+    /// Like [`on_any`](Self::on_any), with a large body from the file `source`. `write` can run
+    /// once for each host.
     pub(super) async fn upload(
         &self,
         call: &Call,
@@ -288,10 +293,10 @@ impl Session {
         let request = || {
             check()?;
             let unreadable = Arc::clone(&unreadable);
-            let pieces = pieces::of(write.clone())
+            let chunks = chunks::of(write.clone())
                 .inspect_err(move |error| drop(unreadable.set(error.to_string())));
             let mut request = call.request(self.options.json);
-            request.body = StreamBody::new(pieces.map_ok(Frame::data)).boxed_unsync();
+            request.body = StreamBody::new(chunks.map_ok(Frame::data)).boxed_unsync();
             Ok(request)
         };
         let response = self.first_response(call, request).await;
@@ -305,7 +310,8 @@ impl Session {
             .value()
     }
 
-    /// Sends a call to all hosts. The JSON has a result or an error for each URL. It is an error only if all hosts fail.
+    /// Sends a call to all hosts. The JSON has a result or an error for each URL. It is an error
+    /// only if all hosts fail.
     pub(super) async fn on_each(&self, call: &Call) -> Result<Reply, Error> {
         let (mut values, mut texts) = (serde_json::Map::new(), Vec::new());
         let (mut has_failed, mut errors) = (false, Vec::new());

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Error;
 
-/// Escapes the characters that could control a terminal, or reorder a line. Names and messages come from other people.
+/// Escapes the characters that could control a terminal, or reorder a line. Names and messages come
+/// from other people.
 fn harmless(text: &str, is_json: bool) -> String {
     let mut out = String::new();
     for it in text.trim_end().chars() {

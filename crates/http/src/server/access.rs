@@ -18,7 +18,8 @@ use crate::files::{TOKEN_RULE, is_token};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Caller,
-    /// A caller, or another user that the function of [`Api::authorize`](crate::Api::authorize) accepts.
+    /// A caller, or another user that the function of [`Api::authorize`](crate::Api::authorize)
+    /// accepts.
     Tenant,
     Operator,
     /// An operator, or a program that only looks.
@@ -59,9 +60,11 @@ impl fmt::Debug for Access {
 }
 
 impl Access {
-    /// Requires a token for each route. The token of a caller opens no route of operators, and the other way round.
+    /// Requires a token for each route. The token of a caller opens no route of operators, and the
+    /// other way round.
     ///
-    /// A request has the header `Authorization: Bearer TOKEN`. A browser asks for the token as a password, with any user name.
+    /// A request has the header `Authorization: Bearer TOKEN`. A browser asks for the token as a
+    /// password, with any user name.
     ///
     /// # Errors
     ///
@@ -78,7 +81,8 @@ impl Access {
         Ok(Self::of(Rule::Tokens(Arc::new(tokens.into()))))
     }
 
-    /// Adds tokens for monitoring. They open the probes, the metrics, the page and the reports that it shows, but no backup and no change.
+    /// Adds tokens for monitoring. They open the probes, the metrics, the page and the reports that
+    /// it shows, but no backup and no change.
     ///
     /// # Errors
     ///
@@ -95,7 +99,8 @@ impl Access {
         Ok(Self { rule, ..self })
     }
 
-    /// Requires no credentials, for a server that listens only on this machine. Requests must name it as `localhost` or by a loopback address.
+    /// Requires no credentials, for a server that listens only on this machine. Requests must name
+    /// it as `localhost` or by a loopback address.
     #[must_use]
     pub const fn local() -> Self {
         Self::of(Rule::Local)
@@ -107,8 +112,8 @@ impl Access {
         Self::of(Rule::Open)
     }
 
-    /// Lets `/live` and `/ready` answer without a token, for load balancers that cannot send one. These routes show only their status code
-    /// and one word.
+    /// Lets `/live` and `/ready` answer without a token, for load balancers that cannot send one.
+    /// These routes show only their status code and one word.
     #[must_use]
     pub const fn open_probes(mut self) -> Self {
         self.has_open_probes = true;

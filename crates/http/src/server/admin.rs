@@ -1,7 +1,8 @@
-//! The routes for operators. Each one makes a call of the host, and returns its result as JSON, or as text for `Accept: text/plain`.
+//! The routes for operators. Each one makes a call of the host, and returns its result as JSON, or
+//! as text for `Accept: text/plain`.
 //!
-//! `hosts` has those about members and their condition, `groups` those about placed groups, `disasters` backups and recoveries,
-//! and `restores` the uploads.
+//! `hosts` has those about members and their condition, `groups` those about placed groups,
+//! `disasters` backups and recoveries, and `restores` the uploads.
 
 mod disasters;
 mod groups;
@@ -167,7 +168,8 @@ fn object_schema(fields: &[(&str, bool, Value)]) -> Value {
     schema
 }
 
-/// Decodes the body of a request, and returns the work of its route with the input as a text for the log.
+/// Decodes the body of a request, and returns the work of its route with the input as a text for
+/// the log.
 type Begin = Arc<
     dyn Fn(Arc<Admin>, String, Encoded) -> Result<(BoxFuture<'static, Replied>, String), Error>
         + Send
@@ -181,7 +183,8 @@ fn decode<I: Input>(body: Encoded) -> Result<(I, String), Error> {
     Ok((input, text))
 }
 
-/// Logs a change before it begins, because it can continue after its connection has broken. Then logs its result.
+/// Logs a change before it begins, because it can continue after its connection has broken. Then
+/// logs its result.
 async fn logged(
     (operation, group, input): (&str, &str, Option<String>),
     request: &Parts,
@@ -233,7 +236,8 @@ impl Admin {
         self.route_with(place, about, I::schema(), begin)
     }
 
-    /// This is not generic, so all routes share its code. `schema` is `None` for a route without a body.
+    /// This is not generic, so all routes share its code. `schema` is `None` for a route without a
+    /// body.
     fn route_with(
         self: &Arc<Self>,
         (method, path): (Method, &'static str),
@@ -285,7 +289,7 @@ impl Admin {
     }
 
     /// Returns the handle for calls that only look, and so must not wait for long.
-    fn hasty(&self) -> almadia_host::Admin {
+    fn with_request_timeout(&self) -> almadia_host::Admin {
         self.host.with_timeout(self.gate.limits.timeout)
     }
 }

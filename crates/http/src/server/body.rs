@@ -10,7 +10,8 @@ use super::budget::{Memory, SMALL_BYTES, Share};
 use super::config::Limits;
 use crate::error::{Error, ErrorKind};
 
-/// Refuses a body that announces too many bytes before it arrives. The bodies of operators take no `memory` from callers.
+/// Refuses a body that announces too many bytes before it arrives. The bodies of operators take no
+/// `memory` from callers.
 pub(super) async fn receive(
     mut body: Body,
     limits: &Limits,

@@ -1,4 +1,5 @@
-//! The files and the memory that all callers share. Both follow from the limits of the process, so that the host keeps what it needs.
+//! The files and the memory that all callers share. Both follow from the limits of the process, so
+//! that the host keeps what it needs.
 
 use std::fs;
 use std::path::Path;
@@ -16,13 +17,15 @@ use crate::error::Error;
 
 /// The most that a connection needs: for its head, for TLS, and for a small body and result.
 const CONNECTION_BYTES: u64 = 160 << 10;
-/// A body or a result of this size is part of the memory of its connection. So large ones cannot keep out small ones.
+/// A body or a result of this size is part of the memory of its connection. So large ones cannot
+/// keep out small ones.
 pub(super) const SMALL_BYTES: usize = 8 << 10;
 /// A body is copied into a command, and then into the log.
 const COPIES: usize = 3;
 /// A body or its value waits this long for memory before it is refused.
 const MEMORY_TIME: Duration = Duration::from_secs(1);
-/// A value counts only after it is decoded. So one large body is decoded at a time for each amount of this size.
+/// A value counts only after it is decoded. So one large body is decoded at a time for each amount
+/// of this size.
 const DECODER_BYTES: usize = 128 << 20;
 const MAX_SPARE_CONNECTIONS: u64 = 64;
 
@@ -90,7 +93,8 @@ impl Process {
         (self.files_for_http() / 8).clamp(2, MAX_SPARE_CONNECTIONS) as usize
     }
 
-    /// Lowers the limits, so that connections take at most a quarter of the memory, and bodies and results another quarter.
+    /// Lowers the limits, so that connections take at most a quarter of the memory, and bodies and
+    /// results another quarter.
     pub(super) fn fit(self, limits: Limits) -> Limits {
         let lowered = |limit: usize, max: u64| (limit as u64).min(max.max(1)) as usize;
         let spare = self.spare_connections() as u64;
@@ -140,7 +144,8 @@ impl Pool {
     }
 }
 
-/// The memory for large requests. Each stage has its own part, so that slow senders cannot take the memory for a reply.
+/// The memory for large requests. Each stage has its own part, so that slow senders cannot take the
+/// memory for a reply.
 pub(super) struct Memory {
     bodies: Pool,
     values: Arc<Values>,
@@ -194,7 +199,8 @@ impl Memory {
         }))
     }
 
-    /// Counts a result until its last byte is sent. It already exists, so waiting would not save its memory.
+    /// Counts a result until its last byte is sent. It already exists, so waiting would not save
+    /// its memory.
     pub(super) fn for_result(&self, mut bytes: Vec<u8>) -> Result<Bytes, Error> {
         if bytes.len() <= SMALL_BYTES {
             return Ok(bytes.into());

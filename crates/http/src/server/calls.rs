@@ -35,7 +35,8 @@ struct Calls {
     host_id: u64,
     gate: Arc<Gate>,
     services: Arc<Services>,
-    /// A call with a key gives up after this time. Otherwise it could be applied when the group has forgotten its retry.
+    /// A call with a key gives up after this time. Otherwise it could be applied when the group has
+    /// forgotten its retry.
     key_time: Duration,
 }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
-/// The settings of [`Api::serve`](crate::Api::serve), for any format of serde. An unknown field is an error.
+/// The settings of [`Api::serve`](crate::Api::serve), for any format of serde. An unknown field is
+/// an error.
 ///
 /// The server uses changes of its files within three seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -19,21 +20,23 @@ pub struct ServerConfig {
     pub tls_certificate: Option<PathBuf>,
     /// The PEM file with the private key of this certificate.
     pub tls_key: Option<PathBuf>,
-    /// The file with the [tokens](crate::Access::tokens) of callers, one in each line. If only some roles have a file, the others have
-    /// no access.
+    /// The file with the [tokens](crate::Access::tokens) of callers, one in each line. If only some
+    /// roles have a file, the others have no access.
     pub caller_tokens: Option<PathBuf>,
     /// The file with the tokens of operators.
     pub operator_tokens: Option<PathBuf>,
-    /// The file with the tokens for [monitoring](crate::Access::monitors), which can change nothing.
+    /// The file with the tokens for [monitoring](crate::Access::monitors), which can change
+    /// nothing.
     pub monitor_tokens: Option<PathBuf>,
     /// See [`Access::open_probes`](crate::Access::open_probes).
     #[serde(default)]
     pub open_probes: bool,
-    /// Allows an address that other machines can reach, even without TLS or without tokens. Use this only in a network that you trust.
+    /// Allows an address that other machines can reach, even without TLS or without tokens. Use
+    /// this only in a network that you trust.
     #[serde(default)]
     pub insecure: bool,
-    /// The time for which a host still serves after SIGTERM, so that load balancers notice that it is not ready. Default: 5 seconds, or
-    /// none at a loopback address.
+    /// The time for which a host still serves after SIGTERM, so that load balancers notice that it
+    /// is not ready. Default: 5 seconds, or none at a loopback address.
     #[serde(default, deserialize_with = "delay")]
     pub stop_delay: Option<Duration>,
     /// The limits.
@@ -51,9 +54,11 @@ impl ServerConfig {
     }
 }
 
-/// The limits of a server. Values can also have at most 128 levels, and the head of a request at most 64 KiB.
+/// The limits of a server. Values can also have at most 128 levels, and the head of a request at
+/// most 64 KiB.
 ///
-/// The server lowers the limits to what the open files and the memory of the process allow. Sizes can be texts such as `2 MiB`.
+/// The server lowers the limits to what the open files and the memory of the process allow. Sizes
+/// can be texts such as `2 MiB`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -61,18 +66,21 @@ pub struct Limits {
     /// The size of a command or a query, in bytes. Default: 1 MiB.
     #[serde(deserialize_with = "size")]
     pub body_bytes: usize,
-    /// The memory for the bodies and the results of all callers, in bytes. Those of up to 8 KiB do not count. Default: 256 MiB.
+    /// The memory for the bodies and the results of all callers, in bytes. Those of up to 8 KiB do
+    /// not count. Default: 256 MiB.
     #[serde(deserialize_with = "size")]
     pub memory_bytes: usize,
     /// The number of the connections of callers. Each watch has its own. Default: 16,384.
     pub connections: usize,
     /// The number of watches. Default: 12,288.
     pub watches: usize,
-    /// The time for the arrival of a request, and then that for its result. The procedures of operators have none. Default: 10 seconds.
+    /// The time for the arrival of a request, and then that for its result. The procedures of
+    /// operators have none. Default: 10 seconds.
     #[serde(deserialize_with = "duration")]
     pub timeout: Duration,
-    /// The time after which an unused connection is closed. Keep it above that of your load balancer, or a call can cross the closing.
-    /// At the limit of connections, `timeout` applies. Default: 620 seconds.
+    /// The time after which an unused connection is closed. Keep it above that of your load
+    /// balancer, or a call can cross the closing. At the limit of connections, `timeout` applies.
+    /// Default: 620 seconds.
     #[serde(deserialize_with = "duration")]
     pub idle_timeout: Duration,
 }

@@ -132,7 +132,8 @@ impl Shared {
                 Err(error) => refusal::handshake_failed(peer, &error),
             }
         };
-        // Both are polled after each event of the connection, so the second one sees each change of the seat.
+        // Both are polled after each event of the connection, so the second one sees each change of
+        // the seat.
         select(pin!(conversation), pin!(self.expiry(&seat))).await;
     }
 

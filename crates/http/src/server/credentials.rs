@@ -43,7 +43,8 @@ fn token_files(config: &ServerConfig) -> [Option<&PathBuf>; 3] {
     files.map(Option::as_ref)
 }
 
-/// Keeps the `current` state while the certificates stay the same, because it has the sessions of the clients.
+/// Keeps the `current` state while the certificates stay the same, because it has the sessions of
+/// the clients.
 fn read_tls(config: &ServerConfig, current: Option<Tls>) -> Result<Option<Tls>, Error> {
     let (certificate, key) = match (&config.tls_certificate, &config.tls_key) {
         (Some(certificate), Some(key)) => (certificate, key),
@@ -161,7 +162,8 @@ impl Credentials {
         let (mut tokens, mut errors) = (self.access.current_tokens(), Vec::new());
         for ((file, own), last) in files.into_iter().zip(&mut tokens).zip(last) {
             match file {
-                // An editor may be writing the file, so a change counts only when it is read for the second time.
+                // An editor may be writing the file, so a change counts only when it is read for
+                // the second time.
                 Some(Ok(new)) if new == *last => *own = new,
                 Some(Ok(new)) => *last = new,
                 Some(Err(error)) => errors.push(error),

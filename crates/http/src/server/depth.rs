@@ -1,8 +1,10 @@
-//! Limits the levels and the memory of a value while it is decoded, so that no request overflows the stack or the heap.
+//! Limits the levels and the memory of a value while it is decoded, so that no request overflows
+//! the stack or the heap.
 //!
-//! The limit of rmp-serde does not count enums. A check of the bytes is not enough either: there, a variant with fields looks like two
-//! levels. So this module wraps each object that serde passes between the format and the type. It depends on neither of them.
-//! It also notes what the type asks for, so that `unchanged` runs only where serde can lose input.
+//! The limit of rmp-serde does not count enums. A check of the bytes is not enough either: there, a
+//! variant with fields looks like two levels. So this module wraps each object that serde passes
+//! between the format and the type. It depends on neither of them. It also notes what the type asks
+//! for, so that `unchanged` runs only where serde can lose input.
 
 use std::cell::Cell;
 use std::fmt;

@@ -92,7 +92,8 @@ impl Format {
         })
     }
 
-    /// Returns a body without its type. Call this only for a body whose depth is known to be within the limit.
+    /// Returns a body without its type. Call this only for a body whose depth is known to be within
+    /// the limit.
     fn tree(self, bytes: &[u8]) -> Result<Value, String> {
         match self {
             Self::Json => serde_json::from_str(&text_of(bytes).unwrap_or_default())
@@ -179,7 +180,8 @@ impl Encoded {
         checked.map(|()| value).map_err(invalid)
     }
 
-    /// Refuses input that the value would not contain, such as unknown fields. Keep the permit while the host works on the value.
+    /// Refuses input that the value would not contain, such as unknown fields. Keep the permit
+    /// while the host works on the value.
     pub(super) async fn decode<T: Serialize + DeserializeOwned>(
         &self,
     ) -> Result<(T, Option<OwnedSemaphorePermit>), Error> {

@@ -41,7 +41,8 @@ impl Gate {
         })
     }
 
-    /// Checks the credentials and the connection of a request. Keep the result until its response exists.
+    /// Checks the credentials and the connection of a request. Keep the result until its response
+    /// exists.
     pub(super) fn enter(
         &self,
         role: Role,

@@ -1,4 +1,5 @@
-//! The socket of the server. It gives each connection a place in the budget, and closes without resetting one.
+//! The socket of the server. It gives each connection a place in the budget, and closes without
+//! resetting one.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -33,7 +34,8 @@ pub(super) struct Listener {
     pub(super) address: SocketAddr,
 }
 
-/// The connections beyond the limit for callers. Only its request shows whether one is from a probe or an operator.
+/// The connections beyond the limit for callers. Only its request shows whether one is from a probe
+/// or an operator.
 struct Spare {
     room: Arc<Semaphore>,
     /// From the oldest to the newest.
@@ -60,7 +62,8 @@ impl Spare {
     }
 }
 
-/// Lets the system ignore new connections. Closing the socket resets those that it has queued, and their callers would be in doubt.
+/// Lets the system ignore new connections. Closing the socket resets those that it has queued, and
+/// their callers would be in doubt.
 #[cfg(target_os = "linux")]
 fn ignore_new_connections(socket: &TcpListener) {
     use socket2::{SockFilter, SockRef};

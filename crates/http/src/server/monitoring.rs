@@ -26,7 +26,8 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The host counts its own limit in ticks. This one also holds if it is stuck, or has a long election timeout.
+/// The host counts its own limit in ticks. This one also holds if it is stuck, or has a long
+/// election timeout.
 const READY_TIME: Duration = Duration::from_secs(2);
 
 /// A probe can be open to all, so it does not name its reasons.

@@ -52,7 +52,8 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// `names` are the id and the summary. The id becomes the name of a method in generated clients.
+    /// `names` are the id and the summary. The id becomes the name of a method in generated
+    /// clients.
     pub(super) fn new<F: Future<Output = Outcome> + Send + 'static>(
         place: (Method, &'static str, Role),
         names: (&'static str, &str),

@@ -30,7 +30,8 @@ pub(super) type Answers = BoxStream<'static, Result<Vec<u8>, Error>>;
 pub(super) struct Key(pub(super) Bytes, pub(super) Option<Instant>);
 
 pub(super) trait Group: Send + Sync {
-    /// Returns the reply, and the host of the leader if it is known. The caller gives up at the deadline.
+    /// Returns the reply, and the host of the leader if it is known. The caller gives up at the
+    /// deadline.
     fn call<'a>(
         &'a self,
         command: &'a Encoded,
@@ -204,7 +205,8 @@ impl Services {
         self.kinds.push((name, Arc::new(kind)));
     }
 
-    /// Returns an error if the host lacks a kind, or has it with another type. A search reports this before it waits for anything.
+    /// Returns an error if the host lacks a kind, or has it with another type. A search reports
+    /// this before it waits for anything.
     pub(super) fn check(&self) -> Result<(), Error> {
         self.creatable
             .iter()
@@ -240,8 +242,8 @@ impl Services {
         Err(no_group(name))
     }
 
-    /// Calls `work` with a group. If a kept handle belongs to a deleted group, calls it again with the current group of this name,
-    /// unless the deleted one may have applied the command.
+    /// Calls `work` with a group. If a kept handle belongs to a deleted group, calls it again with
+    /// the current group of this name, unless the deleted one may have applied the command.
     pub(super) async fn with_group<T, F: Future<Output = Result<T, Error>>>(
         &self,
         name: &str,
@@ -300,7 +302,8 @@ impl Services {
     }
 }
 
-/// A proxy can decode a path, and then resolve its dots. So a call for `x/../acme` would reach `acme`.
+/// A proxy can decode a path, and then resolve its dots. So a call for `x/../acme` would reach
+/// `acme`.
 pub(super) fn check_name(name: &str, is_old: bool) -> Result<(), Error> {
     if name == "." || name == ".." {
         return Err(Error::invalid(

@@ -1,4 +1,5 @@
-//! The settings and the arguments of one process. `environment` adds its variables, and `local` starts a cluster on one machine.
+//! The settings and the arguments of one process. `environment` adds its variables, and `local`
+//! starts a cluster on one machine.
 
 mod environment;
 mod local;
@@ -41,8 +42,9 @@ RUST_LOG=warn shows fewer messages, and RUST_LOG=debug those about each single g
 /// listen = "127.0.0.1:8001"
 /// ```
 ///
-/// Variables of the environment replace single settings. Their names are those of the table and the field in capital letters:
-/// `ALMADIA_HOST_NAME`, `ALMADIA_HTTP_LISTEN`, `ALMADIA_HTTP_LIMITS_TIMEOUT`. Commas separate the parts of a list.
+/// Variables of the environment replace single settings. Their names are those of the table and the
+/// field in capital letters: `ALMADIA_HOST_NAME`, `ALMADIA_HTTP_LISTEN`,
+/// `ALMADIA_HTTP_LIMITS_TIMEOUT`. Commas separate the parts of a list.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -90,7 +92,8 @@ impl Start {
 }
 
 impl Settings {
-    /// Reads a file in UTF-8 or UTF-16, and the variables of the environment. Paths are relative to the current directory.
+    /// Reads a file in UTF-8 or UTF-16, and the variables of the environment. Paths are relative to
+    /// the current directory.
     ///
     /// # Errors
     ///
@@ -108,7 +111,8 @@ impl Settings {
         .map_err(wrong)
     }
 
-    /// Reads the file that the first argument of the program names. Further arguments change what [`open`](Self::open) does:
+    /// Reads the file that the first argument of the program names. Further arguments change what
+    /// [`open`](Self::open) does:
     ///
     /// | arguments | effect |
     /// |---|---|
@@ -116,16 +120,20 @@ impl Settings {
     /// | `--help` | Shows the arguments, and **ends the process**. This needs no file. |
     /// | `--recover NAME... --yes` | [Recovers](HostBuilder::recover) this stopped host without these lost ones, and **ends the process**. |
     ///
-    /// With the argument `--local`, this starts three hosts on this machine, waits for them, and **ends the process**. It runs the program
-    /// with `data/a.toml`, `data/b.toml` and `data/c.toml`, and creates the files that are missing. The hosts listen on the ports 7001 to
+    /// With the argument `--local`, this starts three hosts on this machine, waits for them, and
+    /// **ends the process**. It runs the program with `data/a.toml`, `data/b.toml` and
+    /// `data/c.toml`, and creates the files that are missing. The hosts listen on the ports 7001 to
     /// 7003, and serve HTTP on 8001 to 8003. The variable `PORT` replaces 7000.
     ///
-    /// Unless the program has installed a subscriber of `tracing`, messages go to the standard error output. They show the start, the state,
-    /// problems, decisions, and each change by an operator. `RUST_LOG` sets other levels. The call also raises the limit of open files to its maximum.
+    /// Unless the program has installed a subscriber of `tracing`, messages go to the standard
+    /// error output. They show the start, the state, problems, decisions, and each change by an
+    /// operator. `RUST_LOG` sets other levels. The call also raises the limit of open files to its
+    /// maximum.
     ///
     /// # Errors
     ///
-    /// The same errors as [`read`](Self::read). Also if the arguments are wrong, or a process cannot be started.
+    /// The same errors as [`read`](Self::read). Also if the arguments are wrong, or a process
+    /// cannot be started.
     pub fn from_arguments() -> Result<Self, Error> {
         let arguments = Vec::from_iter(env::args_os().skip(1));
         if arguments.iter().any(|it| it == "--help" || it == "-h") {
@@ -148,7 +156,8 @@ impl Settings {
         }
     }
 
-    /// Starts the host. `machine` is the state machine of its first group, or `()`. `adjust` can add kinds and further settings.
+    /// Starts the host. `machine` is the state machine of its first group, or `()`. `adjust` can
+    /// add kinds and further settings.
     ///
     /// # Errors
     ///
@@ -198,7 +207,8 @@ fn raise_file_limit() {
     }
 }
 
-/// The parser quotes the wrong line, and its values. So a file with a private key gets only the number of that line.
+/// The parser quotes the wrong line, and its values. So a file with a private key gets only the
+/// number of that line.
 fn describe(error: &toml::de::Error, text: &str) -> String {
     if !is_key(text) && !text.split(['"', '\'', '=', ' ', '\n']).any(is_key) {
         return error.to_string().trim_end().to_owned();

@@ -1,4 +1,5 @@
-//! The socket of one connection. It reports its progress to its `seat`, and closes without losing the last response.
+//! The socket of one connection. It reports its progress to its `seat`, and closes without losing
+//! the last response.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -30,7 +31,8 @@ pub(super) struct Socket {
 impl Socket {
     pub(super) fn new(stream: TcpStream, seat: Arc<Seat>, permit: OwnedSemaphorePermit) -> Self {
         drop(stream.set_nodelay(true));
-        // Otherwise the system takes megabytes, and reports no progress of a slow reader until it has sent a third of them.
+        // Otherwise the system takes megabytes, and reports no progress of a slow reader until it
+        // has sent a third of them.
         #[cfg(target_os = "linux")]
         drop(socket2::SockRef::from(&stream).set_tcp_notsent_lowat(64 << 10));
         metrics::gauge!("almadia_http_connections").increment(1);
@@ -101,7 +103,8 @@ impl AsyncWrite for Socket {
         Poll::Ready(Ok(()))
     }
 
-    /// Drops the rest of a refused request. Unread bytes would reset the connection, and the caller would not get the status.
+    /// Drops the rest of a refused request. Unread bytes would reset the connection, and the caller
+    /// would not get the status.
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self {
             stream,

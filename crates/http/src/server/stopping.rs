@@ -1,4 +1,5 @@
-//! The planned stop of a host. Each phase ends before the next one begins, so that no call is left in doubt.
+//! The planned stop of a host. Each phase ends before the next one begins, so that no call is left
+//! in doubt.
 
 use std::io;
 use std::pin::pin;
@@ -16,7 +17,8 @@ use crate::error::{Error, ErrorKind};
 
 /// The time for the requests that are on their way when the socket closes.
 const CROSSING_TIME: Duration = Duration::from_millis(500);
-/// A host gives up its handover after some election timeouts. This limit also holds if a state machine hangs.
+/// A host gives up its handover after some election timeouts. This limit also holds if a state
+/// machine hangs.
 const HANDOVER_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,7 +102,8 @@ impl Signals {
     pub(super) fn new() -> Result<Self, Error> {
         let failed =
             |it: io::Error| Error::new(ErrorKind::Failed, format!("cannot wait for signals: {it}"));
-        // Tools send SIGHUP after they have renewed a file, which the host notices by itself. Tokio keeps the handler.
+        // Tools send SIGHUP after they have renewed a file, which the host notices by itself. Tokio
+        // keeps the handler.
         drop(signal(SignalKind::hangup()).map_err(failed)?);
         Ok(Self {
             terminate: signal(SignalKind::terminate()).map_err(failed)?,

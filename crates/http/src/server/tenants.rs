@@ -32,7 +32,8 @@ pub enum Operation {
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Attempt {
-    /// The name of the group. It may not exist. For your own route, this is its parameter `{name}`, or empty.
+    /// The name of the group. It may not exist. For your own route, this is its parameter `{name}`,
+    /// or empty.
     pub group: String,
     /// What the caller wants to do.
     pub operation: Operation,
@@ -40,14 +41,16 @@ pub struct Attempt {
     pub kind: Option<String>,
     /// The bearer token, or the password of basic authentication. It is never empty.
     pub token: Option<String>,
-    /// Whether the token is one of the server's tokens for callers. On a server without tokens, this is always true.
+    /// Whether the token is one of the server's tokens for callers. On a server without tokens,
+    /// this is always true.
     pub is_caller: bool,
     /// The headers, for other credentials such as cookies.
     pub headers: HeaderMap,
 }
 
 impl Attempt {
-    /// Returns the SHA-256 of the token, in small hexadecimal digits. Store and compare this in place of a random token.
+    /// Returns the SHA-256 of the token, in small hexadecimal digits. Store and compare this in
+    /// place of a random token.
     #[must_use]
     pub fn token_digest(&self) -> Option<String> {
         let (digest, mut text) = (

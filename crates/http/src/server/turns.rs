@@ -1,4 +1,5 @@
-//! Limits the queries that one group answers at the same time. The size of an answer is unknown until it has taken its memory.
+//! Limits the queries that one group answers at the same time. The size of an answer is unknown
+//! until it has taken its memory.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,7 +14,8 @@ const TURN_BYTES: usize = 256 << 10;
 
 pub(super) struct Turns {
     free: Semaphore,
-    /// The turns for the next query. The number falls slowly, because small and large answers can alternate.
+    /// The turns for the next query. The number falls slowly, because small and large answers can
+    /// alternate.
     needed: AtomicU32,
 }
 

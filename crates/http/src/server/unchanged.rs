@@ -1,7 +1,9 @@
-//! Finds input that serde drops or changes without a sign, by comparing a body with the encoding of its decoded value.
+//! Finds input that serde drops or changes without a sign, by comparing a body with the encoding of
+//! its decoded value.
 //!
-//! Maps keep only the last of two equal keys. Inside `tag`, `untagged` and `flatten`, unknown fields vanish. Such a *suspect* is missing in
-//! the second encoding. But so is an alias, and a field that is skipped. Unlike these, its value makes no difference, which a test shows.
+//! Maps keep only the last of two equal keys. Inside `tag`, `untagged` and `flatten`, unknown
+//! fields vanish. Such a *suspect* is missing in the second encoding. But so is an alias, and a
+//! field that is skipped. Unlike these, its value makes no difference, which a test shows.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -23,7 +25,8 @@ type Convert<'a> = &'a dyn Fn(&Value) -> Option<Value>;
 struct Comparison {
     hasher: RandomState,
     path: Path,
-    /// Suspects with the same name and the same neighbors form a class. These are the first ones of their classes.
+    /// Suspects with the same name and the same neighbors form a class. These are the first ones of
+    /// their classes.
     first: Vec<Path>,
     classes: HashSet<u64>,
     further: Vec<Path>,

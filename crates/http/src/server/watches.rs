@@ -29,7 +29,8 @@ use super::tenants::{Attempt, Operation};
 use crate::error::Error;
 
 pub(super) const EVENTS: &str = "text/event-stream";
-/// A silent watch gets a comment after this time. Load balancers close a response after 30 or 60 seconds of silence.
+/// A silent watch gets a comment after this time. Load balancers close a response after 30 or 60
+/// seconds of silence.
 const KEEP_ALIVE: Duration = Duration::from_secs(25);
 
 pub(super) struct Watches {
@@ -51,7 +52,8 @@ struct Running {
     _permit: OwnedSemaphorePermit,
 }
 
-/// A host that is cut off or unhealthy learns of no change. Its watches have to end, so that their callers go to another host.
+/// A host that is cut off or unhealthy learns of no change. Its watches have to end, so that their
+/// callers go to another host.
 async fn doubt_while_behind(watches: Weak<Watches>, period: Duration) {
     loop {
         tokio::time::sleep(period).await;
@@ -78,7 +80,8 @@ fn question_in(request: &Parts) -> Result<Body, Error> {
     Ok(given.question.map_or("null".into(), Body::from))
 }
 
-/// An EventSource connects again after the end of a stream, but never after another status than 200.
+/// An EventSource connects again after the end of a stream, but never after another status
+/// than 200.
 pub(super) fn is_event_source(request: &Parts) -> bool {
     let headers = request.headers.get_all(ACCEPT).iter();
     let mut types = headers.flat_map(|it| it.to_str().unwrap_or_default().split([',', ';']));
@@ -157,7 +160,8 @@ impl Watches {
         })
     }
 
-    /// The response begins only with the first answer, so that an early error has its status. A later one is the last event.
+    /// The response begins only with the first answer, so that an early error has its status. A
+    /// later one is the last event.
     pub(super) async fn watch(self: Arc<Self>, mut request: Parts, body: Option<Body>) -> Outcome {
         let (gate, time) = (&*self.gate, self.gate.limits.timeout);
         let attempt = gate.attempt(&mut request, Operation::Watch).await?;

@@ -28,17 +28,18 @@ mod profile;
 pub use self::methods::{Encoding, params};
 pub use self::operators::{RemoveNode, Split, Transfer};
 
-/// The `tracing` target of the spans for requests. The program can send these spans as traces over OTLP. By default, its log
-/// on stderr does not contain them.
+/// The `tracing` target of the spans for requests. The program can send these spans as traces over
+/// OTLP. By default, its log on stderr does not contain them.
 pub const TRACED: &str = "requests";
 
 /// The maximum number of calls in a batch.
 const MAX_CALLS: usize = 1_000;
-/// When the answers to a batch are larger than this number of bytes, the remaining calls that want an answer are refused. The
-/// answers can be much longer than the calls, and the node keeps all of them in memory.
+/// When the answers to a batch are larger than this number of bytes, the remaining calls that want
+/// an answer are refused. The answers can be much longer than the calls, and the node keeps all of
+/// them in memory.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
-/// When a batch has taken this time, its remaining calls are refused. The client has probably given up, and may have written newer
-/// values through another node.
+/// When a batch has taken this time, its remaining calls are refused. The client has probably given
+/// up, and may have written newer values through another node.
 const MAX_BATCH_TIME: Duration = Duration::from_secs(60);
 /// The reason why the remaining calls of a batch are refused after [`MAX_BATCH_TIME`].
 const TOO_LATE: &str = "the earlier calls in this batch have taken too long";
@@ -49,8 +50,9 @@ pub struct Api<D> {
     pub database: Arc<D>,
     /// The metrics of the node.
     pub metrics: Arc<Metrics>,
-    /// The name or the address under which clients know this node. For a request from a web page, the host in the URL must be
-    /// this name, a name in the certificate, `localhost`, or any IP address. The node refuses all other requests from web pages.
+    /// The name or the address under which clients know this node. For a request from a web page,
+    /// the host in the URL must be this name, a name in the certificate, `localhost`, or any IP
+    /// address. The node refuses all other requests from web pages.
     pub host: Arc<str>,
 }
 
@@ -66,8 +68,8 @@ struct Call<'a> {
     params: Option<&'a RawValue>,
 }
 
-/// Reads the field `id` of a call that has this field. Returns `Some` even if the id is `null`, because such a call wants an
-/// answer. Only a call without the field wants no answer.
+/// Reads the field `id` of a call that has this field. Returns `Some` even if the id is `null`,
+/// because such a call wants an answer. Only a call without the field wants no answer.
 fn present<'de: 'a, 'a, D: serde::Deserializer<'de>>(
     value: D,
 ) -> Result<Option<&'a RawValue>, D::Error> {
@@ -219,8 +221,8 @@ impl<D: Database> Api<D> {
         (answers.len() > 2).then_some(answers)
     }
 
-    /// Answers one call. If there is a `refusal`, refuses the call for this reason. But if only the answers are too large, still
-    /// carries out a call that wants no answer.
+    /// Answers one call. If there is a `refusal`, refuses the call for this reason. But if only the
+    /// answers are too large, still carries out a call that wants no answer.
     async fn single<'a>(&self, body: &'a [u8], refusal: Option<&str>) -> Option<Answer<'a>> {
         let call: Call<'_> = match serde_json::from_slice(body) {
             // Without this check, a list with the fields in order would count as a call too.

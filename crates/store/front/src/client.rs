@@ -46,7 +46,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client of the node at this address, which waits for each answer for at most this time.
+    /// Creates a client of the node at this address, which waits for each answer for at most this
+    /// time.
     #[must_use]
     pub const fn new(address: String, patience: Duration) -> Self {
         Self {
@@ -141,7 +142,8 @@ impl Client {
     }
 }
 
-/// Returns the result or the error in an answer, if this is the JSON-RPC answer to the call with the id 1.
+/// Returns the result or the error in an answer, if this is the JSON-RPC answer to the call with
+/// the id 1.
 fn outcome_of(status: StatusCode, body: &[u8]) -> Option<Result<Value, CallError>> {
     let mut answer: Value = serde_json::from_slice(body).ok()?;
     let answer = answer

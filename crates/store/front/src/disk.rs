@@ -1,7 +1,7 @@
 //! The free space on the disk of a node.
 //!
-//! Owns the decision whether the disk has enough free space to accept the writes of clients. Part of the space is reserved for
-//! necessary work: elections, checkpoints, and making the log smaller.
+//! Owns the decision whether the disk has enough free space to accept the writes of clients. Part
+//! of the space is reserved for necessary work: elections, checkpoints, and making the log smaller.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,8 @@ use nix::sys::statvfs::statvfs;
 const SELDOM: Duration = Duration::from_secs(1);
 /// The time between two checks of the free space while there is little of it.
 const OFTEN: Duration = Duration::from_millis(100);
-/// If the free space is less than `LITTLE` times the reserve, the node checks the free space more often.
+/// If the free space is less than `LITTLE` times the reserve, the node checks the free space more
+/// often.
 const LITTLE: u64 = 8;
 
 /// Measures the free space on the disk that contains this file or directory, in bytes.
@@ -40,14 +41,14 @@ pub struct Disk {
     directory: PathBuf,
     reserve: u64,
     free: AtomicU64,
-    /// If the last attempt to write the node's state failed for lack of space: the free space that this write needs, in bytes.
-    /// Otherwise: zero.
+    /// If the last attempt to write the node's state failed for lack of space: the free space that
+    /// this write needs, in bytes. Otherwise: zero.
     needed: AtomicU64,
 }
 
 impl Disk {
-    /// Measures the free space on the disk that contains the directory of a node. While less than `reserve` bytes are free,
-    /// the node refuses the writes of clients.
+    /// Measures the free space on the disk that contains the directory of a node. While less than
+    /// `reserve` bytes are free, the node refuses the writes of clients.
     ///
     /// # Errors
     ///
@@ -81,8 +82,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Calls `change`, which updates `free` or `needed`. Logs a message if the node then begins to refuse the writes of clients,
-    /// or accepts them again.
+    /// Calls `change`, which updates `free` or `needed`. Logs a message if the node then begins to
+    /// refuse the writes of clients, or accepts them again.
     fn change(&self, change: impl FnOnce()) {
         let was_full = self.why_full().is_some();
         change();
@@ -93,11 +94,11 @@ impl Disk {
         }
     }
 
-    /// Stores how much free space the node needs to write its state, in bytes. The caller passes 0 if the last attempt to write
-    /// the state did not fail for lack of space.
+    /// Stores how much free space the node needs to write its state, in bytes. The caller passes 0
+    /// if the last attempt to write the state did not fail for lack of space.
     ///
-    /// While the value is not 0, the node refuses the writes of clients. They would make the log grow, and the node can make its
-    /// log smaller only after it has written its state.
+    /// While the value is not 0, the node refuses the writes of clients. They would make the log
+    /// grow, and the node can make its log smaller only after it has written its state.
     pub fn set_needed(&self, bytes: u64) {
         self.change(|| self.needed.store(bytes, Ordering::Relaxed));
     }
@@ -108,7 +109,8 @@ impl Disk {
         self.free.load(Ordering::Relaxed)
     }
 
-    /// Returns whether less than half of the reserve is free. That is too little even for the data that other nodes send.
+    /// Returns whether less than half of the reserve is free. That is too little even for the data
+    /// that other nodes send.
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
         self.free_bytes() < self.reserve / 2

@@ -1,7 +1,7 @@
 //! The HTTP connections of clients.
 //!
-//! Owns the limits on the number of connections and on their idle time, and decides which requests of browsers are refused. The
-//! answers come from `api`.
+//! Owns the limits on the number of connections and on their idle time, and decides which requests
+//! of browsers are refused. The answers come from `api`.
 
 use std::convert::Infallible;
 use std::io;
@@ -37,7 +37,8 @@ mod tests;
 
 /// The maximum size of a request's body, in bytes.
 pub(crate) const MAX_BODY_BYTES: usize = 8 << 20;
-/// The time limit for receiving the headers of a request. A connection that is idle for this time is closed.
+/// The time limit for receiving the headers of a request. A connection that is idle for this time
+/// is closed.
 const IDLE: Duration = Duration::from_secs(300);
 /// The time limit for a TLS handshake, and for the answer to a client that is refused.
 const HANDSHAKE: Duration = Duration::from_secs(10);
@@ -45,10 +46,11 @@ const HANDSHAKE: Duration = Duration::from_secs(10);
 const BODY: Duration = Duration::from_secs(60);
 /// After its last answer, a connection stays open until the client has sent nothing for this time.
 const LINGER: Duration = Duration::from_secs(2);
-/// The maximum number of refused connections that stay open until their clients have read the answer.
+/// The maximum number of refused connections that stay open until their clients have read the
+/// answer.
 const MAX_REFUSALS: u64 = 64;
-/// The number of open files that a node needs for other purposes than connections of clients. These are the files of the log,
-/// and the connections to other nodes.
+/// The number of open files that a node needs for other purposes than connections of clients. These
+/// are the files of the log, and the connections to other nodes.
 const OTHER_FILES: u64 = 256;
 /// The maximum number of connections, even if the system allows more open files.
 const MAX_CONNECTIONS: u64 = 60_000;
@@ -73,7 +75,8 @@ pub(crate) fn respond(
     response
 }
 
-/// Raises the limit of this process for open files, as far as the system allows that. Returns the new limit.
+/// Raises the limit of this process for open files, as far as the system allows that. Returns the
+/// new limit.
 #[must_use]
 pub fn raise_file_limit() -> u64 {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map(|(soft, hard)| {
@@ -134,7 +137,8 @@ async fn serve_with_files<D: Database>(
     }
 }
 
-/// Reads what a client still sends. If the connection were closed with unread data, the client would lose the last answer.
+/// Reads what a client still sends. If the connection were closed with unread data, the client
+/// would lose the last answer.
 async fn linger(mut stream: TcpStream) -> io::Result<()> {
     drop(stream.shutdown().await);
     let mut buffer = vec![0; 16 << 10];
@@ -231,12 +235,13 @@ fn method_not_allowed(path: &str) -> Response {
     )
 }
 
-/// Returns false if the request comes from a web page of another site. Such a page can reach this node through the browser of an
-/// operator.
+/// Returns false if the request comes from a web page of another site. Such a page can reach this
+/// node through the browser of an operator.
 ///
-/// The origin of the page must be the same as the host in the request. This check alone is not enough, because another site can
-/// make its own domain name point to this machine (DNS rebinding). The origin and the host are then the same. So the host must
-/// also be an IP address, `localhost`, or a name of this node.
+/// The origin of the page must be the same as the host in the request. This check alone is not
+/// enough, because another site can make its own domain name point to this machine (DNS rebinding).
+/// The origin and the host are then the same. So the host must also be an IP address, `localhost`,
+/// or a name of this node.
 fn is_of_this_site(headers: &HeaderMap, is_own: impl Fn(&str) -> bool) -> bool {
     let Some(origin) = headers.get(header::ORIGIN) else {
         return true;

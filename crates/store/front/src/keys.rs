@@ -1,7 +1,8 @@
 //! The operations of clients on keys, and their results.
 //!
-//! Owns the limits of keys and values. Nodes store values of the types [`Write`] and [`Outcome`] on their disks, in an
-//! encoding that identifies a variant by its position. So new variants must be added at the end of these types.
+//! Owns the limits of keys and values. Nodes store values of the types [`Write`] and [`Outcome`] on
+//! their disks, in an encoding that identifies a variant by its position. So new variants must be
+//! added at the end of these types.
 
 use std::io;
 
@@ -10,19 +11,21 @@ use thiserror::Error;
 
 /// The maximum length of a key, in bytes.
 pub const MAX_KEY: usize = 4 << 10;
-/// The maximum length of a value, in bytes. If a request contains several writes, the total length of their values has the
-/// same limit.
+/// The maximum length of a value, in bytes. If a request contains several writes, the total length
+/// of their values has the same limit.
 pub const MAX_VALUE: usize = 1 << 20;
 
 /// A key and its value.
 pub type Pair = (Vec<u8>, Vec<u8>);
 
-/// The client and the number of a write. With this number, the write is applied only once, even if the client sends it again.
+/// The client and the number of a write. With this number, the write is applied only once, even if
+/// the client sends it again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     /// The name of the client. No other client may have the same name.
     pub client: String,
-    /// The number of the write. The first number is 1, and each number is higher than the previous one.
+    /// The number of the write. The first number is 1, and each number is higher than the previous
+    /// one.
     pub sequence: u64,
 }
 
@@ -44,8 +47,8 @@ pub enum Write {
         #[serde(with = "serde_bytes")]
         key: Vec<u8>,
     },
-    /// Compare-and-swap: sets the value of a key, or removes the key, but only if the key currently has the expected value.
-    /// `None` stands for a key that does not exist.
+    /// Compare-and-swap: sets the value of a key, or removes the key, but only if the key currently
+    /// has the expected value. `None` stands for a key that does not exist.
     Cas {
         /// The key whose value is compared and changed.
         #[serde(with = "serde_bytes")]
@@ -83,26 +86,28 @@ pub enum Outcome {
     },
     /// Nothing has changed, because the key belongs to another region.
     OutsideOfRegion,
-    /// Nothing has changed, because the client has already sent a write with a higher [`sequence`](Session::sequence).
+    /// Nothing has changed, because the client has already sent a write with a higher
+    /// [`sequence`](Session::sequence).
     OldSequence {
         /// The number of the client's last write.
         last: u64,
     },
-    /// Nothing has changed, because the region may have applied the same write before. It returns this result if all of these
-    /// conditions are met:
+    /// Nothing has changed, because the region may have applied the same write before. It returns
+    /// this result if all of these conditions are met:
     ///
     /// * The region does not remember the client.
     /// * The region has already forgotten at least one client, which may be this one.
     /// * The [`sequence`](Session::sequence) of the write is not 1.
     UnknownClient,
-    /// Nothing has changed, because the requested change does not fit the current members of the region. Only the server of
-    /// the first release returns this result.
+    /// Nothing has changed, because the requested change does not fit the current members of the
+    /// region. Only the server of the first release returns this result.
     ImpossibleChange,
     /// Nothing has changed, because the node has an older release that does not know the command.
     Unintelligible,
     /// Nothing has changed, because the region refuses writes for a moment while a backup begins.
     Held,
-    /// Like [`Unequal`](Self::Unequal), but the current value is too long to be part of the outcome.
+    /// Like [`Unequal`](Self::Unequal), but the current value is too long to be part of the
+    /// outcome.
     UnequalLarge {
         /// The key that does not have its expected value.
         key: Vec<u8>,
@@ -124,7 +129,8 @@ pub enum ServiceError {
          and `sequence`, so that you can safely repeat them"
     )]
     OutcomeUnknown(String),
-    /// A procedure of an operator may have done some of its steps, which stay in effect. It can be repeated.
+    /// A procedure of an operator may have done some of its steps, which stay in effect. It can be
+    /// repeated.
     #[error("{0}; repeat the command to complete it")]
     Incomplete(String),
     /// Nothing was done, because a disk is full.
@@ -142,8 +148,9 @@ pub enum Consistency {
     /// All writes that had returned before the read began.
     #[default]
     Linearizable,
-    /// The same writes as for [`Linearizable`](Self::Linearizable), with one exception: recent writes can be missing if the
-    /// clocks of the nodes run at different speeds, or if a node was suspended.
+    /// The same writes as for [`Linearizable`](Self::Linearizable), with one exception: recent
+    /// writes can be missing if the clocks of the nodes run at different speeds, or if a node was
+    /// suspended.
     Lease,
     /// Only the writes that this node has already applied.
     Stale,

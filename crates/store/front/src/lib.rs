@@ -1,9 +1,9 @@
-//! The interface of a node of `almadia-store` to its clients: HTTP, JSON-RPC, the methods for keys, the dashboard and the
-//! metrics.
+//! The interface of a node of `almadia-store` to its clients: HTTP, JSON-RPC, the methods for keys,
+//! the dashboard and the metrics.
 //!
-//! The current server and the server of the first release both use this crate. During an upgrade from the first release, each
-//! node changes from the old server to the current one. The interface for clients stays the same. Each server implements
-//! [`Database`], and calls [`http::serve`].
+//! The current server and the server of the first release both use this crate. During an upgrade
+//! from the first release, each node changes from the old server to the current one. The interface
+//! for clients stays the same. Each server implements [`Database`], and calls [`http::serve`].
 
 pub mod api;
 pub mod client;
@@ -45,8 +45,9 @@ pub trait Database: Send + Sync + 'static {
         consistency: Consistency,
     ) -> impl Future<Output = Result<Option<Vec<u8>>, ServiceError>> + Send;
 
-    /// Returns the pairs of a range in order, but at most `limit` of them. The range begins with the key `start`, and ends
-    /// before the key `end`. Also returns the key at which the next scan has to continue.
+    /// Returns the pairs of a range in order, but at most `limit` of them. The range begins with
+    /// the key `start`, and ends before the key `end`. Also returns the key at which the next scan
+    /// has to continue.
     fn scan(
         self: &Arc<Self>,
         start: Vec<u8>,
@@ -55,14 +56,16 @@ pub trait Database: Send + Sync + 'static {
         consistency: Consistency,
     ) -> impl Future<Output = Result<(Vec<Pair>, Option<Vec<u8>>), ServiceError>> + Send;
 
-    /// Calls the method with this name, which is one of [`METHODS`](Self::METHODS). `params` contains its parameters in JSON.
+    /// Calls the method with this name, which is one of [`METHODS`](Self::METHODS). `params`
+    /// contains its parameters in JSON.
     fn call(
         &self,
         method: &str,
         params: &str,
     ) -> impl Future<Output = Result<Value, RpcError>> + Send;
 
-    /// Returns the problems that an operator has to solve. The list is empty if the cluster has its configured redundancy.
+    /// Returns the problems that an operator has to solve. The list is empty if the cluster has its
+    /// configured redundancy.
     fn problems(&self) -> Vec<String>;
 
     /// Returns why clients should ask another node. The list is empty if this node can serve.

@@ -20,8 +20,8 @@ pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0
 
 const PREFIX: &str = "almadia_store";
 
-/// The upper bounds of the buckets in all histograms, in seconds. The last one is the longest time for which a node tries to
-/// carry out a request.
+/// The upper bounds of the buckets in all histograms, in seconds. The last one is the longest time
+/// for which a node tries to carry out a request.
 const BUCKETS: [f64; 14] = [
     0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
 ];
@@ -156,8 +156,8 @@ impl Metrics {
         self.started.elapsed()
     }
 
-    /// Adds a finished request to the metrics. `method` must have only a few different values, because each value is counted
-    /// separately.
+    /// Adds a finished request to the metrics. `method` must have only a few different values,
+    /// because each value is counted separately.
     pub fn request_ended(&self, method: &'static str, ended: Ended, time: Duration) {
         let outcome = ended.name();
         let labels = RequestLabels { method, outcome };

@@ -59,7 +59,8 @@ pub struct Telemetry {
     /// The format of the log.
     #[arg(long, global = true, value_enum, default_value = "text")]
     log_format: LogFormat,
-    /// Send traces of requests to this address over HTTP, for example `http://127.0.0.1:4318/v1/traces`.
+    /// Send traces of requests to this address over HTTP, for example
+    /// `http://127.0.0.1:4318/v1/traces`.
     #[cfg(feature = "otlp")]
     #[arg(long, global = true, value_name = "URL")]
     otlp_endpoint: Option<String>,

@@ -1,7 +1,8 @@
 //! Encrypted connections between clients and nodes.
 //!
-//! Owns the certificates and handshakes. Other crates encrypt the connections between nodes: `almadia-host` for the
-//! current server, and `almadia-store-1` for the server of the first release.
+//! Owns the certificates and handshakes. Other crates encrypt the connections between nodes:
+//! `almadia-host` for the current server, and `almadia-store-1` for the server of the first
+//! release.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,8 @@ pub type Stream = Box<dyn Socket>;
 /// The TLS files of a node, in the PEM format.
 #[derive(Clone, Debug)]
 pub struct Files {
-    /// The certificate of the node. The certificates of intermediate authorities can follow in the same file.
+    /// The certificate of the node. The certificates of intermediate authorities can follow in the
+    /// same file.
     pub cert: PathBuf,
     /// The private key of the certificate.
     pub key: PathBuf,
@@ -43,7 +45,8 @@ pub struct Files {
 }
 
 impl Files {
-    /// Returns whether an authority of the clients is also one of the nodes. A client can then pass the check between nodes.
+    /// Returns whether an authority of the clients is also one of the nodes. A client can then pass
+    /// the check between nodes.
     ///
     /// # Errors
     ///
@@ -189,8 +192,9 @@ pub fn acceptor(files: &Files) -> Result<TlsAcceptor, TlsError> {
 pub struct ClientTls(TlsConnector);
 
 impl ClientTls {
-    /// Creates the settings of a client that accepts only nodes whose certificate is signed by this authority. If `own`
-    /// contains a certificate and its key, the client presents this certificate to the nodes.
+    /// Creates the settings of a client that accepts only nodes whose certificate is signed by this
+    /// authority. If `own` contains a certificate and its key, the client presents this certificate
+    /// to the nodes.
     ///
     /// # Errors
     ///

@@ -71,7 +71,8 @@ pub(super) fn nodes(database: &Database) -> Map<String, Value> {
         .map(|it| it.status())
         .collect();
     let report = database.placing.report();
-    // While a node takes the place of a lost one, it votes only in some regions. This node may lack some of them.
+    // While a node takes the place of a lost one, it votes only in some regions. This node may lack
+    // some of them.
     let is_known = report.is_some() || database.are_all(&routes);
     let votes = |replica| {
         let votes = |region: &Status| region.replicas.get(&replica).is_some_and(|it| it.is_voter);

@@ -24,12 +24,12 @@ pub(crate) struct Bench {
     /// The number of rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// The directory in which the benchmark stores its data. The results depend on the disk of this directory. Default: the
-    /// directory for temporary files.
+    /// The directory in which the benchmark stores its data. The results depend on the disk of this
+    /// directory. Default: the directory for temporary files.
     #[arg(long)]
     data: Option<PathBuf>,
-    /// Measure restarts instead of writes. The benchmark fills a cluster with this amount of data, and measures how long a
-    /// restarted node needs to answer.
+    /// Measure restarts instead of writes. The benchmark fills a cluster with this amount of data,
+    /// and measures how long a restarted node needs to answer.
     #[arg(long, value_name = "MIB")]
     restart: Option<usize>,
     #[command(flatten)]

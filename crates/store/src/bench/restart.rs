@@ -1,4 +1,5 @@
-//! Measures how long a restarted node needs until it answers, while clients write to the other nodes.
+//! Measures how long a restarted node needs until it answers, while clients write to the other
+//! nodes.
 
 use std::cell::Cell;
 use std::error::Error;
@@ -12,19 +13,20 @@ use tokio::time::sleep;
 
 use crate::processes::Processes;
 
-/// Before the measurement, the cluster is filled with values of this size, in bytes. Each request writes [`BATCH`] of these
-/// values.
+/// Before the measurement, the cluster is filled with values of this size, in bytes. Each request
+/// writes [`BATCH`] of these values.
 const VALUE_BYTES: usize = 10_000;
 const BATCH: usize = 90;
 /// The number of clients that write during the whole measurement.
 const WRITERS: usize = 32;
-/// The clients write for this time before each restart. So the node has to restore some recent changes from its log.
+/// The clients write for this time before each restart. So the node has to restore some recent
+/// changes from its log.
 const WRITING: Duration = Duration::from_secs(6);
 /// The time between the end of a node and its next start.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Fills a cluster with this amount of data, in MiB. Then starts each node again twice: after a normal stop, and after a kill.
-/// Prints how long the node needs each time until it answers.
+/// Fills a cluster with this amount of data, in MiB. Then starts each node again twice: after a
+/// normal stop, and after a kill. Prints how long the node needs each time until it answers.
 pub(crate) fn run(
     data: &Path,
     mebibytes: usize,

@@ -1,7 +1,8 @@
 //! Clients that write and read, and record the results.
 //!
-//! Owns the operations and their history. If a client receives no answer, it repeats the request on another node. The repeated
-//! request has the same sequence number, so it is applied only once. Clients do not know the faults.
+//! Owns the operations and their history. If a client receives no answer, it repeats the request on
+//! another node. The repeated request has the same sequence number, so it is applied only once.
+//! Clients do not know the faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -51,7 +52,8 @@ impl Default for Records {
     }
 }
 
-/// Returns the name of the key with this number. The names are distributed evenly, so that the keys belong to different regions.
+/// Returns the name of the key with this number. The names are distributed evenly, so that the keys
+/// belong to different regions.
 #[must_use]
 pub(super) fn key(number: usize) -> String {
     format!("{:02}", number * 100 / KEYS)
@@ -130,7 +132,8 @@ impl Worker {
         self.ask("get", &params).await.map(drop)
     }
 
-    /// Writes the first key, and then reads it on a node that cannot have this write. Only an answer enters the history.
+    /// Writes the first key, and then reads it on a node that cannot have this write. Only an
+    /// answer enters the history.
     pub(super) async fn read_behind(&mut self, node: String) -> Result<(), String> {
         let records = Arc::clone(&self.records);
         let record = |operation, began| {
@@ -170,8 +173,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Writes a value without a sequence number. If the node answers that it has not carried out the write, no read may ever
-    /// return this value.
+    /// Writes a value without a sequence number. If the node answers that it has not carried out
+    /// the write, no read may ever return this value.
     async fn write_unnumbered(&mut self, number: usize) -> Result<(), String> {
         let began = self.records.begun.elapsed();
         let new = Some(self.records.next.fetch_add(1, Ordering::Relaxed));
@@ -270,7 +273,8 @@ impl Worker {
         self.ask(method, &params).await
     }
 
-    /// Repeats a request until a node answers it. Gives up half a minute after the end of the check.
+    /// Repeats a request until a node answers it. Gives up half a minute after the end of the
+    /// check.
     async fn ask(&mut self, method: &str, params: &Json) -> Result<Answer, String> {
         let mut since_over = None;
         loop {

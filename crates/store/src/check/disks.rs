@@ -1,8 +1,9 @@
 //! Faults of the disks on which the nodes store their data.
 //!
-//! Owns a disk that the check can fill, or stop so that all writes have to wait. This disk is a file system in a file, and
-//! contains the directory of one node. Only this process and its children can see the mounted disk, because they run in their own
-//! mount namespace. If this machine does not allow that, the check cannot fill or stop a disk.
+//! Owns a disk that the check can fill, or stop so that all writes have to wait. This disk is a
+//! file system in a file, and contains the directory of one node. Only this process and its
+//! children can see the mounted disk, because they run in their own mount namespace. If this
+//! machine does not allow that, the check cannot fill or stop a disk.
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _, SeekFrom, Write as _};
@@ -30,8 +31,8 @@ fn run(program: &str, arguments: &[&str]) -> io::Result<()> {
     }
 }
 
-/// Runs this program again in its own mount namespace, and returns the exit code of that run. Returns `None` if this process
-/// already has its own mount namespace, or if it cannot get one.
+/// Runs this program again in its own mount namespace, and returns the exit code of that run.
+/// Returns `None` if this process already has its own mount namespace, or if it cannot get one.
 pub(super) fn with_own_mounts() -> Option<i32> {
     if std::env::var_os(MARK).is_some() || run("unshare", &["--mount", "true"]).is_err() {
         return None;
@@ -94,7 +95,8 @@ impl Disk {
     }
 }
 
-/// Lets the disk work again, because a process that waits for a stopped disk cannot be killed. Then unmounts the disk.
+/// Lets the disk work again, because a process that waits for a stopped disk cannot be killed. Then
+/// unmounts the disk.
 impl Drop for Disk {
     fn drop(&mut self) {
         drop(self.go_on());
@@ -112,7 +114,8 @@ fn log_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Returns the end of the frames in a log file, whose format is in `docs/host.md`. Zeros or frames of an earlier use follow.
+/// Returns the end of the frames in a log file, whose format is in `docs/host.md`. Zeros or frames
+/// of an earlier use follow.
 fn end_of_data(bytes: &[u8]) -> usize {
     let word = |at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
     let (mut end, mut sequence, salt) = (64, word(24).unwrap_or(0), word(32).unwrap_or(0));
@@ -123,9 +126,9 @@ fn end_of_data(bytes: &[u8]) -> usize {
     end.min(bytes.len())
 }
 
-/// Appends random bytes to the log of a node, like an incomplete write after a power failure. When the node starts, it has to
-/// ignore these bytes. No acknowledged write is lost in this way, because a node acknowledges a write only when the write is
-/// complete.
+/// Appends random bytes to the log of a node, like an incomplete write after a power failure. When
+/// the node starts, it has to ignore these bytes. No acknowledged write is lost in this way,
+/// because a node acknowledges a write only when the write is complete.
 pub(super) fn tear_log(directory: &Path, dice: &mut SmallRng) -> io::Result<()> {
     let Some(last) = log_files(directory)?.pop() else {
         return Ok(());
@@ -153,7 +156,8 @@ pub(super) fn damage_log(directory: &Path, dice: &mut SmallRng) -> io::Result<()
     file.write_all_at(&[byte[0] ^ 0x10], at)
 }
 
-/// Changes all keys that contain `part`, in one file of the state. Returns false if no file has such a key.
+/// Changes all keys that contain `part`, in one file of the state. Returns false if no file has
+/// such a key.
 pub(super) fn damage_state(directory: &Path, part: &[u8]) -> io::Result<bool> {
     let placed = fs::read_dir(directory.join(crate::state::FOLDER))
         .into_iter()
@@ -194,7 +198,8 @@ pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes everything in a directory, but not the directory itself, because it can be the mount point of a disk.
+/// Removes everything in a directory, but not the directory itself, because it can be the mount
+/// point of a disk.
 pub(super) fn clear(directory: &Path) -> io::Result<()> {
     for file in fs::read_dir(directory)? {
         let file = file?;

@@ -1,6 +1,7 @@
 //! The cluster of a check, and its faults.
 //!
-//! Owns the processes of the cluster, the kinds of faults, and their order. Does not know the clients.
+//! Owns the processes of the cluster, the kinds of faults, and their order. Does not know the
+//! clients.
 
 mod data;
 mod members;
@@ -22,9 +23,11 @@ use super::{CheckError, Plan};
 use crate::client::Client;
 use crate::processes::{Node, Processes, free_address};
 
-/// The maximum size of the log of each node, in bytes. It is small, so that the nodes often write snapshots.
+/// The maximum size of the log of each node, in bytes. It is small, so that the nodes often write
+/// snapshots.
 const LOG_BYTES: u64 = 8 << 20;
-/// If a node is silent for this number of seconds, a node with the same id and an empty directory can replace it.
+/// If a node is silent for this number of seconds, a node with the same id and an empty directory
+/// can replace it.
 const REPLACE_AFTER: &str = "2";
 /// The timeout for all members to take part again after a fault.
 const RETURN: Duration = Duration::from_secs(60);
@@ -32,7 +35,8 @@ const RETURN: Duration = Duration::from_secs(60);
 /// With placement, regions split above this size, in bytes.
 const REGION_BYTES: usize = 32 << 10;
 const ZONES: usize = 3;
-/// A cluster that is checked for this time gets each of the [`SLOW`] faults, even if that takes longer.
+/// A cluster that is checked for this time gets each of the [`SLOW`] faults, even if that takes
+/// longer.
 const THOROUGH: Duration = Duration::from_secs(30);
 
 /// A kind of fault.
@@ -76,7 +80,8 @@ pub(super) enum Kind {
     Drained,
     /// A node is lost for good, and another one takes its place.
     LostNode,
-    /// All nodes of a zone fail together. If the others can repair this, they also lose their directories.
+    /// All nodes of a zone fail together. If the others can repair this, they also lose their
+    /// directories.
     LostZone,
     /// A placed region grows until it splits.
     AutomaticSplit,
@@ -114,11 +119,13 @@ pub(super) struct Faults {
     processes: Processes,
     network: Network,
     dice: SmallRng,
-    /// The position of the spare node in the list of nodes. This node is not a member of the cluster.
+    /// The position of the spare node in the list of nodes. This node is not a member of the
+    /// cluster.
     spare: usize,
     /// The node that has its own disk, by its position in the list of nodes, and that disk.
     disk: Option<(usize, Disk)>,
-    /// The kinds of the next faults. When this list is empty, it is filled again with all kinds of faults, in random order.
+    /// The kinds of the next faults. When this list is empty, it is filled again with all kinds of
+    /// faults, in random order.
     next: Vec<Kind>,
     /// The slow kinds that have not happened yet.
     owed: Vec<Kind>,
@@ -318,8 +325,8 @@ impl Faults {
         self.restart_all()
     }
 
-    /// Waits until the cluster has all its members, and all of them are reachable and can vote. If `gone` contains the id of a
-    /// replica, also waits until this replica is no longer a member.
+    /// Waits until the cluster has all its members, and all of them are reachable and can vote. If
+    /// `gone` contains the id of a replica, also waits until this replica is no longer a member.
     async fn wait_for_members(&mut self, gone: Option<u64>) -> Result<(), CheckError> {
         self.wait_for_count(self.processes.nodes.len() - 1, gone)
             .await
@@ -354,8 +361,8 @@ impl Faults {
         self.members().await.get(&node).map(|(_, replica)| *replica)
     }
 
-    /// Returns two values for each member: whether the member is reachable and can vote, and the id of its replica. The values
-    /// come from the first node that knows the current members.
+    /// Returns two values for each member: whether the member is reachable and can vote, and the id
+    /// of its replica. The values come from the first node that knows the current members.
     async fn members(&self) -> BTreeMap<u64, (bool, u64)> {
         let describe = |(id, node): (&String, &Json)| {
             (
@@ -401,7 +408,8 @@ impl Faults {
         self.positions()[self.dice.random_range(0..self.processes.nodes.len() - 1)]
     }
 
-    /// Sends a request to one member after another, until one of them has carried it out. Returns whether this has succeeded.
+    /// Sends a request to one member after another, until one of them has carried it out. Returns
+    /// whether this has succeeded.
     async fn ask(&mut self, method: &str, params: Json) -> bool {
         for at in self.positions() {
             let address = self.processes.nodes[at].client.clone();
@@ -445,7 +453,8 @@ fn regions(status: &Json) -> &[Json] {
     status["regions"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Creates a proxy for each node, and makes the nodes connect to each other only through these proxies.
+/// Creates a proxy for each node, and makes the nodes connect to each other only through these
+/// proxies.
 async fn connect(network: &Network, nodes: &mut [Node]) -> Result<(), CheckError> {
     let mut peers = Vec::new();
     for node in &*nodes {

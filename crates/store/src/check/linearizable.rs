@@ -1,7 +1,9 @@
-//! The check whether the history of one key is linearizable: whether a single copy of the key could have given all answers.
+//! The check whether the history of one key is linearizable: whether a single copy of the key could
+//! have given all answers.
 //!
-//! Owns the search algorithm of Wing and Gong ("Testing and Verifying Concurrent Objects", 1993). Its cache of the states that
-//! were already tried comes from Lowe ("Testing for Linearizability", 2017).
+//! Owns the search algorithm of Wing and Gong ("Testing and Verifying Concurrent Objects", 1993).
+//! Its cache of the states that were already tried comes from Lowe ("Testing for Linearizability",
+//! 2017).
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -18,7 +20,8 @@ pub(super) enum Operation {
     Write(Value),
     /// A compare-and-swap has found the first value, and has set the second one.
     Swap(Value, Value),
-    /// A compare-and-swap has expected the first value, but has found the second one, so it has changed nothing.
+    /// A compare-and-swap has expected the first value, but has found the second one, so it has
+    /// changed nothing.
     NoSwap(Value, Value),
 }
 
@@ -29,13 +32,14 @@ pub(super) struct Event {
     pub(super) operation: Operation,
     /// The time at which the client has sent the operation.
     pub(super) began: Duration,
-    /// The time of the answer. `None` if no answer came. Then the operation may have taken effect at any later time, or never.
+    /// The time of the answer. `None` if no answer came. Then the operation may have taken effect
+    /// at any later time, or never.
     pub(super) ended: Option<Duration>,
 }
 
 impl Operation {
-    /// Returns the value of the key after the operation. `value` is the value before the operation. Returns `None` if the
-    /// operation could not have its recorded result with this value.
+    /// Returns the value of the key after the operation. `value` is the value before the operation.
+    /// Returns `None` if the operation could not have its recorded result with this value.
     fn apply(self, value: Value) -> Option<Value> {
         match self {
             Self::Read(seen) => (seen == value).then_some(value),
@@ -57,7 +61,8 @@ pub(super) enum Verdict {
     Undecided,
 }
 
-/// Searches for an order of the operations in which each operation can have its recorded result. Gives up after `timeout`.
+/// Searches for an order of the operations in which each operation can have its recorded result.
+/// Gives up after `timeout`.
 #[must_use]
 pub(super) fn check(mut events: Vec<Event>, timeout: Duration) -> Verdict {
     events.sort_by_key(|event| event.began);
@@ -97,18 +102,19 @@ pub(super) fn check(mut events: Vec<Event>, timeout: Duration) -> Verdict {
 
 struct Search {
     events: Vec<Event>,
-    /// The search builds an order of the events. This field marks the events that are already in this order, with one bit for
-    /// each event.
+    /// The search builds an order of the events. This field marks the events that are already in
+    /// this order, with one bit for each event.
     taken: Vec<u64>,
     /// The position of the first event that is not in this order yet.
     first_left: usize,
     value: Value,
-    /// The states that the search has already tried. A state consists of the events that are already in the order, and the value
-    /// after these events.
+    /// The states that the search has already tried. A state consists of the events that are
+    /// already in the order, and the value after these events.
     ///
     /// To save memory, each state contains only the middle part of `taken`:
     ///
-    /// * The `usize` is the number of words at the start of `taken` in which all bits are 1. These words are left out.
+    /// * The `usize` is the number of words at the start of `taken` in which all bits are 1. These
+    ///   words are left out.
     /// * The `Vec` contains the words after them. The words at the end that are 0 are left out too.
     tried: HashSet<(usize, Vec<u64>, Value)>,
 }
@@ -118,15 +124,16 @@ impl Search {
         self.taken[at / 64] >> (at % 64) & 1 == 1
     }
 
-    /// Returns whether the search has succeeded: the order contains all operations with an answer. Operations without an answer
-    /// can be missing, because it is possible that they never took effect.
+    /// Returns whether the search has succeeded: the order contains all operations with an answer.
+    /// Operations without an answer can be missing, because it is possible that they never took
+    /// effect.
     fn is_done(&self) -> bool {
         (self.first_left..self.events.len())
             .all(|at| self.is_taken(at) || self.events[at].ended.is_none())
     }
 
-    /// Returns the next event for the order, and the value after this event. This is the first event that meets all of these
-    /// conditions:
+    /// Returns the next event for the order, and the value after this event. This is the first
+    /// event that meets all of these conditions:
     ///
     /// * Its position is not before `from`, and it is not in the order yet.
     /// * The order already contains all events that had ended before this event began.
@@ -159,7 +166,8 @@ impl Search {
         None
     }
 
-    /// Records the state after this event. Returns whether the search has not tried this state before.
+    /// Records the state after this event. Returns whether the search has not tried this state
+    /// before.
     fn is_news(&mut self, at: usize, value: Value) -> bool {
         self.taken[at / 64] |= 1 << (at % 64);
         let full = self.first_left / 64;
@@ -202,7 +210,8 @@ mod tests {
             began: at(*began),
             ended: ended.map(at),
         });
-        // This is longer than any of these checks takes on a busy machine. The verdict must not depend on the speed.
+        // This is longer than any of these checks takes on a busy machine. The verdict must not
+        // depend on the speed.
         check(events.collect(), Duration::from_secs(120))
     }
 
@@ -262,8 +271,9 @@ mod tests {
         assert_eq!(judge(&events), Verdict::Impossible);
     }
 
-    /// Checks that the search needs little time for long histories, in which several operations are always in progress at the
-    /// same time. The first history is linearizable. The second one is the same, but with an impossible last result.
+    /// Checks that the search needs little time for long histories, in which several operations are
+    /// always in progress at the same time. The first history is linearizable. The second one is
+    /// the same, but with an impossible last result.
     #[test]
     fn a_long_history_is_decided() {
         let mut events = Vec::new();

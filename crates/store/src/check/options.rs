@@ -14,20 +14,23 @@ pub(crate) struct Check {
     /// The total time for all clusters, in seconds.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// The sizes of the clusters to check, separated by commas. For example, `3,5` checks a cluster of three nodes, and then a
-    /// cluster of five nodes.
+    /// The sizes of the clusters to check, separated by commas. For example, `3,5` checks a cluster
+    /// of three nodes, and then a cluster of five nodes.
     #[arg(long, value_delimiter = ',', default_value = "3,5")]
     nodes: Vec<u64>,
     /// The seed for the random choice of the faults. Default: a random number.
     #[arg(long)]
     seed: Option<u64>,
-    /// The consistency with which clients read. With `stale`, clients can read old data, so the check is expected to fail.
+    /// The consistency with which clients read. With `stale`, clients can read old data, so the
+    /// check is expected to fail.
     #[arg(long, default_value = "linearizable", value_parser = ["linearizable", "lease", "stale"])]
     reads: String,
-    /// Keep all data in this directory. Default: a temporary directory, which is removed at the end.
+    /// Keep all data in this directory. Default: a temporary directory, which is removed at the
+    /// end.
     #[arg(long)]
     data: Option<PathBuf>,
-    /// The program of the first release. If it is given, the check also upgrades a cluster from that release.
+    /// The program of the first release. If it is given, the check also upgrades a cluster from
+    /// that release.
     #[arg(long)]
     released: Option<PathBuf>,
     /// Check clusters with placement: three zones, small regions, and this number of replicas.

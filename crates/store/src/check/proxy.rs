@@ -1,8 +1,8 @@
-//! The network between the nodes of a check. Each link from one node to another can delay the data, hold them back, or close all
-//! connections: see [`Weather`].
+//! The network between the nodes of a check. Each link from one node to another can delay the data,
+//! hold them back, or close all connections: see [`Weather`].
 //!
-//! Owns the proxies through which all connections between nodes pass. A proxy finds the id of the connecting node in the first
-//! message of the connection.
+//! Owns the proxies through which all connections between nodes pass. A proxy finds the id of the
+//! connecting node in the first message of the connection.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,8 +17,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// The size of the header before the first message of a connection, in bytes. The header contains the length of the message and a
-/// checksum, each in 4 bytes. The message is JSON.
+/// The size of the header before the first message of a connection, in bytes. The header contains
+/// the length of the message and a checksum, each in 4 bytes. The message is JSON.
 const HEADER_BYTES: usize = 8;
 const MAX_GREETING_BYTES: usize = 64 << 10;
 
@@ -35,7 +35,8 @@ pub(super) enum Weather {
     Cut,
 }
 
-/// The state of each link. The key contains the id of the connecting node, and then the id of the other node.
+/// The state of each link. The key contains the id of the connecting node, and then the id of the
+/// other node.
 type Links = BTreeMap<(u64, u64), watch::Sender<Weather>>;
 
 /// The network between the nodes of a cluster.
@@ -43,7 +44,8 @@ type Links = BTreeMap<(u64, u64), watch::Sender<Weather>>;
 pub(super) struct Network(Arc<Mutex<Links>>);
 
 impl Network {
-    /// Creates a proxy for this node, and returns the address of the proxy. The node itself listens at `target`.
+    /// Creates a proxy for this node, and returns the address of the proxy. The node itself listens
+    /// at `target`.
     pub(super) async fn proxy(&self, node: u64, target: String) -> io::Result<String> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
@@ -60,8 +62,8 @@ impl Network {
         Ok(address)
     }
 
-    /// Changes the state of all links for which `choose` returns true. `choose` receives the ids of both nodes. Returns the
-    /// number of these links.
+    /// Changes the state of all links for which `choose` returns true. `choose` receives the ids of
+    /// both nodes. Returns the number of these links.
     pub(super) fn set(&self, weather: Weather, mut choose: impl FnMut(u64, u64) -> bool) -> usize {
         let mut count = 0;
         for ((from, to), link) in self.0.lock().iter() {
@@ -107,8 +109,9 @@ impl Network {
     }
 }
 
-/// Reads the first message of a connection. Returns the bytes of its header and of the message, and the id of the node that has
-/// sent the message. If the message contains no id, the returned id is 0.
+/// Reads the first message of a connection. Returns the bytes of its header and of the message, and
+/// the id of the node that has sent the message. If the message contains no id, the returned id
+/// is 0.
 async fn read_greeting(stream: &mut TcpStream) -> io::Result<(Vec<u8>, u64)> {
     let mut greeting = vec![0; HEADER_BYTES];
     stream.read_exact(&mut greeting).await?;

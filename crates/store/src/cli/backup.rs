@@ -1,7 +1,7 @@
 //! `almadia-store cli backup`: a copy of all data in one file.
 //!
-//! Owns the writing and the check of the file. The file gets its final name only after the check. `restore.rs` starts a new
-//! cluster with it.
+//! Owns the writing and the check of the file. The file gets its final name only after the check.
+//! `restore.rs` starts a new cluster with it.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _, Write as _};
@@ -111,7 +111,8 @@ pub(crate) fn open_backup(path: &Path, folder: &Path) -> io::Result<Backup> {
     })
 }
 
-/// A backup with records does not name its cluster. So it and one in the current format may well be from different clusters.
+/// A backup with records does not name its cluster. So it and one in the current format may well be
+/// from different clusters.
 fn has_other_format(old: &Path, is_stream: bool) -> io::Result<bool> {
     if BackupFile::recognizes(old)? {
         return Ok(!is_stream);
@@ -131,7 +132,8 @@ fn content_of(file: File) -> io::Result<Checked<BufReader<File>>> {
     Ok(Checked::new(BufReader::new(file), content))
 }
 
-/// Reads the whole backup to check it, and that it may take the place of the file `replaced`. Returns the number of regions in it.
+/// Reads the whole backup to check it, and that it may take the place of the file `replaced`.
+/// Returns the number of regions in it.
 fn check(mut file: File, is_stream: bool, replaced: Option<&Path>) -> Result<usize, Failure> {
     let refuse = |reason| Err(format!("{reason}; name another file, or add `--overwrite`").into());
     if let Some(old) = replaced.filter(|it| it.is_file())

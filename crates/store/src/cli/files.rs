@@ -1,6 +1,8 @@
-//! `almadia-store cli export` and `import`: copy keys and values to a file for other programs, or from such a file.
+//! `almadia-store cli export` and `import`: copy keys and values to a file for other programs, or
+//! from such a file.
 //!
-//! Owns the copying between the cluster and a file, and the reports about its progress. The formats are in `cli/formats.rs`.
+//! Owns the copying between the cluster and a file, and the reports about its progress. The formats
+//! are in `cli/formats.rs`.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
@@ -17,7 +19,7 @@ use tokio::task::JoinSet;
 
 use super::formats::{Format, Row, Writer, rows};
 use super::output::{about, is_stream, open_stream, replace};
-use super::{BASE64, Nodes, PATIENCE, decode, is_done, page_of};
+use super::{ANSWER_TIMEOUT, BASE64, Nodes, decode, is_done, page_of};
 use crate::Failure;
 
 /// The number of keys that an export reads with each request.
@@ -32,7 +34,8 @@ const REPORT: Duration = Duration::from_secs(2);
 pub(super) struct Transfer {
     /// The file. `-` stands for the standard input or output.
     pub(super) file: PathBuf,
-    /// `jsonl` for JSON Lines, `csv` or `tsv`. Default: the format that belongs to the file extension.
+    /// `jsonl` for JSON Lines, `csv` or `tsv`. Default: the format that belongs to the file
+    /// extension.
     #[arg(long, value_enum)]
     format: Option<Format>,
 }
@@ -112,7 +115,8 @@ async fn write_all(nodes: &mut Nodes, format: Format, out: &mut dyn Write) -> Re
     Ok(())
 }
 
-/// Sets all keys that a file contains to the values in this file. With `keeps_existing`, skips the keys that have a value.
+/// Sets all keys that a file contains to the values in this file. With `keeps_existing`, skips the
+/// keys that have a value.
 pub(super) async fn import(
     nodes: Nodes,
     transfer: Transfer,
@@ -130,7 +134,7 @@ pub(super) async fn import(
     for _ in 0..WRITERS {
         let (sender, mut rows) = mpsc::channel(WRITERS);
         senders.push(sender);
-        let (mut nodes, progress) = (nodes.again(PATIENCE), Arc::clone(&progress));
+        let (mut nodes, progress) = (nodes.again(ANSWER_TIMEOUT), Arc::clone(&progress));
         writers.spawn(async move {
             while let Some(row) = rows.recv().await {
                 let is_set = put(&mut nodes, &row, keeps_existing).await?;

@@ -1,7 +1,7 @@
 //! The file formats JSON Lines, CSV and TSV.
 //!
-//! Owns the meaning of a row. `reading` and `text` read files, and `writing` writes them. Knows neither nodes nor file names, except for
-//! the file extensions.
+//! Owns the meaning of a row. `reading` and `text` read files, and `writing` writes them. Knows
+//! neither nodes nor file names, except for the file extensions.
 
 mod reading;
 #[cfg(test)]
@@ -58,8 +58,8 @@ enum Kind {
     Text,
     /// Base64. In CSV files, there can be an apostrophe before it, as in `Quoted`.
     Base64,
-    /// An apostrophe, and then the text. The apostrophe does not belong to the key or the value. Without the apostrophe, a
-    /// spreadsheet program could run the text as a formula.
+    /// An apostrophe, and then the text. The apostrophe does not belong to the key or the value.
+    /// Without the apostrophe, a spreadsheet program could run the text as a formula.
     Quoted,
 }
 

@@ -1,6 +1,7 @@
 //! The files that `export` and `backup` write.
 //!
-//! Owns the rule that only complete content replaces a file, and that the file keeps its mode, its owner and its links.
+//! Owns the rule that only complete content replaces a file, and that the file keeps its mode, its
+//! owner and its links.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Seek as _};
@@ -21,7 +22,8 @@ pub(super) fn about(file: &Path, error: &io::Error) -> Failure {
     format!("{}: {error}", file.display()).into()
 }
 
-/// Returns a path, and the targets of the symbolic links at its end. Unlike `canonicalize`, this also finds a file that does not exist yet.
+/// Returns a path, and the targets of the symbolic links at its end. Unlike `canonicalize`, this
+/// also finds a file that does not exist yet.
 fn chain(path: &Path) -> impl Iterator<Item = PathBuf> {
     let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
     std::iter::successors(std::path::absolute(path).ok(), follow).take(MAX_LINKS + 1)
@@ -61,7 +63,8 @@ pub(super) fn open_stream(path: &Path) -> Result<File, Failure> {
     opened.map_err(|error| about(path, &error))
 }
 
-/// Creates a file, or replaces an existing one. `write` fills a temporary file, so its error does not damage an existing file.
+/// Creates a file, or replaces an existing one. `write` fills a temporary file, so its error does
+/// not damage an existing file.
 pub(super) async fn replace<T>(
     path: &Path,
     write: impl AsyncFnOnce(&mut File) -> Result<T, Failure>,
@@ -95,7 +98,8 @@ pub(super) async fn replace<T>(
 fn temporary(target: &Path, exists: bool) -> io::Result<NamedTempFile> {
     let folder = target.parent().unwrap_or(target);
     fs::metadata(folder)?;
-    // The umask applies to a new file. An old one may be secret, so its successor begins as a private file.
+    // The umask applies to a new file. An old one may be secret, so its successor begins as a
+    // private file.
     let mode = Permissions::from_mode(if exists { 0o600 } else { 0o660 });
     let mut builder = tempfile::Builder::new();
     let created = builder

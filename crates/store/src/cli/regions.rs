@@ -1,4 +1,5 @@
-//! The commands that concern all regions: `recover`, `abandon-restore`, and the progress of draining a node.
+//! The commands that concern all regions: `recover`, `abandon-restore`, and the progress of
+//! draining a node.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -8,15 +9,14 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::table::{printable, size};
-use super::{
-    BASE64, LONG, NoNode, Nodes, STATUS_PATIENCE, UNAVAILABLE, decode, field, list, print,
-};
+use super::{BASE64, LONG, NoNode, Nodes, STATUS_TIMEOUT, UNAVAILABLE, decode, field, list, print};
 use crate::Failure;
 
 /// The time between two looks at the progress.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Returns the options with which `salvage` reads exactly this range, whose keys are in base64. A shell changes none of their characters.
+/// Returns the options with which `salvage` reads exactly this range, whose keys are in base64. A
+/// shell changes none of their characters.
 fn salvage_options(range: &Value) -> Result<String, Failure> {
     let keys = [("start", &range[0]), ("end", &range[1])];
     let keys = keys.into_iter().filter(|it| !it.1.is_null());
@@ -172,7 +172,8 @@ async fn show_draining(mut nodes: Nodes, shown: &mut Vec<String>) -> Infallible 
     }
 }
 
-/// Changes the members. A node gives up waiting after two minutes, so the call is repeated as long as draining makes progress.
+/// Changes the members. A node gives up waiting after two minutes, so the call is repeated as long
+/// as draining makes progress.
 pub(super) async fn with_progress(
     mut nodes: Nodes,
     method: &str,
@@ -180,8 +181,7 @@ pub(super) async fn with_progress(
 ) -> Result<Value, Failure> {
     let mut shown = Vec::new();
     loop {
-        let (before, start, watcher) =
-            (shown.clone(), Instant::now(), nodes.again(STATUS_PATIENCE));
+        let (before, start, watcher) = (shown.clone(), Instant::now(), nodes.again(STATUS_TIMEOUT));
         let result = tokio::select! {
             result = nodes.call(method, params) => result,
             never = show_draining(watcher, &mut shown) => match never {},

@@ -20,11 +20,12 @@ const PART_BYTES: usize = 4 << 10;
 
 #[derive(Args)]
 pub(crate) struct Salvage {
-    /// The folders `regions` of stopped nodes of one cluster. For each key, the newest intact copy counts. After a crash, the files lack the writes
-    /// of the last ten seconds.
+    /// The folders `regions` of stopped nodes of one cluster. For each key, the newest intact copy
+    /// counts. After a crash, the files lack the writes of the last ten seconds.
     #[arg(required = true)]
     folders: Vec<PathBuf>,
-    /// The first key to print. `cli recover` names the ranges that are lost. Other keys can have newer values in the cluster.
+    /// The first key to print. `cli recover` names the ranges that are lost. Other keys can have
+    /// newer values in the cluster.
     #[arg(long)]
     start: Option<String>,
     /// The first key that is not printed any more.
@@ -79,7 +80,8 @@ fn replicas_in(folder: &Path) -> io::Result<Vec<Replica>> {
     }
 }
 
-/// Reads each part of a range from the first replica in which it is intact. Returns false if damage ends the range early.
+/// Reads each part of a range from the first replica in which it is intact. Returns false if damage
+/// ends the range early.
 fn read_range(
     replicas: &[Replica],
     mut range: KeyRange,

@@ -28,8 +28,8 @@ pub(super) async fn watch(mut nodes: Nodes) -> Result<(), Failure> {
     }
 }
 
-/// The output of the command. On a terminal, each new status replaces the previous one. In a file or a pipe, it follows the
-/// previous one.
+/// The output of the command. On a terminal, each new status replaces the previous one. In a file
+/// or a pipe, it follows the previous one.
 struct Screen {
     is_terminal: bool,
 }

@@ -138,8 +138,8 @@ impl Region {
     }
 }
 
-/// Values from the status that was shown last. The next status is compared with them, to show how many entries each region
-/// applies per second.
+/// Values from the status that was shown last. The next status is compared with them, to show how
+/// many entries each region applies per second.
 #[derive(Default)]
 pub(super) struct Seen {
     node: u64,
@@ -148,7 +148,8 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// Returns the status as lines of text. `address` is the address of the node that has returned the status.
+    /// Returns the status as lines of text. `address` is the address of the node that has returned
+    /// the status.
     pub(super) fn lines(&mut self, address: &str, status: &Status) -> Vec<String> {
         let seconds = status.uptime_seconds - self.uptime;
         let is_same = self.node == status.node && seconds > 0.0;
@@ -193,8 +194,8 @@ pub(super) fn members(members: &Nodes) -> Vec<String> {
     nodes(members, None, "VOTES", votes)
 }
 
-/// Returns a table of nodes. The third column has the title `title`, and the texts that `about` returns for each node. `own` is
-/// the id of the node that has sent the data.
+/// Returns a table of nodes. The third column has the title `title`, and the texts that `about`
+/// returns for each node. `own` is the id of the node that has sent the data.
 fn nodes(
     nodes: &Nodes,
     own: Option<u64>,
@@ -370,8 +371,8 @@ fn age(seconds: f64) -> String {
     }
 }
 
-/// Returns the text with a visible escape, such as `\n`, in place of each control character. A terminal obeys control characters,
-/// so they could for example clear the screen.
+/// Returns the text with a visible escape, such as `\n`, in place of each control character. A
+/// terminal obeys control characters, so they could for example clear the screen.
 pub(super) fn printable(text: &str) -> String {
     let show = |char: char| match char.is_control() {
         true => char.escape_default().to_string(),

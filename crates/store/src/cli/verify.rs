@@ -1,4 +1,5 @@
-//! `cli verify`: translates between the methods of the nodes and the host's comparison of all groups.
+//! `cli verify`: translates between the methods of the nodes and the host's comparison of all
+//! groups.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,6 +1,7 @@
 //! Passes the backup of the cluster to a client, part by part.
 //!
-//! `almadia-host` writes the backup as a stream. A client that does not ask for this stream gets the records of all regions instead.
+//! `almadia-host` writes the backup as a stream. A client that does not ask for this stream gets
+//! the records of all regions instead.
 
 use std::collections::HashMap;
 use std::io::{self, BufWriter, PipeReader, Read};
@@ -16,7 +17,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::Database;
-use super::requests::PATIENCE;
+use super::requests::REQUEST_TIMEOUT;
 use crate::state::{UNPACKING, Unpacked};
 
 /// The size of the parts in which a backup is read, in bytes.
@@ -96,7 +97,8 @@ impl Backups {
         }
     }
 
-    /// Returns the number of backups. Before that, drops each backup from which no part was read for the time [`IDLE`].
+    /// Returns the number of backups. Before that, drops each backup from which no part was read
+    /// for the time [`IDLE`].
     pub(super) fn count(&self) -> usize {
         let mut backups = self.all.lock();
         // A backup that is locked is being read.
@@ -118,7 +120,7 @@ impl Database {
     /// Begins a backup of all regions, and returns its id.
     /// Fails if a region has no leader, or if there are already too many backups.
     pub(crate) async fn begin_backup(&self, is_stream: bool) -> Result<u64, ServiceError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         while self.has_gap() {
             let reason = "this node has not received all regions yet";
             self.pause(deadline, reason.to_owned()).await?;
@@ -152,9 +154,10 @@ impl Database {
         Ok(id)
     }
 
-    /// Returns the part of a backup with this number. The first part has the number 1, and the parts must be read in order. After
-    /// the last part, this returns empty parts. Also returns the CRC-32 of all parts up to this one.
-    /// Fails if there is no such backup, or if this part is neither the next one nor the one that was read last.
+    /// Returns the part of a backup with this number. The first part has the number 1, and the
+    /// parts must be read in order. After the last part, this returns empty parts. Also returns the
+    /// CRC-32 of all parts up to this one. Fails if there is no such backup, or if this part is
+    /// neither the next one nor the one that was read last.
     pub(crate) async fn backup_part(
         &self,
         id: u64,
@@ -170,7 +173,8 @@ impl Database {
         match self.run_backup(move || backup.lock().part(part)).await {
             Ok(part) => part.ok_or_else(|| invalid("read the parts of a backup in order")),
             Err(error) => {
-                // Another attempt would continue in the middle of the part, and no other node can continue.
+                // Another attempt would continue in the middle of the part, and no other node can
+                // continue.
                 self.end_backup(id);
                 Err(io::Error::other(error.to_string()).into())
             }

@@ -11,17 +11,21 @@ use super::upkeep::{Chore, on_each};
 use crate::kv::Kv;
 use crate::state::State;
 
-/// After this time, changes that are only in memory and in the log are written into the database file.
+/// After this time, changes that are only in memory and in the log are written into the database
+/// file.
 const CHECKPOINT: Duration = Duration::from_secs(10);
-/// If the changes in memory take more than this number of bytes, they are written before [`CHECKPOINT`] has passed.
+/// If the changes in memory take more than this number of bytes, they are written before
+/// [`CHECKPOINT`] has passed.
 const MAX_UNWRITTEN_BYTES: usize = 32 << 20;
-/// If the next checkpoint could need more than 1 / `DISK_PART` of the free disk space, it begins early, before [`CHECKPOINT`] has
-/// passed. A checkpoint writes the changes from memory into the database file. If more changes collected first, the disk could
-/// have too little space for that. After a checkpoint that failed for lack of space, this rule does not apply to the next one.
+/// If the next checkpoint could need more than 1 / `DISK_PART` of the free disk space, it begins
+/// early, before [`CHECKPOINT`] has passed. A checkpoint writes the changes from memory into the
+/// database file. If more changes collected first, the disk could have too little space for that.
+/// After a checkpoint that failed for lack of space, this rule does not apply to the next one.
 const DISK_PART: u64 = 4;
 
 impl Database {
-    /// Writes the changes in memory into the database file regularly, so that a restarted node has to read little from the log.
+    /// Writes the changes in memory into the database file regularly, so that a restarted node has
+    /// to read little from the log.
     pub(crate) async fn write_checkpoints(self: Arc<Self>) {
         let (mut last, mut is_full) = (Instant::now(), false);
         loop {
@@ -39,13 +43,15 @@ impl Database {
                     .unwrap_or(0)
             };
 
-            // Later, a small disk could have no room for a checkpoint, which also makes the log smaller.
+            // Later, a small disk could have no room for a checkpoint, which also makes the log
+            // smaller.
             let is_tight = space_needed() > self.disk.free_bytes() / DISK_PART;
             let is_early = bytes > MAX_UNWRITTEN_BYTES || is_tight && !is_full;
             if bytes > 0 && last.elapsed() < CHECKPOINT && !is_early {
                 continue;
             }
-            // Other work can also write the changes after a failure, or the node can lose their region.
+            // Other work can also write the changes after a failure, or the node can lose their
+            // region.
             let written = if bytes > 0 {
                 self.checkpoint().await
             } else {
@@ -61,7 +67,8 @@ impl Database {
         }
     }
 
-    /// Returns the shared file, and those of the placed regions. A damaged one of these only waits for its removal.
+    /// Returns the shared file, and those of the placed regions. A damaged one of these only waits
+    /// for its removal.
     pub(super) fn states(&self) -> Vec<Arc<State>> {
         let placed = self
             .placing
@@ -84,7 +91,8 @@ impl Database {
         on_each(self.states(), write).await
     }
 
-    /// Transfers leadership to other nodes, and makes all data durable. Call this before the node stops.
+    /// Transfers leadership to other nodes, and makes all data durable. Call this before the node
+    /// stops.
     pub(crate) async fn stop(&self) {
         self.admin.hand_over().await;
         if let Err(error) = self.checkpoint().await {

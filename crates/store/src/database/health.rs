@@ -1,7 +1,8 @@
 //! Whether the cluster is healthy, and whether this node is ready.
 //!
-//! *Healthy* means that the configured redundancy exists. `almadia-host` decides this, and this module adds the state of the database files.
-//! *Ready* means that this node can serve. `almadia-host` decides this too, and this module adds the files and the ranges of keys.
+//! *Healthy* means that the configured redundancy exists. `almadia-host` decides this, and this
+//! module adds the state of the database files. *Ready* means that this node can serve.
+//! `almadia-host` decides this too, and this module adds the files and the ranges of keys.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use super::placed::CONTINUATION;
 use super::requests::no_leader;
 use crate::kv::{CLOSED, REPAIR};
 
-/// If `almadia-host` has not updated its status for longer than this, this node reports that its disk does not finish a write.
-/// Normally, the status is updated several times within this period.
+/// If `almadia-host` has not updated its status for longer than this, this node reports that its
+/// disk does not finish a write. Normally, the status is updated several times within this period.
 const MAX_AGE: Duration = Duration::from_secs(2);
 /// The timeout for the verdict of a host that is stuck.
 const PROBE: Duration = Duration::from_secs(3);
@@ -28,7 +29,8 @@ pub(crate) struct Health {
     /// Whether this node answers reads and writes.
     ready: bool,
     why_not_ready: Vec<String>,
-    /// Whether all regions have a leader. A region can have a leader only while a majority of its nodes can reach each other.
+    /// Whether all regions have a leader. A region can have a leader only while a majority of its
+    /// nodes can reach each other.
     has_quorum: bool,
     /// Whether the disk of this node accepts writes.
     disk_works: bool,
@@ -212,7 +214,8 @@ impl Database {
         shared.chain(placed).chain(cluster).collect()
     }
 
-    /// Returns `None` for the findings that [`problems`](Self::problems) has already described with their regions or their disk.
+    /// Returns `None` for the findings that [`problems`](Self::problems) has already described with
+    /// their regions or their disk.
     fn translate(&self, finding: &Finding) -> Option<String> {
         match finding {
             Finding::NotRunning(_) | Finding::Stuck | Finding::NoLeader(_) => None,
@@ -231,8 +234,9 @@ impl Database {
         }
     }
 
-    /// Describes a problem for an operator, who has `cli` instead of the calls that `almadia-host` recommends. Returns `None` for
-    /// those among the faults of the [host](Self::faults_of_host) and of the [files](Self::faults_of_files).
+    /// Describes a problem for an operator, who has `cli` instead of the calls that `almadia-host`
+    /// recommends. Returns `None` for those among the faults of the [host](Self::faults_of_host)
+    /// and of the [files](Self::faults_of_files).
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other texts fit")]
     fn describe(&self, problem: &Problem) -> Option<String> {
         Some(match problem {

@@ -1,7 +1,7 @@
 //! Ends the holds of abandoned backups.
 //!
-//! A node of an earlier release makes all regions refuse writes while it begins a backup, and lets placed ones keep their old values. If
-//! it fails, the other nodes have to undo this.
+//! A node of an earlier release makes all regions refuse writes while it begins a backup, and lets
+//! placed ones keep their old values. If it fails, the other nodes have to undo this.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backup::IDLE;
-use super::requests::PATIENCE;
+use super::requests::REQUEST_TIMEOUT;
 use super::{Database, LOOK};
 use crate::command::{Command, PlacedCommand};
 use crate::region::{Region, RegionId};
@@ -36,8 +36,9 @@ impl Holders {
 }
 
 impl Database {
-    /// Lets regions accept writes again if a backup has made them refuse writes for longer than [`MAX_HOLD`]. `held` contains the
-    /// id of each backup that makes regions refuse writes, and the time at which this node first noticed the backup.
+    /// Lets regions accept writes again if a backup has made them refuse writes for longer than
+    /// [`MAX_HOLD`]. `held` contains the id of each backup that makes regions refuse writes, and
+    /// the time at which this node first noticed the backup.
     pub(super) async fn release_old_holds(
         &self,
         regions: &BTreeMap<RegionId, Region>,
@@ -54,12 +55,13 @@ impl Database {
             let group = self.groups.lock().get(&id).cloned();
             if let Some(group) = group.filter(|_| since.elapsed() > MAX_HOLD) {
                 let released = group.write(Command::Release(backup).encode());
-                drop(timeout(PATIENCE, released).await);
+                drop(timeout(REQUEST_TIMEOUT, released).await);
             }
         }
     }
 
-    /// Returns the backups that hold a placed region or read its old values, each with the silence after which it is abandoned.
+    /// Returns the backups that hold a placed region or read its old values, each with the silence
+    /// after which it is abandoned.
     fn backups_of(&self, group: u64, region: RegionId) -> Option<Vec<(u64, Duration)>> {
         let file = self.placing.files.get(group)?;
         let holder = file.region(region).ok()??.held_by.map(|id| (id, MAX_HOLD));
@@ -77,15 +79,17 @@ impl Database {
                     .placed()
                     .and_then(|it| self.backups_of(it.id(), route.id));
                 for (id, limit) in backups.unwrap_or_default() {
-                    // This replica may be behind, and still show the hold of a backup that is being read.
+                    // This replica may be behind, and still show the hold of a backup that is being
+                    // read.
                     let command = match self.holders.silence_of(id) {
                         silence if silence > IDLE => PlacedCommand::Unpin(id).encode(),
                         silence if silence > limit => Command::Release(id).encode(),
                         _ => continue,
                     };
                     let route = route.clone();
-                    writes
-                        .spawn(async move { drop(timeout(PATIENCE, route.write(command)).await) });
+                    writes.spawn(async move {
+                        drop(timeout(REQUEST_TIMEOUT, route.write(command)).await)
+                    });
                 }
             }
             writes.join_all().await;

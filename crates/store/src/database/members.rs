@@ -8,30 +8,32 @@ use almadia_store_front::keys::ServiceError;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::requests::PATIENCE;
+use super::requests::REQUEST_TIMEOUT;
 use super::{Database, explain, group_in};
 use crate::Failure;
 use crate::region::RegionId;
 
-/// The maximum time for which a request to add a node waits until this node has all data. After this time, the request fails with
-/// an error, but the node is still being added.
+/// The maximum time for which a request to add a node waits until this node has all data. After
+/// this time, the request fails with an error, but the node is still being added.
 const CATCH_UP: Duration = Duration::from_secs(120);
 /// The time between two requests for the leader of a placed region.
 const CALL: Duration = Duration::from_secs(1);
 
 impl Database {
-    /// Adds the node `add`, removes the node `remove`, or replaces `remove` by `add` if both are given. Returns the number of
-    /// changed regions. `peer` is the address at which the new node listens for other nodes. It is needed only if the new node
-    /// was started without the address of any other node.
-    /// Fails if the change is impossible, or if it takes longer than two minutes. In the second case, the change continues.
+    /// Adds the node `add`, removes the node `remove`, or replaces `remove` by `add` if both are
+    /// given. Returns the number of changed regions. `peer` is the address at which the new node
+    /// listens for other nodes. It is needed only if the new node was started without the address
+    /// of any other node. Fails if the change is impossible, or if it takes longer than two
+    /// minutes. In the second case, the change continues.
     pub(crate) async fn change_members(
         &self,
         add: Option<u64>,
         remove: Option<u64>,
         peer: Option<&str>,
     ) -> Result<usize, ServiceError> {
-        // The change could not include a region that is not open yet. Its data would be lost with the removed node.
-        let deadline = Instant::now() + PATIENCE;
+        // The change could not include a region that is not open yet. Its data would be lost with
+        // the removed node.
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         while !self.has_all_regions()? {
             let reason = "this node has not opened all regions yet".to_owned();
             self.pause(deadline, reason).await?;
@@ -68,7 +70,7 @@ impl Database {
 
     /// Returns which groups would lose their working majority if these nodes stopped now.
     pub(crate) async fn can_stop(&self, nodes: &[u64]) -> Result<StopCheck, ServiceError> {
-        let host = self.admin.with_timeout(PATIENCE);
+        let host = self.admin.with_timeout(REQUEST_TIMEOUT);
         let check = host.can_stop(nodes.iter().map(u64::to_string)).await;
         check.map_err(|error| match error == WriteError::NoSuchMember {
             true => ServiceError::Invalid("a node is no member; see `cli member list`".to_owned()),
@@ -89,9 +91,9 @@ impl Database {
             .all(|id| open.contains_key(&id)))
     }
 
-    /// Transfers leadership to the node with the id `to`. If `region` is `None`, transfers it for all regions. Returns the number
-    /// of these regions.
-    /// Fails if that node has not become the leader after a few seconds.
+    /// Transfers leadership to the node with the id `to`. If `region` is `None`, transfers it for
+    /// all regions. Returns the number of these regions. Fails if that node has not become the
+    /// leader after a few seconds.
     pub(crate) async fn transfer(
         &self,
         region: Option<RegionId>,
@@ -107,10 +109,13 @@ impl Database {
             .any(|it| it.placed().is_some() && region.is_none_or(|id| it.id == id))
         {
             let late = |_| format!("node {to} is not the leader of all these regions yet").into();
-            let transferred = timeout(2 * PATIENCE, self.transfer_placed(region, &to.to_string()))
-                .await
-                .map_err(late)
-                .flatten();
+            let transferred = timeout(
+                2 * REQUEST_TIMEOUT,
+                self.transfer_placed(region, &to.to_string()),
+            )
+            .await
+            .map_err(late)
+            .flatten();
             count = transferred.map_err(|it| ServiceError::Unavailable(explain(&it)))?;
             if count == 0 {
                 return Err(ServiceError::Invalid(format!(
@@ -119,7 +124,7 @@ impl Database {
             }
         }
         for (route, group) in wanted.filter_map(|it| Some((it, it.shared()?))) {
-            let transferred = timeout(PATIENCE, group.transfer_leader(to.to_string())).await;
+            let transferred = timeout(REQUEST_TIMEOUT, group.transfer_leader(to.to_string())).await;
             match transferred {
                 Ok(Ok(())) => count += 1,
                 Ok(Err(WriteError::NoSuchMember)) => {
@@ -141,7 +146,8 @@ impl Database {
         }
     }
 
-    /// Transfers the leadership of those placed regions that have a replica on the node `to`, and returns their number.
+    /// Transfers the leadership of those placed regions that have a replica on the node `to`, and
+    /// returns their number.
     async fn transfer_placed(&self, region: Option<RegionId>, to: &str) -> Result<usize, Failure> {
         let report = self.placing.new_report().await?;
         let groups = report.groups.iter().filter(|it| {

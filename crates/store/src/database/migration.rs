@@ -1,8 +1,10 @@
-//! How a cluster turns placement on while it works. A new cluster takes the same way with its one empty region.
+//! How a cluster turns placement on while it works. A new cluster takes the same way with its one
+//! empty region.
 //!
-//! The leader of each region on all nodes splits off what is too large. It seals the rest, which then refuses all requests, loads it into a
-//! placed region with the same id, and opens that one. Each step can be repeated, also by two nodes at once. In the end, the old groups
-//! and their data are removed.
+//! The leader of each region on all nodes splits off what is too large. It seals the rest, which
+//! then refuses all requests, loads it into a placed region with the same id, and opens that one.
+//! Each step can be repeated, also by two nodes at once. In the end, the old groups and their data
+//! are removed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,12 +24,12 @@ use crate::state::{Export, content_bounds};
 /// The number of replicas if only `--zone` turns placement on.
 pub(crate) const REPLICAS: usize = 3;
 /// Smaller regions come from later splits, which run side by side.
-const MIN_PIECE_BYTES: u64 = 1 << 20;
+const MIN_CHUNK_BYTES: u64 = 1 << 20;
 
 /// Copies records into a region that is not open yet.
 async fn load(group: &PlacedGroup, mut records: Export) -> Result<(), Failure> {
     loop {
-        let chunk = block_in_place(|| records.next_piece())?;
+        let chunk = block_in_place(|| records.next_chunk())?;
         if chunk.is_empty()
             || group.write(PlacedCommand::Load(chunk).encode()).await?.0 != Outcome::Done
         {
@@ -143,7 +145,7 @@ impl Database {
         group.write(Command::Release(0).encode()).await?;
         let (state, bytes) = (
             Arc::clone(&self.state),
-            MIN_PIECE_BYTES.max(self.placing.options.region_bytes / 4 * 3),
+            MIN_CHUNK_BYTES.max(self.placing.options.region_bytes / 4 * 3),
         );
         if let Some(at) = spawn_blocking(move || state.key_after(id, bytes)).await?? {
             timeout(

@@ -1,4 +1,5 @@
-//! The work that commands leave to a node, and the messages that nodes send through the first group.
+//! The work that commands leave to a node, and the messages that nodes send through the first
+//! group.
 
 use std::io::{self, Read};
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! The work of a node for placed regions: it learns their keys, and reports their state.
 //!
-//! `almadia-host` decides on which nodes they live. The name of a placed group is the id of its region.
+//! `almadia-host` decides on which nodes they live. The name of a placed group is the id of its
+//! region.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,15 +49,18 @@ pub(crate) struct Placing {
     pub(super) has_zone: bool,
     /// The regions whose damaged replicas each node has stopped for the current recovery.
     pub(super) stopped: Mutex<BTreeMap<u64, Vec<RegionId>>>,
-    /// Whether this node was removed. Its old replicas can still have a majority if their regions were recovered without them.
+    /// Whether this node was removed. Its old replicas can still have a majority if their regions
+    /// were recovered without them.
     pub(super) is_removed: AtomicBool,
     /// Signals that a request has not found its region.
     pub(super) missed: Notify,
     pub(super) locals: Mutex<BTreeMap<u64, LocalReplica>>,
     report: Mutex<Option<Arc<PlacementReport>>>,
-    /// The regions without a leader in the last two reports. One report can fall into a transfer of the leadership.
+    /// The regions without a leader in the last two reports. One report can fall into a transfer of
+    /// the leadership.
     leaderless: Mutex<BTreeSet<String>>,
-    /// The regions with a leader whose keys this node did not know at the last two reports. `None` before the first report.
+    /// The regions with a leader whose keys this node did not know at the last two reports. `None`
+    /// before the first report.
     pub(super) unknown: Mutex<Option<BTreeSet<String>>>,
     /// Why the cluster does not follow the options of placement.
     pub(crate) obstacle: Mutex<Option<String>>,
@@ -212,7 +216,8 @@ impl Database {
             return Ok(false);
         };
         if region.range == KeyRange::EMPTY {
-            // Its parent has refused the split. The name is random, so it cannot belong to another region meanwhile.
+            // Its parent has refused the split. The name is random, so it cannot belong to another
+            // region meanwhile.
             drop(self.placing.host.delete(name).await);
             return Ok(false);
         }

@@ -1,6 +1,7 @@
 //! Whether the ranges of the placed regions fit together after a recovery or a restore.
 //!
-//! `almadia-host` knows only the names of the groups. So it cannot notice keys that belong to no region, or to two.
+//! `almadia-host` knows only the names of the groups. So it cannot notice keys that belong to no
+//! region, or to two.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -12,7 +13,8 @@ use crate::Failure;
 use crate::command::{Outcome, PlacedCommand};
 use crate::region::{KeyRange, Region, RegionId};
 
-/// Asks all regions for their ranges, except those with the names in `skipped`. Fails while regions split, or are being restored.
+/// Asks all regions for their ranges, except those with the names in `skipped`. Fails while regions
+/// split, or are being restored.
 pub(crate) async fn placed_ranges(
     host: &Placement,
     skipped: &[String],

@@ -1,6 +1,7 @@
 //! How regions continue after they have lost a majority of their replicas.
 //!
-//! The host recovers the groups. This module tells it which replicas are damaged, and `ranges` makes the regions fit together again.
+//! The host recovers the groups. This module tells it which replicas are damaged, and `ranges`
+//! makes the regions fit together again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::Database;
 use super::placed::explain;
 use super::ranges::{begin_empty, end_overlaps, placed_ranges};
-use super::requests::PATIENCE;
+use super::requests::REQUEST_TIMEOUT;
 use crate::Failure;
 use crate::command::Message;
 use crate::region::gaps_between;
@@ -34,7 +35,8 @@ pub(crate) struct Recovered {
 /// The time in which the nodes name their damaged replicas.
 const ANSWERS: Duration = Duration::from_secs(1);
 
-/// Describes an error for an operator, who knows hosts as nodes. `interrupted` makes the error if this node has stopped waiting.
+/// Describes an error for an operator, who knows hosts as nodes. `interrupted` makes the error if
+/// this node has stopped waiting.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other texts fit")]
 fn refusal(error: RecoveryError, interrupted: fn(String) -> ServiceError) -> ServiceError {
     let text = match &error {
@@ -56,8 +58,9 @@ fn refusal(error: RecoveryError, interrupted: fn(String) -> ServiceError) -> Ser
 }
 
 impl Database {
-    /// Returns what a recovery of the whole cluster would do. Returns `None` if single regions are recovered instead, because no node
-    /// is lost, or because a further node is down while the cluster still has its majority.
+    /// Returns what a recovery of the whole cluster would do. Returns `None` if single regions are
+    /// recovered instead, because no node is lost, or because a further node is down while the
+    /// cluster still has its majority.
     pub(crate) async fn plan_recovery(
         &self,
         lost: &[u64],
@@ -91,7 +94,8 @@ impl Database {
         }
     }
 
-    /// Lets all regions continue without the nodes in `lost`, and without damaged replicas. The call can be repeated after an error.
+    /// Lets all regions continue without the nodes in `lost`, and without damaged replicas. The
+    /// call can be repeated after an error.
     pub(crate) async fn recover(
         &self,
         lost: &[u64],
@@ -127,7 +131,7 @@ impl Database {
             // The regions that were just recovered need a moment to report their leaders.
             let deadline = Instant::now()
                 + if recovered > 0 {
-                    2 * PATIENCE
+                    2 * REQUEST_TIMEOUT
                 } else {
                     Duration::ZERO
                 };
@@ -152,17 +156,23 @@ impl Database {
         Ok(result)
     }
 
-    /// Gives up an unfinished restore, and returns the number of its missing regions. Their keys then count as lost.
+    /// Gives up an unfinished restore, and returns the number of its missing regions. Their keys
+    /// then count as lost.
     pub(crate) async fn abandon_restore(&self) -> Result<usize, ServiceError> {
-        let abandoned = self.admin.with_timeout(PATIENCE).abandon_restore().await;
+        let abandoned = self
+            .admin
+            .with_timeout(REQUEST_TIMEOUT)
+            .abandon_restore()
+            .await;
         abandoned.map_err(|it| ServiceError::Incomplete(explain(&it.into())))
     }
 
-    /// Stops all damaged replicas. They still vote, so a region with too many of them could be neither repaired nor recovered.
+    /// Stops all damaged replicas. They still vote, so a region with too many of them could be
+    /// neither repaired nor recovered.
     async fn stop_damaged(&self) -> Result<(), Failure> {
         self.placing.stopped.lock().clear();
         self.tell(Message::StopDamaged).await;
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline = Instant::now() + 2 * REQUEST_TIMEOUT;
         loop {
             sleep(ANSWERS).await;
             let loses_leader = |it: &&GroupReport| {
@@ -188,8 +198,9 @@ impl Database {
         }
     }
 
-    /// Returns the nodes that have stopped their replica of a region. This includes replicas that have lost their vote in an earlier
-    /// recovery, because the next one would otherwise continue with them.
+    /// Returns the nodes that have stopped their replica of a region. This includes replicas that
+    /// have lost their vote in an earlier recovery, because the next one would otherwise continue
+    /// with them.
     fn stopped_in(&self, group: &GroupReport) -> Vec<String> {
         let stopped = self.placing.stopped.lock();
         let nodes = stopped
@@ -198,7 +209,8 @@ impl Database {
         nodes.map(|it| it.0.to_string()).collect()
     }
 
-    /// A damaged replica still answers until its next command, which needs a leader. So it takes part, and can become that leader.
+    /// A damaged replica still answers until its next command, which needs a leader. So it takes
+    /// part, and can become that leader.
     async fn recover_region(
         &self,
         group: &GroupReport,

@@ -1,7 +1,7 @@
 //! The requests of clients: reads and writes of keys.
 //!
-//! Owns the timeout of requests, and decides which error a client receives. `almadia-host` sends each request to the leader of
-//! the region.
+//! Owns the timeout of requests, and decides which error a client receives. `almadia-host` sends
+//! each request to the leader of the region.
 
 use std::io;
 use std::sync::Arc;
@@ -25,8 +25,9 @@ use crate::region::{KeyRange, RegionId};
 use crate::state::{Answer, Question, RegionMachine};
 
 /// The timeout for a request. After this time, the client receives an error.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
-/// The maximum time before a failed request is tried again. A signal that regions have changed causes an earlier attempt.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum time before a failed request is tried again. A signal that regions have changed
+/// causes an earlier attempt.
 const PAUSE: Duration = Duration::from_millis(50);
 /// A scan ends as soon as its pairs have at least this total size, in bytes.
 const MAX_SCAN: usize = 4 << 20;
@@ -136,8 +137,9 @@ impl almadia_store_front::Database for Database {
 }
 
 impl Database {
-    /// Sends a command to the region that contains `key`, and returns the outcome. If a split has changed the region, tries again
-    /// with the new one. `fits` returns whether a region with this range can carry out the command.
+    /// Sends a command to the region that contains `key`, and returns the outcome. If a split has
+    /// changed the region, tries again with the new one. `fits` returns whether a region with this
+    /// range can carry out the command.
     pub(super) async fn send(
         &self,
         key: &[u8],
@@ -145,7 +147,7 @@ impl Database {
         command: Bytes,
     ) -> Result<Outcome, ServiceError> {
         self.check_membership()?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
             let reason = match self.route_of(key) {
                 None => "this node has not received the region of this key yet".to_owned(),
@@ -242,7 +244,8 @@ impl Database {
         }
     }
 
-    /// Asks the region that contains this key. Tries again until the region can be read, or until the timeout.
+    /// Asks the region that contains this key. Tries again until the region can be read, or until
+    /// the timeout.
     async fn read(
         &self,
         key: &[u8],
@@ -250,7 +253,7 @@ impl Database {
         question: &Question,
     ) -> Result<Answer, ServiceError> {
         self.check_membership()?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
             let reason = match self.route_of(key) {
                 None => "this node has not received the region of this key yet".to_owned(),
@@ -348,8 +351,8 @@ impl Database {
         }
     }
 
-    /// Waits before the next attempt. If there is no time for another attempt before `deadline`, returns an error that contains
-    /// `reason`.
+    /// Waits before the next attempt. If there is no time for another attempt before `deadline`,
+    /// returns an error that contains `reason`.
     pub(super) async fn pause(
         &self,
         deadline: Instant,

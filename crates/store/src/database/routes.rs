@@ -1,6 +1,7 @@
 //! The table that finds the region of a key.
 //!
-//! The first key of a region never changes. So an old table is harmless: the region refuses a key that it has given away.
+//! The first key of a region never changes. So an old table is harmless: the region refuses a key
+//! that it has given away.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -65,7 +66,8 @@ impl Route {
         }
     }
 
-    /// Like [`write`](Self::write), for a client that waits for this time. An overloaded region returns `Busy`.
+    /// Like [`write`](Self::write), for a client that waits for this time. An overloaded region
+    /// returns `Busy`.
     pub(super) async fn write_within(
         &self,
         time: Duration,
@@ -95,8 +97,9 @@ impl Database {
         Arc::clone(&self.routes.read())
     }
 
-    /// Returns whether these routes lack no region. After a start, the regions open one after the other. The catalog names the missing
-    /// half of a placed split, so its short gap does not count.
+    /// Returns whether these routes lack no region. After a start, the regions open one after the
+    /// other. The catalog names the missing half of a placed split, so its short gap does not
+    /// count.
     pub(crate) fn are_all(&self, routes: &Routes) -> bool {
         are_whole(routes) || self.state.is_vacated().unwrap_or(false) && !self.has_gap()
     }

@@ -9,7 +9,7 @@ use almadia_store_front::keys::{ServiceError, invalid};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
-use super::requests::PATIENCE;
+use super::requests::REQUEST_TIMEOUT;
 use super::routes::PlacedGroup;
 use super::{Database, LOOK, explain};
 use crate::Failure;
@@ -22,10 +22,11 @@ const COPY: Duration = Duration::from_secs(30);
 const MAX_SPLITS: usize = 4;
 
 impl Database {
-    /// Splits the region that contains this key. The key becomes the first key of a new region. Returns the id of the new region.
-    /// Fails if the region was not split, or if the outcome is unknown.
+    /// Splits the region that contains this key. The key becomes the first key of a new region.
+    /// Returns the id of the new region. Fails if the region was not split, or if the outcome is
+    /// unknown.
     pub(crate) async fn split(&self, at: Vec<u8>) -> Result<RegionId, ServiceError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
             let (route, new) = (self.route_of(&at), RegionId::random());
             if route.as_ref().is_some_and(|route| route.range.start == at) {
@@ -67,7 +68,7 @@ impl Database {
             ));
         }
         // Until the new region is open on this node, requests for its keys would have to wait.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         while outcome == Outcome::Done
             && !self.routes().contains_key(at)
             && self.pause(deadline, String::new()).await.is_ok()

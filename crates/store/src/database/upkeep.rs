@@ -1,4 +1,5 @@
-//! The care of a node for its database files: it checks them, writes removed ones again, and frees the space of deleted keys.
+//! The care of a node for its database files: it checks them, writes removed ones again, and frees
+//! the space of deleted keys.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +20,8 @@ const LOOK: Duration = Duration::from_secs(2);
 const BYTES_PER_SECOND: f64 = (16 << 20) as f64;
 /// The shortest pause between two files.
 const PAUSE: Duration = Duration::from_millis(20);
-/// After a check of all files, the node rests for this time, and for [`REST_FACTOR`] times as long as the check has taken.
+/// After a check of all files, the node rests for this time, and for [`REST_FACTOR`] times as long
+/// as the check has taken.
 const REST: Duration = Duration::from_secs(20);
 const REST_FACTOR: u32 = 9;
 
@@ -56,7 +58,8 @@ impl FileErrors {
     }
 }
 
-/// Adds the name of the file to an error. Returns `None` if the node no longer has the file, or reports it as damaged.
+/// Adds the name of the file to an error. Returns `None` if the node no longer has the file, or
+/// reports it as damaged.
 fn named(kv: &Kv, error: &io::Error) -> Option<io::Error> {
     let text = format!("{}: {error}", kv.path().display());
     (!kv.has_ended() && kv.damage().is_none()).then(|| io::Error::new(error.kind(), text))

@@ -1,4 +1,5 @@
-//! Translates the host's comparison of replicas for `cluster.verify`. `state/verifying.rs` supplies the data.
+//! Translates the host's comparison of replicas for `cluster.verify`. `state/verifying.rs` supplies
+//! the data.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

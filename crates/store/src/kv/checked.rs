@@ -1,15 +1,18 @@
 //! The file of the database, with a checksum for each page.
 //!
-//! redb does not verify what it reads. A checksum for each value would miss damage of keys and of the tree, so this module checks the pages
-//! below redb. The checksums are in a second file, so the database keeps its format.
+//! redb does not verify what it reads. A checksum for each value would miss damage of keys and of
+//! the tree, so this module checks the pages below redb. The checksums are in a second file, so the
+//! database keeps its format.
 //!
-//! That file begins with [`MAGIC`], the checksums of two headers of the database, and the checksum of its own list. The two headers are
-//! those before and after the latest change. The list of the pages follows from the offset 4096. All checksums are CRC-32 in
-//! little-endian order, and 0 means unknown.
+//! That file begins with [`MAGIC`], the checksums of two headers of the database, and the checksum
+//! of its own list. The two headers are those before and after the latest change. The list of the
+//! pages follows from the offset 4096. All checksums are CRC-32 in little-endian order, and 0 means
+//! unknown.
 //!
-//! redb changes no page to which a durable header refers. So the checksums only have to be durable before each new header. If the database
-//! has neither of the two headers, another program has changed it. redb then has to check the whole file, and this module learns the
-//! checksums from the reads.
+//! redb changes no page to which a durable header refers. So the checksums only have to be durable
+//! before each new header. If the database has neither of the two headers, another program has
+//! changed it. redb then has to check the whole file, and this module learns the checksums from the
+//! reads.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -91,7 +94,8 @@ pub(super) struct CheckedFile(Arc<Files>);
 #[derive(Debug)]
 struct Files {
     data: File,
-    /// The file with the checksums. `None` while it is invalid, for example because the disk was full.
+    /// The file with the checksums. `None` while it is invalid, for example because the disk was
+    /// full.
     stored: Mutex<Option<File>>,
     sums: Mutex<Sums>,
     /// The header that redb has written last.
@@ -227,7 +231,8 @@ impl Files {
         let (mut stored, path) = (self.stored.lock(), sums_path(&self.health.path));
         match self.write_sums(stored.take(), &path, [before, sum_of(&page)]) {
             Ok(file) => *stored = Some(file),
-            // A node with a full disk has to start, so that it can make its log smaller. The next start checks the whole database.
+            // A node with a full disk has to start, so that it can make its log smaller. The next
+            // start checks the whole database.
             Err(_) if !path.exists() => {}
             Err(_) => std::fs::remove_file(&path)?,
         }
@@ -260,7 +265,8 @@ impl Files {
     }
 }
 
-/// Returns the number and the checksum of each page in these bytes, or 0 for a part of a page. redb checks its header itself.
+/// Returns the number and the checksum of each page in these bytes, or 0 for a part of a page. redb
+/// checks its header itself.
 fn pages(offset: u64, bytes: &[u8]) -> Vec<(usize, u32)> {
     let (first, skipped) = (
         (offset / PAGE_BYTES as u64) as usize,

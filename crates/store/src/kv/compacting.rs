@@ -1,6 +1,7 @@
 //! Gives the space of removed records back to the disk. redb only reuses it within the same file.
 //!
-//! A copy into a new file lets reads and changes continue. Only a disk without room for that copy has its file compacted in place.
+//! A copy into a new file lets reads and changes continue. Only a disk without room for that copy
+//! has its file compacted in place.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,7 +26,8 @@ pub(super) struct Waste {
 }
 
 impl Waste {
-    /// Counts the bytes that a checkpoint has removed and added. Call this with the lock of the database.
+    /// Counts the bytes that a checkpoint has removed and added. Call this with the lock of the
+    /// database.
     pub(super) fn count(&self, removed: u64, added: u64) {
         let bytes = self.bytes.load(Ordering::Relaxed) + removed;
         self.bytes
@@ -42,7 +44,8 @@ impl Waste {
 }
 
 impl Kv {
-    /// Takes the size of all records from a check of the file. This reveals unused space from before the last start.
+    /// Takes the size of all records from a check of the file. This reveals unused space from
+    /// before the last start.
     pub(crate) fn note_content(&self, bytes: u64) {
         let stored = self.stored.load(Ordering::Relaxed);
         if stored > MAX_OVERHEAD * (bytes + MIN_BYTES) {
@@ -50,7 +53,8 @@ impl Kv {
         }
     }
 
-    /// Makes the file smaller if a quarter of it was removed, or an eighth while the disk `is_full`.
+    /// Makes the file smaller if a quarter of it was removed, or an eighth while the disk
+    /// `is_full`.
     pub(crate) fn compact(&self, is_full: bool) -> io::Result<()> {
         let stored = self.stored.load(Ordering::Relaxed);
         let least = MIN_BYTES.max(stored / if is_full { 8 } else { 4 });
@@ -88,7 +92,8 @@ impl Kv {
         Ok(bytes <= limit)
     }
 
-    /// Moves the pages to the beginning of the file. The map is closed meanwhile. Fails while a view of it exists.
+    /// Moves the pages to the beginning of the file. The map is closed meanwhile. Fails while a
+    /// view of it exists.
     pub(super) fn compact_in_place(&self) -> io::Result<()> {
         let mut guard = self.database.lock();
         // After an error, the next checkpoint opens the database again.
@@ -103,7 +108,8 @@ impl Kv {
             )),
             compacted => {
                 compacted.map_err(failed)?;
-                // This stores which pages are free. Otherwise redb would read the whole file after a crash.
+                // This stores which pages are free. Otherwise redb would read the whole file after
+                // a crash.
                 begin_write(&open.database)?.commit().map_err(failed)?;
                 Ok(())
             }

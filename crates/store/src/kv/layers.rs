@@ -25,12 +25,15 @@ type Changes = BTreeMap<Key, Change>;
 pub(crate) struct Layers {
     /// The latest changes.
     pub(super) recent: Layer,
-    /// For each change since the last [`commit`](Self::commit), the key and its previous entry in `recent`.
+    /// For each change since the last [`commit`](Self::commit), the key and its previous entry in
+    /// `recent`.
     pub(super) undo: Vec<(Key, Option<Change>)>,
-    /// The layers with changes that are older than those in `recent`, but later than the last checkpoint. The oldest layer comes
-    /// first. A layer does not change while a view or a checkpoint uses it.
+    /// The layers with changes that are older than those in `recent`, but later than the last
+    /// checkpoint. The oldest layer comes first. A layer does not change while a view or a
+    /// checkpoint uses it.
     pub(super) frozen: Vec<Arc<Layer>>,
-    /// The content of the database at the last checkpoint. `None` after an error, until the database is open again.
+    /// The content of the database at the last checkpoint. `None` after an error, until the
+    /// database is open again.
     pub(super) base: Option<Base>,
     /// Whether a read of the database has failed since the last checkpoint began.
     pub(super) has_failed: Arc<AtomicBool>,
@@ -85,7 +88,8 @@ impl Layers {
         }
     }
 
-    /// Like [`Kv::view`](super::Kv::view) in the middle of a change. The copy is correct only from the key `from` to before the key `to`.
+    /// Like [`Kv::view`](super::Kv::view) in the middle of a change. The copy is correct only from
+    /// the key `from` to before the key `to`.
     pub(crate) fn excerpt(&self, from: &[u8], to: &[u8]) -> Self {
         let changes = self
             .recent
@@ -104,7 +108,8 @@ impl Layers {
         }
     }
 
-    /// Returns all changes since the last checkpoint, as several maps. The map with the latest changes comes first.
+    /// Returns all changes since the last checkpoint, as several maps. The map with the latest
+    /// changes comes first.
     fn changes(&self) -> impl Iterator<Item = &Changes> {
         let frozen = self.frozen.iter().rev().map(|layer| &layer.changes);
         std::iter::once(&self.recent.changes).chain(frozen)
@@ -120,7 +125,8 @@ impl Layers {
         self.base.as_ref().ok_or_else(closed)
     }
 
-    /// Records that a read of the database has failed. The database then possibly refuses all reads until it is opened again.
+    /// Records that a read of the database has failed. The database then possibly refuses all reads
+    /// until it is opened again.
     pub(super) fn fail(&self, error: StorageError) -> io::Error {
         self.has_failed.store(true, Ordering::Relaxed);
         failed(error)
@@ -135,7 +141,8 @@ impl Layers {
         Ok(value.map(|value| value.value().to_vec()))
     }
 
-    /// Returns whether a key has a value that a checkpoint has written. All changes before that value are then durable too.
+    /// Returns whether a key has a value that a checkpoint has written. All changes before that
+    /// value are then durable too.
     pub(crate) fn is_durable(&self, key: &[u8]) -> bool {
         !self.changes().any(|it| it.contains_key(key)) && matches!(self.get(key), Ok(Some(_)))
     }
@@ -152,7 +159,8 @@ impl Layers {
         self.undo.clear();
     }
 
-    /// Returns the keys that were changed since the last [`commit`](Self::commit), in the order of the changes.
+    /// Returns the keys that were changed since the last [`commit`](Self::commit), in the order of
+    /// the changes.
     pub(crate) fn changed(&self) -> impl ExactSizeIterator<Item = &Key> {
         self.undo.iter().map(|(key, _)| key)
     }
@@ -164,7 +172,8 @@ impl Layers {
         }
     }
 
-    /// Calls `show` with each pair from the key `from` to before the key `to`, in order, until `show` returns false.
+    /// Calls `show` with each pair from the key `from` to before the key `to`, in order, until
+    /// `show` returns false.
     pub(crate) fn scan(
         &self,
         from: &[u8],
@@ -217,8 +226,9 @@ fn next_change<'a>(changes: &mut Ranges<'a>) -> Option<&'a [u8]> {
     next.map(|&(key, _)| key.as_slice()).min()
 }
 
-/// Moves all iterators in `changes` past this key, and returns the latest value of the key. Returns `None` if the latest change
-/// has removed the key. `changes` contains one iterator for each layer, beginning with the latest layer.
+/// Moves all iterators in `changes` past this key, and returns the latest value of the key. Returns
+/// `None` if the latest change has removed the key. `changes` contains one iterator for each layer,
+/// beginning with the latest layer.
 fn take_change<'a>(changes: &mut Ranges<'a>, key: &[u8]) -> Option<&'a [u8]> {
     let mut latest = None;
     for range in changes {

@@ -33,8 +33,8 @@ pub(crate) fn remove_files(path: &Path) -> io::Result<()> {
 }
 
 impl Kv {
-    /// Creates an empty map, unless its file or its checksums exist. The file gets its name only when it is complete. Otherwise a full
-    /// disk or a crash would leave a file that looks damaged.
+    /// Creates an empty map, unless its file or its checksums exist. The file gets its name only
+    /// when it is complete. Otherwise a full disk or a crash would leave a file that looks damaged.
     pub(super) fn create_if_missing(path: &Path) -> io::Result<()> {
         if path.try_exists()? || sums_path(path).try_exists()? {
             return Ok(());
@@ -42,14 +42,16 @@ impl Kv {
         let new = successor(path);
         remove_pair(&new)?;
         drop(Self::open_in_place(&new, 0)?);
-        // After a crash, checksums without their file would look damaged too. The next opening computes them.
+        // After a crash, checksums without their file would look damaged too. The next opening
+        // computes them.
         fs::rename(&new, path)?;
         remove_pair(&new)?;
         super::sync_name(path)
     }
 
-    /// Replaces the content durably by the records that `fill` inserts. `fill` receives the old content. Changes during the call remain.
-    /// After a crash, the file has the old or the new content.
+    /// Replaces the content durably by the records that `fill` inserts. `fill` receives the old
+    /// content. Changes during the call remain. After a crash, the file has the old or the new
+    /// content.
     pub(crate) fn rewrite(
         &self,
         fill: impl FnOnce(&Layers, &mut Filling<'_, '_>) -> io::Result<()>,
@@ -85,7 +87,8 @@ impl Kv {
         })
     }
 
-    /// Closes the file for good, even if other threads still have this map. Another map can then use its name.
+    /// Closes the file for good, even if other threads still have this map. Another map can then
+    /// use its name.
     pub(crate) fn close(&self) {
         let mut database = self.database.lock();
         self.has_ended.store(true, Ordering::Relaxed);

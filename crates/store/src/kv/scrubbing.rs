@@ -1,7 +1,8 @@
 //! Finds damage in the file of a map before a read or a restart does.
 //!
-//! The open database answers from its cache, and only it knows which pages are in use. So a check opens the file a second time, as a
-//! restart after a crash would, and reads the records from there. Damage in an unused page is harmless, and stays unnoticed.
+//! The open database answers from its cache, and only it knows which pages are in use. So a check
+//! opens the file a second time, as a restart after a crash would, and reads the records from
+//! there. Damage in an unused page is harmless, and stays unnoticed.
 
 use std::io;
 use std::ops::Bound;
@@ -15,7 +16,8 @@ use redb::{BackendError, Database, ReadableDatabase as _, ReadableTable as _, St
 use super::checked::{CheckedFile, Place};
 use super::{CLOSED, Kv, RECORD_BYTES, TABLE, UNREADABLE, failed};
 
-/// Checkpoints wait while a part is checked. A part ends after this time, or after this number of bytes.
+/// Checkpoints wait while a part is checked. A part ends after this time, or after this number of
+/// bytes.
 const PART_TIME: Duration = Duration::from_millis(50);
 const PART_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 4 << 20 };
 const CACHE_BYTES: usize = 1 << 20;
@@ -53,7 +55,8 @@ impl StorageBackend for Protected {
         Ok(())
     }
 
-    /// redb has to write its header to open a file that is in use. It writes pages only when it closes the file, which may fail.
+    /// redb has to write its header to open a file that is in use. It writes pages only when it
+    /// closes the file, which may fail.
     fn write(&self, offset: u64, _: &[u8]) -> Result<(), BackendError> {
         if offset == 0 { Ok(()) } else { refused() }
     }
@@ -82,7 +85,8 @@ fn read_part(file: &CheckedFile, from: &[u8], to: &[u8]) -> Result<Part, redb::E
 }
 
 impl Kv {
-    /// Reads the first records from the key `from` to before the key `to` from the file. [`damage`](Self::damage) keeps what it finds.
+    /// Reads the first records from the key `from` to before the key `to` from the file.
+    /// [`damage`](Self::damage) keeps what it finds.
     pub(crate) fn check_part(&self, from: &[u8], to: &[u8]) -> io::Result<Part> {
         let database = self.database.lock();
         let closed = || io::Error::new(io::ErrorKind::ResourceBusy, CLOSED);
@@ -114,7 +118,8 @@ impl Kv {
         }
     }
 
-    /// Writes the file again if it was removed. The open database still has its content, which a restart would lose.
+    /// Writes the file again if it was removed. The open database still has its content, which a
+    /// restart would lose.
     pub(crate) fn keep_file(&self) -> io::Result<()> {
         // A long write finds the file missing by itself.
         let database = self.database.try_lock();

@@ -22,8 +22,8 @@ fn all(layers: &Layers, from: &str, to: &str) -> BTreeMap<String, String> {
     found
 }
 
-/// Checks that the map always has the same content as a `BTreeMap`, even after changes have moved to another layer or into
-/// the database.
+/// Checks that the map always has the same content as a `BTreeMap`, even after changes have moved
+/// to another layer or into the database.
 #[test]
 fn layers_are_one_map() {
     let directory = tempfile::tempdir().unwrap();
@@ -66,9 +66,9 @@ fn layers_are_one_map() {
 
 /// Checks that several changes of one key count only once in the number of unwritten bytes.
 ///
-/// This matters while the disk is full. No checkpoint succeeds then, so all changes stay in memory. If each change counted,
-/// the calculated space for the next checkpoint would soon exceed the size of the disk. The map could then never write a
-/// checkpoint again, and would refuse all changes.
+/// This matters while the disk is full. No checkpoint succeeds then, so all changes stay in memory.
+/// If each change counted, the calculated space for the next checkpoint would soon exceed the size
+/// of the disk. The map could then never write a checkpoint again, and would refuse all changes.
 #[test]
 fn a_key_that_changes_often_counts_once() {
     let directory = tempfile::tempdir().unwrap();
@@ -101,7 +101,8 @@ fn a_closed_database_is_opened_again() {
     assert_eq!(kv.unwritten_bytes(), 0);
 }
 
-/// After a failed read, the database possibly refuses all reads until it is opened again. Only a checkpoint does that.
+/// After a failed read, the database possibly refuses all reads until it is opened again. Only a
+/// checkpoint does that.
 #[test]
 fn a_failed_read_causes_a_checkpoint() {
     let directory = tempfile::tempdir().unwrap();
@@ -112,8 +113,9 @@ fn a_failed_read_causes_a_checkpoint() {
     assert_eq!(kv.unwritten_bytes(), 0);
 }
 
-/// Checks that a checkpoint takes no more disk space than `space_needed` has returned. The test changes small records in all
-/// parts of a large database, so that the database copies most of its pages.
+/// Checks that a checkpoint takes no more disk space than `space_needed` has returned. The test
+/// changes small records in all parts of a large database, so that the database copies most of its
+/// pages.
 #[test]
 fn a_checkpoint_needs_no_more_space_than_expected() {
     let directory = tempfile::tempdir().unwrap();
@@ -138,7 +140,8 @@ fn a_checkpoint_needs_no_more_space_than_expected() {
     assert!(grown < needed, "{grown} {needed}");
 }
 
-/// Checks that the last part of a large change takes no more disk space than `Filling` has left free.
+/// Checks that the last part of a large change takes no more disk space than `Filling` has left
+/// free.
 #[test]
 fn most_of_a_large_change_is_written_before_its_end() {
     let directory = tempfile::tempdir().unwrap();
@@ -172,8 +175,8 @@ fn a_file_of_the_first_release_is_converted() {
     assert_eq!(all(&Kv::open(&path).unwrap().read(), "", "z"), content);
 }
 
-/// Checks that after a crash, the map is in the state of the last checkpoint. Also checks that later changes of the map do
-/// not affect a view.
+/// Checks that after a crash, the map is in the state of the last checkpoint. Also checks that
+/// later changes of the map do not affect a view.
 #[test]
 fn only_a_checkpoint_is_durable() {
     let directory = tempfile::tempdir().unwrap();
@@ -215,7 +218,8 @@ fn filled(path: &std::path::Path) -> BTreeMap<String, String> {
     all(&kv.read(), "", "9")
 }
 
-/// Changes one byte in each used page in turn. Without the checksums, the file is like one of an earlier release.
+/// Changes one byte in each used page in turn. Without the checksums, the file is like one of an
+/// earlier release.
 #[test]
 fn damage_is_never_returned() {
     let directory = tempfile::tempdir().unwrap();
@@ -322,7 +326,8 @@ fn damaged_checksums_hide_no_damage_and_cause_none() {
     for at in [9, 64, 192] {
         let mut header = data.clone();
         header[at] ^= 1;
-        // redb can return to its previous transaction. The log of the host then repeats the later changes, or reports the gap.
+        // redb can return to its previous transaction. The log of the host then repeats the later
+        // changes, or reports the gap.
         let result = read(&header, &checksums).map_err(|it| it.to_string());
         assert!(
             result.as_ref().map_or_else(

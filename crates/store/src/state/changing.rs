@@ -1,6 +1,7 @@
 //! The effects of commands on the state.
 //!
-//! Owns the meaning of each command, and the rule that a write with a sequence number is applied only once.
+//! Owns the meaning of each command, and the rule that a write with a sequence number is applied
+//! only once.
 
 mod placed;
 
@@ -15,12 +16,12 @@ use crate::command::{Command, Outcome, Session, Write};
 use crate::kv::Layers;
 use crate::region::{KeyRange, Region, RegionId};
 
-/// The maximum number of clients that a region remembers. If there are more, the region forgets the client that has not written
-/// for the longest time.
+/// The maximum number of clients that a region remembers. If there are more, the region forgets the
+/// client that has not written for the longest time.
 const MAX_SESSIONS: u64 = 16_384;
 
-/// If a compare-and-swap finds a stored value that is longer than this, its outcome does not contain the value. All nodes keep
-/// the outcomes of recent writes in memory. The unit is bytes.
+/// If a compare-and-swap finds a stored value that is longer than this, its outcome does not
+/// contain the value. All nodes keep the outcomes of recent writes in memory. The unit is bytes.
 const MAX_CURRENT: usize = 4 << 10;
 
 /// The last write of a client, and its result.
@@ -28,8 +29,8 @@ const MAX_CURRENT: usize = 4 << 10;
 struct LastWrite {
     sequence: u64,
     outcome: Outcome,
-    /// The position of this write among all writes with a sequence number that the region has applied. The first write has the
-    /// position 0, so the oldest write has the lowest `age`.
+    /// The position of this write among all writes with a sequence number that the region has
+    /// applied. The first write has the position 0, so the oldest write has the lowest `age`.
     age: u64,
 }
 
@@ -58,12 +59,14 @@ pub(super) struct Changing<'a> {
 }
 
 impl<'a> Changing<'a> {
-    /// Begins to apply commands to a region. `oldest` is the value that the last call of [`end`](Self::end) has returned, or 0.
-    /// With 0, the result is the same, but it can take longer to forget a client.
+    /// Begins to apply commands to a region. `oldest` is the value that the last call of
+    /// [`end`](Self::end) has returned, or 0. With 0, the result is the same, but it can take
+    /// longer to forget a client.
     ///
-    /// When a region remembers too many clients, it forgets the one whose last write has the lowest `LastWrite::age`. The
-    /// search for this write begins at the age `oldest`, which skips the removed records of older writes. So `oldest` must not
-    /// be higher than the age of any remembered write.
+    /// When a region remembers too many clients, it forgets the one whose last write has the lowest
+    /// `LastWrite::age`. The search for this write begins at the age `oldest`, which skips the
+    /// removed records of older writes. So `oldest` must not be higher than the age of any
+    /// remembered write.
     pub(super) fn begin(layers: &'a mut Layers, id: RegionId, oldest: u64) -> io::Result<Self> {
         let before = layers.get(&key_of(REGION, id))?;
         let region = before.as_deref().map(decode).transpose()?;
@@ -80,8 +83,9 @@ impl<'a> Changing<'a> {
         })
     }
 
-    /// Stores the changed description of the region. Returns whether the region was split. Also returns the value that the next
-    /// call of [`begin`](Self::begin) needs as its argument `oldest`.
+    /// Stores the changed description of the region. Returns whether the region was split. Also
+    /// returns the value that the next call of [`begin`](Self::begin) needs as its argument
+    /// `oldest`.
     pub(super) fn end(self) -> (bool, u64) {
         let region = Some(encode(&self.region));
         if let Some(ledger) = &self.ledger {
@@ -167,7 +171,8 @@ impl<'a> Changing<'a> {
                 let last = last.sequence;
                 return Ok(Outcome::OldSequence { last });
             }
-            // The client may have written in another region, or in this one so long ago that the region has forgotten it.
+            // The client may have written in another region, or in this one so long ago that the
+            // region has forgotten it.
             None if session.sequence != 1 && self.region.has_forgotten => {
                 return Ok(Outcome::UnknownClient);
             }
@@ -178,7 +183,8 @@ impl<'a> Changing<'a> {
         Ok(outcome)
     }
 
-    /// Stores the last write of a client. If the region remembers too many clients, it forgets the one with the oldest write.
+    /// Stores the last write of a client. If the region remembers too many clients, it forgets the
+    /// one with the oldest write.
     fn remember(
         &mut self,
         session: &Session,
@@ -253,8 +259,8 @@ impl<'a> Changing<'a> {
         Ok(Outcome::Done)
     }
 
-    /// Splits the region at the key `at`. Both parts remember the clients of the region, so that they can still recognize
-    /// repeated writes.
+    /// Splits the region at the key `at`. Both parts remember the clients of the region, so that
+    /// they can still recognize repeated writes.
     fn split(&mut self, at: Vec<u8>, new: RegionId) -> io::Result<Outcome> {
         let mut part = self.region.clone();
         part.range.start.clone_from(&at);

@@ -1,7 +1,8 @@
 //! Copies of regions, for another node or for a backup.
 //!
-//! Owns the choice of the records that belong to a region, and the format of a copy. For each record, a copy contains the length
-//! of the key and the length of the value, in 4 bytes each. The key and the value follow. All integers are little-endian.
+//! Owns the choice of the records that belong to a region, and the format of a copy. For each
+//! record, a copy contains the length of the key and the length of the value, in 4 bytes each. The
+//! key and the value follow. All integers are little-endian.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Cursor, Read};
@@ -17,20 +18,22 @@ use crate::kv::{Filling, Layers, Records};
 use crate::region::{Region, RegionId, gaps};
 
 /// A copy is created in chunks of about this size, in bytes.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// The maximum length of a key or a value in a copy, in bytes. A longer one is an error.
 const MAX_BYTES: u32 = 1 << 30;
 
-/// A copy of some regions, as a stream of bytes. Reading from it creates the next chunk of the copy, so that even a large region
-/// needs little memory.
+/// A copy of some regions, as a stream of bytes. Reading from it creates the next chunk of the
+/// copy, so that even a large region needs little memory.
 pub(crate) struct Export {
     layers: Layers,
-    /// The ranges of records that were not read yet, each from its first key to the key after the last one.
+    /// The ranges of records that were not read yet, each from its first key to the key after the
+    /// last one.
     left: VecDeque<Bounds>,
     chunk: Cursor<Vec<u8>>,
 }
 
-/// Returns the ranges that contain all records of a region. The description of the region comes first, and then its parent.
+/// Returns the ranges that contain all records of a region. The description of the region comes
+/// first, and then its parent.
 pub(super) fn bounds_in(id: RegionId, region: &Region) -> Vec<Bounds> {
     let mut bounds = vec![
         bounds_of(REGION, id),
@@ -62,7 +65,8 @@ impl Export {
         }
     }
 
-    /// Adds the ids of regions that were split off from the first region of the copy, without their data.
+    /// Adds the ids of regions that were split off from the first region of the copy, without their
+    /// data.
     pub(crate) fn with_parts(mut self, parts: &[RegionId]) -> Self {
         let parts = parts.iter().map(|part| bounds_of(PARENT, *part));
         self.left.extend(parts);
@@ -70,12 +74,12 @@ impl Export {
     }
 
     /// Returns the next whole records, or none at the end.
-    pub(crate) fn next_piece(&mut self) -> io::Result<Vec<u8>> {
+    pub(crate) fn next_chunk(&mut self) -> io::Result<Vec<u8>> {
         let mut chunk = Vec::new();
-        while let Some((from, to)) = self.left.front_mut().filter(|_| chunk.len() < PIECE_BYTES) {
+        while let Some((from, to)) = self.left.front_mut().filter(|_| chunk.len() < CHUNK_BYTES) {
             let mut next = None;
             self.layers.scan(from, to, |key, value| {
-                if chunk.len() >= PIECE_BYTES {
+                if chunk.len() >= CHUNK_BYTES {
                     next = Some(key.to_vec());
                     return Ok(false);
                 }
@@ -97,7 +101,7 @@ impl Read for Export {
         if read > 0 || buffer.is_empty() {
             return Ok(read);
         }
-        self.chunk = Cursor::new(self.next_piece()?);
+        self.chunk = Cursor::new(self.next_chunk()?);
         self.chunk.read(buffer)
     }
 }
@@ -148,7 +152,8 @@ fn clear(records: &mut Records<'_>, bounds: &[Bounds]) -> io::Result<()> {
 impl State {
     /// Replaces the data of a region by a copy, durably. After an error, the region is unchanged.
     ///
-    /// The copy may also contain regions that were split off from this one. They are stored unless this node has them already.
+    /// The copy may also contain regions that were split off from this one. They are stored unless
+    /// this node has them already.
     pub(super) fn restore(
         &self,
         id: RegionId,
@@ -169,15 +174,17 @@ impl State {
             let has_parent = parent.is_none_or(|parent| regions.contains_key(&parent));
             match has_parent && !overlaps(regions, id, &region) {
                 true => Ok(()),
-                // This node may still receive an older copy of the parent, which overlaps this region. The parent then continues
-                // with the changes from before the split, and would overwrite later changes of this region.
+                // This node may still receive an older copy of the parent, which overlaps this
+                // region. The parent then continues with the changes from before the split, and
+                // would overwrite later changes of this region.
                 false => Err(io::Error::other(
                     "this node must first receive the region from which this one was split off",
                 )),
             }
         };
         check(&self.regions()?)?;
-        // If the next transaction fails in the middle, old changes in memory could otherwise overwrite parts of the copy.
+        // If the next transaction fails in the middle, old changes in memory could otherwise
+        // overwrite parts of the copy.
         self.checkpoint()?;
         self.kv.change_database(|records| {
             // Another copy may have been stored meanwhile.
@@ -204,14 +211,16 @@ impl State {
     }
 }
 
-/// Returns whether `region` has keys in common with one of these regions, except for the region `id`.
+/// Returns whether `region` has keys in common with one of these regions, except for the region
+/// `id`.
 fn overlaps(regions: &BTreeMap<RegionId, Region>, id: RegionId, region: &Region) -> bool {
     let mut others = regions.iter().filter(|(other, _)| **other != id);
     others.any(|(_, other)| other.range.overlaps(&region.range))
 }
 
 impl State {
-    /// Reads a backup to its end, and returns the number of its regions. Stores nothing. Fails if some keys belong to no region.
+    /// Reads a backup to its end, and returns the number of its regions. Stores nothing. Fails if
+    /// some keys belong to no region.
     pub(crate) fn count_regions(from: &mut dyn Read) -> io::Result<usize> {
         let mut regions = BTreeMap::new();
         while let Some((key, value)) = read_pair(from)? {

@@ -1,6 +1,8 @@
-//! The state machine of a placed region, and its file. `almadia-host` decides when a node opens or removes one.
+//! The state machine of a placed region, and its file. `almadia-host` decides when a node opens or
+//! removes one.
 //!
-//! Each placed region has a file of its own. So its space is free as soon as it leaves, and damage costs only one replica.
+//! Each placed region has a file of its own. So its space is free as soon as it leaves, and damage
+//! costs only one replica.
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +30,8 @@ use crate::region::RegionId;
 
 /// The folder with these files in the directory of a node.
 pub(crate) const FOLDER: &str = "regions";
-/// The cache of each file, in bytes. A node can have thousands of them, and the operating system caches them too.
+/// The cache of each file, in bytes. A node can have thousands of them, and the operating system
+/// caches them too.
 const CACHE_BYTES: usize = 1 << 20;
 
 /// The files of the placed regions on this node.

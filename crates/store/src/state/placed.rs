@@ -1,6 +1,7 @@
 //! The records of a placed region: which ones it needs, and how large they are.
 //!
-//! A split only changes the range of a region. Each node removes the other records later, by [`State::shrink`].
+//! A split only changes the range of a region. Each node removes the other records later, by
+//! [`State::shrink`].
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -15,7 +16,8 @@ use super::{
 use crate::kv::{Key, Layers};
 use crate::region::{KeyRange, Region, RegionId};
 
-/// If the records of other regions are larger than this, in bytes, their removal creates a new file.
+/// If the records of other regions are larger than this, in bytes, their removal creates a new
+/// file.
 const REWRITE_BYTES: usize = 256 << 10;
 
 /// What a placed region stores in addition to its description.
@@ -23,9 +25,11 @@ const REWRITE_BYTES: usize = 256 << 10;
 pub(crate) struct Ledger {
     /// The size of all keys and values.
     pub(crate) bytes: u64,
-    /// The number of changed records, including those before splits. It shows which of two files is newer.
+    /// The number of changed records, including those before splits. It shows which of two files is
+    /// newer.
     pub(crate) changes: u64,
-    /// The backups that can read the region, with the range at their moment. The oldest one comes first.
+    /// The backups that can read the region, with the range at their moment. The oldest one comes
+    /// first.
     pub(crate) pins: Vec<(u64, KeyRange)>,
 }
 
@@ -73,7 +77,8 @@ pub(super) fn needed_bounds(layers: &Layers, id: RegionId) -> io::Result<Option<
     ))
 }
 
-/// Adds up the sizes of the pairs in a range. Stops at the key with which they would exceed `most`, but not at the first key, and returns it.
+/// Adds up the sizes of the pairs in a range. Stops at the key with which they would exceed `most`,
+/// but not at the first key, and returns it.
 pub(super) fn measure(
     layers: &Layers,
     range: &KeyRange,
@@ -122,7 +127,8 @@ impl State {
         record(&self.kv.read(), LEDGER, id)
     }
 
-    /// Returns the keys of a region that this file has for certain. The copy for a split lacks the keys before the announced one.
+    /// Returns the keys of a region that this file has for certain. The copy for a split lacks the
+    /// keys before the announced one.
     pub(crate) fn stored_part(&self, id: RegionId, range: KeyRange) -> io::Result<KeyRange> {
         let layers = self.kv.read();
         let Some((_, at)) =
@@ -145,7 +151,8 @@ impl State {
         })
     }
 
-    /// Returns the key before which a region has about this number of bytes. `None` if the region is smaller, or has only one key.
+    /// Returns the key before which a region has about this number of bytes. `None` if the region
+    /// is smaller, or has only one key.
     pub(crate) fn key_after(&self, id: RegionId, bytes: u64) -> io::Result<Option<Vec<u8>>> {
         let view = self.kv.view();
         record::<Region>(&view, REGION, id)?

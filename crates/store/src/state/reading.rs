@@ -17,7 +17,8 @@ const PINNED_BYTES: usize = if cfg!(test) { 64 } else { 1 << 20 };
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Question {
     Get(ByteBuf),
-    /// Stops after `limit` pairs, after the pair with which the size reaches `max_bytes`, or at the end of the region.
+    /// Stops after `limit` pairs, after the pair with which the size reaches `max_bytes`, or at the
+    /// end of the region.
     Scan {
         range: KeyRange,
         limit: usize,

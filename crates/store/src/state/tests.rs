@@ -1,4 +1,5 @@
-//! Splits of regions together with copies of them, on nodes that are at different positions in the log.
+//! Splits of regions together with copies of them, on nodes that are at different positions in the
+//! log.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
@@ -17,7 +18,8 @@ const SECOND: RegionId = RegionId(2);
 const THIRD: RegionId = RegionId(3);
 
 impl State {
-    /// Makes region 1 end at the key `end`, as if these other regions were split off and their data were lost.
+    /// Makes region 1 end at the key `end`, as if these other regions were split off and their data
+    /// were lost.
     pub(crate) fn lose_regions_after(&self, end: &str, lost: &[RegionId]) {
         let region = Region {
             range: KeyRange {
@@ -38,7 +40,8 @@ impl State {
     }
 }
 
-/// The state of a node. A region machine is opened for each call, as after a restart of the process.
+/// The state of a node. A region machine is opened for each call, as after a restart of the
+/// process.
 struct Node {
     state: Arc<State>,
     directory: TempDir,
@@ -126,7 +129,8 @@ fn pairs(pairs: &[(&str, &str)]) -> Option<BTreeMap<String, String>> {
     Some(pairs.iter().map(text).collect())
 }
 
-/// Only this node has applied the split. Another node receives a copy of the old region, and then this node fails.
+/// Only this node has applied the split. Another node receives a copy of the old region, and then
+/// this node fails.
 #[test]
 fn a_copy_contains_a_new_region_until_it_has_applied_a_command() {
     let (one, other) = (Node::new(), Node::new());
@@ -153,7 +157,8 @@ fn a_copy_contains_a_new_region_until_it_has_applied_a_command() {
     assert_eq!(one.content(SECOND), pairs(&[("z", "2")]));
 }
 
-/// A recovery applies the last commands, stores a copy, and restores this copy when the node starts.
+/// A recovery applies the last commands, stores a copy, and restores this copy when the node
+/// starts.
 #[test]
 fn a_region_that_was_just_split_off_survives_a_recovery() {
     let node = Node::new();
@@ -168,8 +173,8 @@ fn a_region_that_was_just_split_off_survives_a_recovery() {
     assert_eq!(node.content(SECOND), pairs(&[("z", "1")]));
 }
 
-/// A new node receives copies of all regions at the same time. The copy of one region is from before a split, and the copy of
-/// the other one is from after it.
+/// A new node receives copies of all regions at the same time. The copy of one region is from
+/// before a split, and the copy of the other one is from after it.
 #[test]
 fn a_region_waits_for_the_region_from_which_it_was_split_off() {
     let (one, new) = (Node::new(), Node::new());
@@ -245,7 +250,8 @@ fn more_commands_than_fit_into_memory_are_applied() {
     assert!(node.state.kv.unwritten_bytes() < 6 << 20);
 }
 
-/// A checkpoint of the whole state can take long. Other threads wait for a region while it is flushed.
+/// A checkpoint of the whole state can take long. Other threads wait for a region while it is
+/// flushed.
 #[test]
 fn a_region_does_not_wait_for_another_write_to_the_database() {
     let node = Node::new();

@@ -1,6 +1,7 @@
 //! Turns the backup of a cluster into the records of its regions.
 //!
-//! Such a backup has a state and later commands for each group. One group after the other is loaded into a temporary file.
+//! Such a backup has a state and later commands for each group. One group after the other is loaded
+//! into a temporary file.
 
 use std::collections::BTreeSet;
 use std::io::{self, Cursor, Read};
@@ -25,7 +26,8 @@ pub(crate) struct Unpacked {
     records: Box<dyn Read + Send>,
     current: Option<(Arc<State>, TempDir)>,
     backup: BackupFile,
-    /// The groups that are left, from the last one to the next one: the id, the region, and whether it is placed.
+    /// The groups that are left, from the last one to the next one: the id, the region, and whether
+    /// it is placed.
     left: Vec<(u64, RegionId, bool)>,
     /// The regions that have a group on all nodes.
     shared: BTreeSet<RegionId>,
@@ -90,7 +92,8 @@ impl Unpacked {
                 group.name.is_some(),
             ));
         }
-        // While placement is turned on, a region has both groups. The placed one counts as soon as it is open.
+        // While placement is turned on, a region has both groups. The placed one counts as soon as
+        // it is open.
         left.sort_by_key(|it| it.2);
         Ok(Self {
             records: Box::new(io::empty()),

@@ -1,6 +1,7 @@
 //! The data of a region that its replicas compare, and the check of its files.
 //!
-//! Only keys and values count. After a split, the other records in the snapshots of equal replicas differ.
+//! Only keys and values count. After a split, the other records in the snapshots of equal replicas
+//! differ.
 
 use std::io::{self, Read};
 use std::sync::{Arc, Weak};
@@ -9,7 +10,8 @@ use super::{Bounds, DATA, Export, REGION, RegionMachine, State, data_bounds, rec
 use crate::kv::{END, Layers};
 use crate::region::{KeyRange, Region, RegionId};
 
-/// Reads records from the disk, and then returns the data. The data itself can come from memory, and miss what a restart finds.
+/// Reads records from the disk, and then returns the data. The data itself can come from memory,
+/// and miss what a restart finds.
 pub(crate) struct CheckedData {
     /// The files that must first leave the cache of the system.
     cached: Vec<Arc<State>>,
@@ -48,7 +50,8 @@ impl RegionMachine {
 
     pub(super) fn add_checks(&self, checked: &mut CheckedData) {
         let own = Arc::clone(&self.state);
-        // The other records of the shared file need only one check, but placement ends the first region.
+        // The other records of the shared file need only one check, but placement ends the first
+        // region.
         let shared = match self.is_placed {
             true => self.shared.as_ref().and_then(Weak::upgrade),
             false => (self.id == RegionId::FIRST).then(|| Arc::clone(&own)),

@@ -1,14 +1,16 @@
 //! How hosts that start with empty directories agree on a new cluster.
 //!
-//! Decides which replicas belong to the new cluster, and when their Raft nodes may start. This code uses neither sockets nor
-//! files.
+//! Decides which replicas belong to the new cluster, and when their Raft nodes may start. This code
+//! uses neither sockets nor files.
 //!
-//! Each host is configured with a list of addresses. Every few ticks, it exchanges a [`Greeting`] with each of them. If its
-//! [`Identity`] changes as a result, the host stores the new identity before it sends anything else.
+//! Each host is configured with a list of addresses. Every few ticks, it exchanges a [`Greeting`]
+//! with each of them. If its [`Identity`] changes as a result, the host stores the new identity
+//! before it sends anything else.
 //!
-//! Hosts can plan several clusters at the same time, but only one of these clusters can start. Each plan contains all listed
-//! hosts, and a cluster starts only with a majority of them. Any two majorities have at least one host in common. The directory
-//! of this common host never belongs to two clusters, so a second cluster cannot start.
+//! Hosts can plan several clusters at the same time, but only one of these clusters can start. Each
+//! plan contains all listed hosts, and a cluster starts only with a majority of them. Any two
+//! majorities have at least one host in common. The directory of this common host never belongs to
+//! two clusters, so a second cluster cannot start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,10 +25,11 @@ use crate::tuning::GREETING_TICKS;
 pub enum Next {
     /// Continue to exchange greetings. The value tells the user why the host has to wait.
     Wait(Waiting),
-    /// Store the changed [`Formation::identity`] before the host sends anything else. Then call [`Formation::decide`] again.
+    /// Store the changed [`Formation::identity`] before the host sends anything else. Then call
+    /// [`Formation::decide`] again.
     Store,
-    /// Start the Raft nodes with the members of the plan. If this host is not one of these members, it then asks the cluster to
-    /// add it.
+    /// Start the Raft nodes with the members of the plan. If this host is not one of these members,
+    /// it then asks the cluster to add it.
     Start,
 }
 
@@ -35,13 +38,15 @@ pub enum Next {
 pub enum Waiting {
     /// No host answers at these configured addresses.
     Unreachable(Vec<String>),
-    /// The hosts at these addresses are configured with a different list of addresses than this host.
+    /// The hosts at these addresses are configured with a different list of addresses than this
+    /// host.
     ListsDiffer(Vec<String>),
     /// Several hosts have this name. Names must be unique in a cluster.
     SameName(String),
     /// Another host still has to plan the cluster or to store the plan.
     ForOthers,
-    /// The hosts at these addresses belong to different clusters, so this host does not know which cluster to join.
+    /// The hosts at these addresses belong to different clusters, so this host does not know which
+    /// cluster to join.
     Clusters(Vec<String>),
     /// This host may only join an existing cluster, and has not found one yet.
     ForCluster,
@@ -85,21 +90,23 @@ pub struct Formation {
     random: ClusterId,
     /// The last greeting from each address, and the tick at which it arrived.
     greetings: SortedMap<String, (Greeting, Tick)>,
-    /// The addresses at which the same replica has answered as at another one, until it answers there again. Either a host has two
-    /// addresses, or it has moved. In the second case, a plan would lack the host that has the old address now.
+    /// The addresses at which the same replica has answered as at another one, until it answers
+    /// there again. Either a host has two addresses, or it has moved. In the second case, a plan
+    /// would lack the host that has the old address now.
     ambiguous: BTreeSet<String>,
     now: Tick,
     /// Whether the host may only join an existing cluster, and not form a new one.
     only_joins: bool,
-    /// Whether hosts of an existing cluster call this one. The listed hosts may be members that have all lost their directories.
+    /// Whether hosts of an existing cluster call this one. The listed hosts may be members that
+    /// have all lost their directories.
     pub(super) is_expected: bool,
 }
 
 impl Formation {
     /// Creates the state of a host.
     ///
-    /// `greeting` contains the stored identity and the settings of this host. `random` becomes the id of the cluster if this host
-    /// plans one, so each host needs a different random number.
+    /// `greeting` contains the stored identity and the settings of this host. `random` becomes the
+    /// id of the cluster if this host plans one, so each host needs a different random number.
     #[must_use]
     pub const fn new(greeting: Greeting, random: ClusterId) -> Self {
         Self {
@@ -115,15 +122,16 @@ impl Formation {
 
     /// Makes the host join an existing cluster, and never form a new one.
     ///
-    /// The host then also accepts greetings from addresses that are not in its list. So a member of a cluster can contact this
-    /// host, and this host joins that cluster.
+    /// The host then also accepts greetings from addresses that are not in its list. So a member of
+    /// a cluster can contact this host, and this host joins that cluster.
     #[must_use]
     pub const fn only_joining(mut self) -> Self {
         self.only_joins = true;
         self
     }
 
-    /// Returns the current identity of this host. If it has changed, the host has to store it: see [`Next::Store`].
+    /// Returns the current identity of this host. If it has changed, the host has to store it: see
+    /// [`Next::Store`].
     #[must_use]
     pub const fn identity(&self) -> &Identity {
         &self.greeting.identity
@@ -142,8 +150,9 @@ impl Formation {
 
     /// Records a greeting from the host at this address.
     ///
-    /// The list of addresses contains this host too, so the greeting can come from this host itself. Greetings from addresses
-    /// outside the list are ignored, unless this host [only joins](Self::only_joining) a cluster.
+    /// The list of addresses contains this host too, so the greeting can come from this host
+    /// itself. Greetings from addresses outside the list are ignored, unless this host [only
+    /// joins](Self::only_joining) a cluster.
     pub fn greeted(&mut self, address: &str, greeting: Greeting) {
         if !self.only_joins && !self.greeting.listed.contains(address) {
             return;
@@ -157,7 +166,8 @@ impl Formation {
         if earlier.is_none_or(|(old, _)| old.identity.replica != replica)
             && same.clone().count() > 1
         {
-            self.ambiguous.extend(same.map(|(address, _)| address.clone()));
+            self.ambiguous
+                .extend(same.map(|(address, _)| address.clone()));
         }
     }
 
@@ -180,7 +190,8 @@ impl Formation {
             hosts.filter_map(|it| it.plan.as_ref())
         };
 
-        // If a cluster has started already, this host adopts its plan, even if it is not one of the planned members.
+        // If a cluster has started already, this host adopts its plan, even if it is not one of the
+        // planned members.
         if let Some(plan) = plans(true).min() {
             let is_other = plans(true).any(|other| other.cluster != plan.cluster);
             if is_other {
@@ -217,8 +228,9 @@ impl Formation {
         }
     }
 
-    /// Returns two numbers: how many planned members have stored the plan, and how many are gone. A member is gone if another
-    /// replica answers at its address, because the host has lost its directory.
+    /// Returns two numbers: how many planned members have stored the plan, and how many are gone. A
+    /// member is gone if another replica answers at its address, because the host has lost its
+    /// directory.
     fn support(plan: &Plan, me: HostId, others: &[(&str, &Identity)]) -> (usize, usize) {
         let (mut stored, mut gone) = (0, 0);
         for (&member, Member { address, .. }) in &plan.members {
@@ -234,8 +246,8 @@ impl Formation {
 
     /// Plans a new cluster of all listed hosts, or returns the reason why this is not possible yet.
     ///
-    /// All hosts must answer with the same list, and none may have a plan already. Only the host with the lowest replica id plans
-    /// the cluster, so that there is usually one plan.
+    /// All hosts must answer with the same list, and none may have a plan already. Only the host
+    /// with the lowest replica id plans the cluster, so that there is usually one plan.
     fn plan(&mut self) -> Next {
         let waiting = self.waiting();
         let me = self.greeting.identity.replica;
@@ -258,7 +270,8 @@ impl Formation {
         self.store(Some(Plan { cluster, members }), false)
     }
 
-    /// Adopts a plan, or drops it, and returns the step that persists this decision. `has_started` makes the decision final.
+    /// Adopts a plan, or drops it, and returns the step that persists this decision. `has_started`
+    /// makes the decision final.
     fn store(&mut self, plan: Option<Plan>, has_started: bool) -> Next {
         self.greeting.identity.plan = plan;
         self.greeting.identity.has_started = has_started;
@@ -275,8 +288,8 @@ impl Formation {
         fresh.map(|(address, (greeting, _))| (&**address, greeting))
     }
 
-    /// Returns the first obstacle to forming the cluster: silent addresses, then differing lists. `ForOthers` means that there is
-    /// neither.
+    /// Returns the first obstacle to forming the cluster: silent addresses, then differing lists.
+    /// `ForOthers` means that there is neither.
     fn waiting(&self) -> Waiting {
         let reachable: BTreeSet<&str> = self.hosts().map(|(address, _)| address).collect();
         let listed = &self.greeting.listed;

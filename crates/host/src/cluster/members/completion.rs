@@ -21,13 +21,17 @@ pub(super) struct MemberCall {
     /// Whether the added member does not vote.
     is_learner: bool,
     pub(super) caller: Waiter,
-    /// A read of each group. Before it is answered (`None`), this host may still see the members of an earlier time.
+    /// A read of each group. Before it is answered (`None`), this host may still see the members of
+    /// an earlier time.
     reads: SortedMap<GroupId, Option<Receiver<Result<Delivery, ReadError>>>>,
-    /// The last entry of the first group when it had completed the change. Groups that are created later have the new members.
+    /// The last entry of the first group when it had completed the change. Groups that are created
+    /// later have the new members.
     completed_at: Option<LogIndex>,
-    /// The number of ticks for which this host has been removed, and has had no news of an incomplete group.
+    /// The number of ticks for which this host has been removed, and has had no news of an
+    /// incomplete group.
     ticks_without_news: u64,
-    /// The number of election timeouts in a row in which a placed group has needed the removed member.
+    /// The number of election timeouts in a row in which a placed group has needed the removed
+    /// member.
     needed_periods: u8,
     pub(super) obstacle: Option<Obstacle>,
 }
@@ -46,28 +50,36 @@ impl MemberCall {
         }
     }
 
-    /// Returns the change that takes back a removal that cannot end, for example because a policy was raised at the same time.
+    /// Returns the change that takes back a removal that cannot end, for example because a policy
+    /// was raised at the same time.
     pub(super) fn withdrawal(
         &mut self,
         groups: &GroupsView,
         placed: &dyn PlacedGroups,
     ) -> Option<RoleChange> {
-        // The check runs once in an election timeout, and must succeed `NEEDED_PERIODS` times in a row on an up-to-date first group.
+        // The check runs once in an election timeout, and must succeed `NEEDED_PERIODS` times in a
+        // row on an up-to-date first group.
         if groups.now() % ELECTION_TICKS != 0 {
             return None;
         }
-        let is_current = groups.get(FIRST_GROUP).is_some_and(RunningGroup::is_current);
+        let is_current = groups
+            .get(FIRST_GROUP)
+            .is_some_and(RunningGroup::is_current);
         let back = withdrawal(&self.change, groups.wanted(), placed);
         if back.is_none() || !is_current {
             self.needed_periods = 0;
             return None;
         }
         self.needed_periods += 1;
-        if self.needed_periods >= NEEDED_PERIODS { back } else { None }
+        if self.needed_periods >= NEEDED_PERIODS {
+            back
+        } else {
+            None
+        }
     }
 
-    /// Returns the result of the call once all groups have completed its change, or it has failed. Otherwise records the obstacle, and
-    /// returns `None`. Call this once in each tick.
+    /// Returns the result of the call once all groups have completed its change, or it has failed.
+    /// Otherwise records the obstacle, and returns `None`. Call this once in each tick.
     pub(super) fn result(
         &mut self,
         groups: &mut Groups,
@@ -110,9 +122,14 @@ impl MemberCall {
                 incomplete.push(id.0);
             }
         }
-        // A removed host does not learn that such a group was deleted, or that the other hosts have completed the change.
+        // A removed host does not learn that such a group was deleted, or that the other hosts have
+        // completed the change.
         let lacks_news = groups.first()?.is_removed() && (!closed.is_empty() || has_no_news);
-        self.ticks_without_news = if lacks_news { self.ticks_without_news + 1 } else { 0 };
+        self.ticks_without_news = if lacks_news {
+            self.ticks_without_news + 1
+        } else {
+            0
+        };
         if self.ticks_without_news > NO_NEWS_TICKS {
             return Some(Err(WriteError::Stopped));
         }
@@ -128,7 +145,8 @@ impl MemberCall {
         None
     }
 
-    /// Returns whether this call only removes a member, and placed groups would have too few hosts without it.
+    /// Returns whether this call only removes a member, and placed groups would have too few hosts
+    /// without it.
     fn is_needed(&self, wanted: &Wanted, placed: &dyn PlacedGroups) -> bool {
         let (None, Some(name)) = (&self.change.add, &self.change.remove) else {
             return false;
@@ -137,8 +155,8 @@ impl MemberCall {
         placed.needs(name, &others.collect())
     }
 
-    /// Returns whether a later change has undone this one: the added member is gone or has another role, or the removed one is wanted
-    /// again.
+    /// Returns whether a later change has undone this one: the added member is gone or has another
+    /// role, or the removed one is wanted again.
     fn is_reversed(&self, wanted: &Wanted) -> bool {
         let has_role = |name: &String| {
             wanted.stays(name) && wanted.roles().learners.contains(name) == self.is_learner
@@ -154,7 +172,11 @@ impl MemberCall {
         if group.is_removed() {
             return remove.is_some() && group.name(group.replica()) == *remove;
         }
-        let replicas = if self.is_learner { members.learners() } else { members.incoming() };
+        let replicas = if self.is_learner {
+            members.learners()
+        } else {
+            members.incoming()
+        };
         let has_name = |id, name| group.name(id).as_ref() == Some(name);
         let is_added = |name| replicas.iter().any(|&id| has_name(id, name));
         let is_other = |id, name: &String| group.name(id).is_some_and(|it| it != *name);
@@ -162,10 +184,12 @@ impl MemberCall {
         !members.is_joint() && add.iter().all(is_added) && remove.iter().all(is_gone)
     }
 
-    /// Returns whether the call no longer has to wait for this group. The first group must also have applied the change. Another group
-    /// needs a linearizable read, because its local membership can be stale.
+    /// Returns whether the call no longer has to wait for this group. The first group must also
+    /// have applied the change. Another group needs a linearizable read, because its local
+    /// membership can be stale.
     fn is_served_by(&mut self, group: &mut RunningGroup) -> bool {
-        // The others may still need the vote of this replica, until they too know that its removal is committed.
+        // The others may still need the vote of this replica, until they too know that its removal
+        // is committed.
         let is_confirmed = group.is_member() || group.is_removed();
         planted!(RemovalUnconfirmed => let is_confirmed = true);
         let is_complete = self.is_complete(group) && is_confirmed;
@@ -178,7 +202,8 @@ impl MemberCall {
             .is_some_and(|index| group.applied >= index)
     }
 
-    /// Returns whether a read of the group has ended since the change was requested. If there is no such read, begins one.
+    /// Returns whether a read of the group has ended since the change was requested. If there is no
+    /// such read, begins one.
     fn has_read(&mut self, group: &mut RunningGroup) -> bool {
         let id = group.id();
         let read = self.reads.get_mut(&id);

@@ -1,7 +1,8 @@
-//! The comparison of the name in the settings with the name under which the cluster knows this replica.
+//! The comparison of the name in the settings with the name under which the cluster knows this
+//! replica.
 //!
-//! With two different names, the host could not replace a lost directory. The cluster takes over the new name if the host has had
-//! none, or if it is the only member. Otherwise the host stops.
+//! With two different names, the host could not replace a lost directory. The cluster takes over
+//! the new name if the host has had none, or if it is the only member. Otherwise the host stops.
 
 use super::{MemberChanges, OwnRequest};
 use crate::group::Groups;
@@ -16,8 +17,9 @@ pub(super) enum Naming {
 }
 
 impl MemberChanges {
-    /// Compares the configured name of this host with the one that the cluster has recorded, and begins a rename where that is allowed.
-    /// Returns an error message if the names conflict, so that the host has to stop.
+    /// Compares the configured name of this host with the one that the cluster has recorded, and
+    /// begins a rename where that is allowed. Returns an error message if the names conflict, so
+    /// that the host has to stop.
     pub(crate) fn check_name(
         &mut self,
         configured: Option<&String>,
@@ -55,7 +57,8 @@ impl MemberChanges {
         } else if !is_taken && (old.is_empty() || is_alone || has_begun) {
             self.naming = Naming::Changing;
             let (add, remove) = (Some(name.clone()), Some(old));
-            // The replica records the new name as soon as it leads. The request changes the list of wanted members.
+            // The replica records the new name as soon as it leads. The request changes the list of
+            // wanted members.
             first.rename(Member { name, address });
             self.request(OwnRequest::Change(NamesChange { add, remove }, None));
         } else {

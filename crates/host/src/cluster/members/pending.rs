@@ -23,7 +23,8 @@ fn pending(name: &str, is_addition: bool, obstacle: Obstacle) -> PendingChange {
 }
 
 impl MemberChanges {
-    /// Returns the changes that a group has not completed, and those for which a caller of this host waits.
+    /// Returns the changes that a group has not completed, and those for which a caller of this
+    /// host waits.
     pub(crate) fn pending(
         &self,
         groups: &Groups,
@@ -60,8 +61,9 @@ impl MemberChanges {
     }
 }
 
-/// Compares the voters of the other groups with those of the first group. No call waits for the replacement of a lost
-/// directory, so only this comparison shows that a group has not completed it.
+/// Compares the voters of the other groups with those of the first group. No call waits for the
+/// replacement of a lost directory, so only this comparison shows that a group has not completed
+/// it.
 fn of_other_groups(
     first: &RunningGroup,
     groups: &Groups,
@@ -70,14 +72,18 @@ fn of_other_groups(
 ) -> Vec<PendingChange> {
     let me = first.replica();
     let voters = first.members().incoming();
-    // The key says whether a replica has to be added or removed. The value lists the groups in which that is still to do.
+    // The key says whether a replica has to be added or removed. The value lists the groups in
+    // which that is still to do.
     let mut differences: SortedMap<(bool, NodeId), Vec<u64>> = SortedMap::new();
     for group in groups
         .with_unsettled_members()
         .filter(|it| !it.is_removed())
     {
         let mut note = |is_addition, replica| {
-            differences.entry((is_addition, replica)).or_default().push(group.id().0);
+            differences
+                .entry((is_addition, replica))
+                .or_default()
+                .push(group.id().0);
         };
         // A removed host learns of no further changes of the first group.
         if first.is_removed() {
@@ -92,8 +98,9 @@ fn of_other_groups(
             note(false, surplus);
         }
     }
-    // Closed groups can delay this host too. A removed host waits for those in which it has entries. Any other host waits for the groups
-    // from before its joining in which it has none. `listed` lacks the first group, which `groups` includes.
+    // Closed groups can delay this host too. A removed host waits for those in which it has
+    // entries. Any other host waits for the groups from before its joining in which it has none.
+    // `listed` lacks the first group, which `groups` includes.
     let are_all_open = !life_cycle.has_placement() && life_cycle.listed().len() < groups.len();
     let mut closed: Vec<GroupId> = if are_all_open {
         Vec::new()
@@ -116,7 +123,8 @@ fn of_other_groups(
     all.filter_map(describe).collect()
 }
 
-/// Compares the wanted members with the membership of the first group. Returns each open addition or removal with its obstacle.
+/// Compares the wanted members with the membership of the first group. Returns each open addition
+/// or removal with its obstacle.
 fn of_first_group(
     first: &RunningGroup,
     wanted: &Wanted,
@@ -139,7 +147,11 @@ fn of_first_group(
     let voters: BTreeMap<String, u64> = first.voters().collect();
     let missing = Vec::from_iter(wanted.iter().filter(|it| !voters.contains_key(*it)));
     for &name in &missing {
-        let obstacle = if joined.contains(name) { Obstacle::CatchingUp } else { Obstacle::HostMissing };
+        let obstacle = if joined.contains(name) {
+            Obstacle::CatchingUp
+        } else {
+            Obstacle::HostMissing
+        };
         all.push(pending(name, true, obstacle));
     }
     for name in voters.keys().filter(|it| !wanted.contains(*it)) {

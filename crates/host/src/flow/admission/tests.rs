@@ -23,7 +23,7 @@ impl QueuedWrite for Command {
 
     fn deadline(&self) -> Deadline {
         Deadline {
-            timeout_millis: self.timeout_millis,
+            timeout_millis: NonZeroU32::new(self.timeout_millis),
             ..Deadline::default()
         }
     }

@@ -1,7 +1,9 @@
-//! The services that keep their entries although the log is full, and what the host reports about this.
+//! The services that keep their entries although the log is full, and what the host reports about
+//! this.
 //!
-//! A replica keeps its [history](crate::machine::LossSummary) during an upgrade. It also keeps its entries while its state cannot be encoded, so
-//! that the command that corrects the state gets through. The log moves such entries into kept files, where they take no room from writers.
+//! A replica keeps its [history](crate::machine::LossSummary) during an upgrade. It also keeps its
+//! entries while its state cannot be encoded, so that the command that corrects the state gets
+//! through. The log moves such entries into kept files, where they take no room from writers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -28,12 +30,14 @@ pub(super) struct Histories {
 }
 
 impl Compaction {
-    /// Returns whether the entries that no snapshot may replace yet exceed their limit, which is a multiple of `max_log_bytes`.
+    /// Returns whether the entries that no snapshot may replace yet exceed their limit, which is a
+    /// multiple of `max_log_bytes`.
     pub(super) fn is_over_limit(&self) -> bool {
         self.histories.bytes > self.settings.max_log_bytes.saturating_mul(KEPT_LOGS)
     }
 
-    /// Returns the reasons that can permit a snapshot to replace the entries of a group before its upgrade has ended.
+    /// Returns the reasons that can permit a snapshot to replace the entries of a group before its
+    /// upgrade has ended.
     pub(super) fn replacement_reasons(&self, group: &RunningGroup) -> ReplacementReasons {
         let is_undone = group
             .service()
@@ -53,7 +57,8 @@ impl Compaction {
         keeps || group.is_unsavable
     }
 
-    /// Estimates the part of its kept history that a leader has not committed. Without a limit on that, it would outrun its followers.
+    /// Estimates the part of its kept history that a leader has not committed. Without a limit on
+    /// that, it would outrun its followers.
     pub(super) fn uncommitted_history(
         &self,
         id: GroupId,
@@ -70,8 +75,9 @@ impl Compaction {
         kept_bytes / last.saturating_sub(start).max(1) * (last - node.commit_index().0)
     }
 
-    /// Finds the groups with old entries that no snapshot may replace yet, and sums their sizes. Such a group still saves its state
-    /// whenever these entries have grown by an eighth of the log limit, so that it can restart quickly.
+    /// Finds the groups with old entries that no snapshot may replace yet, and sums their sizes.
+    /// Such a group still saves its state whenever these entries have grown by an eighth of the log
+    /// limit, so that it can restart quickly.
     pub(super) fn review_histories(&mut self, groups: &GroupsView) {
         let earlier = mem::take(&mut self.histories.keeping);
         let mut bytes = 0;
@@ -95,8 +101,8 @@ impl Compaction {
         self.histories.bytes = bytes;
     }
 
-    /// Reports the fields that services have ignored or dropped during an upgrade. Requests a snapshot for each such group that needs
-    /// one, as soon as it may replace the entries.
+    /// Reports the fields that services have ignored or dropped during an upgrade. Requests a
+    /// snapshot for each such group that needs one, as soon as it may replace the entries.
     pub(super) fn tick_histories(&mut self, groups: &mut Groups) {
         for id in mem::take(&mut groups.with_losses) {
             let values = groups
@@ -128,7 +134,8 @@ impl Compaction {
         }
     }
 
-    /// Returns the notices for the status: the fields that services have ignored or dropped, and the size of the kept entries, if any.
+    /// Returns the notices for the status: the fields that services have ignored or dropped, and
+    /// the size of the kept entries, if any.
     pub(crate) fn notices(&self) -> impl Iterator<Item = Notice> {
         let groups = self.histories.keeping.len();
         let bytes = self.histories.bytes;
@@ -156,7 +163,8 @@ impl Compaction {
 }
 
 impl Histories {
-    /// Logs and stores a notice about a lost field, once for each field. The flag in `field` is true if a newer program has written it.
+    /// Logs and stores a notice about a lost field, once for each field. The flag in `field` is
+    /// true if a newer program has written it.
     fn note(&mut self, id: GroupId, field: (String, bool), path: String) {
         if self.notices.len() < MAX_GROUP_PROBLEMS && !self.notices.contains_key(&field) {
             let (_, is_from_newer_program) = field;

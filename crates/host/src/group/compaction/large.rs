@@ -1,8 +1,11 @@
 //! What a host does about states that take long to save.
 //!
-//! * The limit of the log grows with the snapshots, so that saving takes a fixed share of the disk (Thesis 5.1.2).
-//! * Cleaning begins early, and the replicas of a group take turns. So a majority works at full speed.
-//! * If the log still fills during a save, the writers are slowed down more and more, so that the rest of its room lasts.
+//! * The limit of the log grows with the snapshots, so that saving takes a fixed share of the disk
+//!   (Thesis 5.1.2).
+//! * Cleaning begins early, and the replicas of a group take turns. So a majority works at full
+//!   speed.
+//! * If the log still fills during a save, the writers are slowed down more and more, so that the
+//!   rest of its room lasts.
 
 use std::sync::Arc;
 
@@ -21,8 +24,8 @@ use crate::snapshots::DiskSpace;
 use crate::storage::Storage;
 use crate::transport::{Frame, Transport};
 use crate::tuning::{
-    THROTTLE_TICKS, LARGE_TRIAL_FACTOR, LOG_GROWTH, MAX_SAVE_WAIT_TICKS, SAVE_RANK_TICKS,
-    SAVING_TICKS, SPACE_TICKS,
+    LARGE_TRIAL_FACTOR, LOG_GROWTH, MAX_SAVE_WAIT_TICKS, SAVE_RANK_TICKS, SAVING_TICKS,
+    SPACE_TICKS, THROTTLE_TICKS,
 };
 
 #[derive(Clone, Copy, Default)]
@@ -53,7 +56,8 @@ struct PeerSave {
 
 #[derive(Default)]
 pub(super) struct LargeStates {
-    /// The snapshots of the states in memory that were saved during the last few turns of the log, and their total size.
+    /// The snapshots of the states in memory that were saved during the last few turns of the log,
+    /// and their total size.
     sizes: SortedMap<GroupId, SnapshotSize>,
     total_bytes: u64,
     has_large: bool,
@@ -62,10 +66,12 @@ pub(super) struct LargeStates {
     waiting: SortedMap<GroupId, PostponedSave>,
     /// The hosts that are saving each group.
     others: SortedMap<GroupId, SortedMap<HostId, PeerSave>>,
-    /// The bytes that this host accepts in a tick, if that is limited. The same for the groups whose majority accepts less.
+    /// The bytes that this host accepts in a tick, if that is limited. The same for the groups
+    /// whose majority accepts less.
     allowance: Option<u64>,
     group_allowances: SortedMap<GroupId, u64>,
-    /// The value of [`Storage::appended_bytes`] at the last tick, and the ticks of this save that have used up their allowance.
+    /// The value of [`Storage::appended_bytes`] at the last tick, and the ticks of this save that
+    /// have used up their allowance.
     appended_bytes: u64,
     throttled_ticks: u64,
 }
@@ -76,7 +82,8 @@ impl LargeStates {
         planted!(WritersUnbraked => return u64::MAX);
         let of_group = self.group_allowances.get(&id).copied();
         match of_group.into_iter().chain(self.allowance).min() {
-            // The catalog is never throttled, because its commands delete and move the other groups.
+            // The catalog is never throttled, because its commands delete and move the other
+            // groups.
             Some(allowance) if !storage.is_catalog(id) => {
                 allowance.saturating_sub(storage.appended_bytes() - self.appended_bytes)
             }
@@ -84,19 +91,22 @@ impl LargeStates {
         }
     }
 
-    /// Returns whether the save of this group is postponed, so that its replicas save one after another.
+    /// Returns whether the save of this group is postponed, so that its replicas save one after
+    /// another.
     pub(super) fn is_waiting(&self, id: GroupId) -> bool {
         self.waiting.contains_key(&id)
     }
 
-    /// Records the disk space that the job of `wanted_limit` has measured, and plans the next measurement.
+    /// Records the disk space that the job of `wanted_limit` has measured, and plans the next
+    /// measurement.
     pub(super) fn measured(&mut self, space: Option<DiskSpace>, now: Tick) {
         self.space = space;
         self.next_measurement = now + SPACE_TICKS;
     }
 }
 
-/// Returns the largest allowance that a majority has. `saving` contains the hosts that have reported theirs.
+/// Returns the largest allowance that a majority has. `saving` contains the hosts that have
+/// reported theirs.
 fn allowance_of_majority(members: &Membership, saving: &SortedMap<HostId, PeerSave>) -> u64 {
     let of = |id| {
         let host = known_host(ReplicaId::of(id), |it| saving.contains_key(it));
@@ -110,10 +120,16 @@ fn allowance_of_majority(members: &Membership, saving: &SortedMap<HostId, PeerSa
 impl Compaction {
     pub(super) fn is_large(&self, id: GroupId) -> bool {
         let limit = self.settings.limits.large_state_bytes;
-        self.large.has_large && self.large.sizes.get(&id).is_some_and(|size| size.bytes > limit)
+        self.large.has_large
+            && self
+                .large
+                .sizes
+                .get(&id)
+                .is_some_and(|size| size.bytes > limit)
     }
 
-    /// Records the size of a snapshot. `ticks` are those of its start and its end. Without them, the size is only a lower bound.
+    /// Records the size of a snapshot. `ticks` are those of its start and its end. Without them,
+    /// the size is only a lower bound.
     pub(super) fn note_size(
         &mut self,
         id: GroupId,
@@ -133,7 +149,8 @@ impl Compaction {
         size.appended_bytes = storage.appended_bytes();
         if let Some((start, end)) = ticks {
             size.ticks = end - start;
-            // A trial is a save that only tests whether the state can be encoded. Its pause grows with the duration of this save.
+            // A trial is a save that only tests whether the state can be encoded. Its pause grows
+            // with the duration of this save.
             size.next_trial = end + LARGE_TRIAL_FACTOR * size.ticks;
         }
     }
@@ -151,7 +168,8 @@ impl Compaction {
     /// Forgets the groups that have left, and those that no longer write.
     pub(super) fn review_sizes(&mut self, groups: &GroupsView, storage: &Storage) {
         let sizes = &mut self.large.sizes;
-        // A size is outdated after the host has appended three times the limit of the log without measuring it again.
+        // A size is outdated after the host has appended three times the limit of the log without
+        // measuring it again.
         let oldest =
             (storage.appended_bytes()).saturating_sub(storage.max_bytes().saturating_mul(3));
         sizes.retain(|&id, it| groups.contains(id) && it.appended_bytes >= oldest);
@@ -179,7 +197,8 @@ impl Compaction {
         });
     }
 
-    /// Records that another host is saving a large state, and accepts this number of bytes in a tick.
+    /// Records that another host is saving a large state, and accepts this number of bytes in a
+    /// tick.
     pub(crate) fn note_saving(&mut self, id: GroupId, host: HostId, allowance: u64, now: Tick) {
         let saving = self.large.others.entry(id).or_default();
         saving.insert(
@@ -191,8 +210,9 @@ impl Compaction {
         );
     }
 
-    /// Adapts the log limit to the sizes of the snapshots, starts large saves that are due, and throttles the writers. During a large
-    /// save, it also sends the other replicas the number of bytes that this host accepts in a tick.
+    /// Adapts the log limit to the sizes of the snapshots, starts large saves that are due, and
+    /// throttles the writers. During a large save, it also sends the other replicas the number of
+    /// bytes that this host accepts in a tick.
     pub(super) fn tick_large(
         &mut self,
         groups: &GroupsView,
@@ -223,8 +243,9 @@ impl Compaction {
         }
     }
 
-    /// Returns the size to which the log limit should grow for the current snapshots, or 0 for no growth. Also measures the free space
-    /// regularly. The log can reach twice its limit, so it takes at most half of the space that the next snapshots leave.
+    /// Returns the size to which the log limit should grow for the current snapshots, or 0 for no
+    /// growth. Also measures the free space regularly. The log can reach twice its limit, so it
+    /// takes at most half of the space that the next snapshots leave.
     fn wanted_limit(&mut self, now: Tick, storage: &Storage) -> u64 {
         let large = &mut self.large;
         let settings = &self.settings;
@@ -239,16 +260,25 @@ impl Compaction {
                 Some(CompactionDone::Space(snapshots.space()))
             }));
         }
-        let Some(DiskSpace { free_bytes, size_bytes }) = large.space else {
+        let Some(DiskSpace {
+            free_bytes,
+            size_bytes,
+        }) = large.space
+        else {
             return 0;
         };
-        let needed = settings.min_free_bytes(size_bytes).saturating_add(2 * large.total_bytes);
-        let available = free_bytes.saturating_add(storage.size_bytes()).saturating_sub(needed);
+        let needed = settings
+            .min_free_bytes(size_bytes)
+            .saturating_add(2 * large.total_bytes);
+        let available = free_bytes
+            .saturating_add(storage.size_bytes())
+            .saturating_sub(needed);
         wanted.min(available / 4)
     }
 
-    /// Starts the postponed saves of large states. The replicas of a group save one after another, in the order of their ids. A save
-    /// starts regardless if the disk is full, the log exceeds its limit by a quarter, or it has waited too long.
+    /// Starts the postponed saves of large states. The replicas of a group save one after another,
+    /// in the order of their ids. A save starts regardless if the disk is full, the log exceeds its
+    /// limit by a quarter, or it has waited too long.
     pub(super) fn start_postponed_saves(&mut self, groups: &GroupsView, storage: &Storage) {
         let now = groups.now();
         let is_urgent = storage.is_disk_full()
@@ -280,8 +310,9 @@ impl Compaction {
             .for_each(|it| self.request_save(it, SaveReason::Log));
     }
 
-    /// Throttles the writers while the log is above its limit, by dividing its free room among the ticks that a save may still take. Also
-    /// computes the rate that a majority accepts, for each group in which other hosts are saving.
+    /// Throttles the writers while the log is above its limit, by dividing its free room among the
+    /// ticks that a save may still take. Also computes the rate that a majority accepts, for each
+    /// group in which other hosts are saving.
     fn throttle_writers(&mut self, groups: &GroupsView, storage: &Storage) {
         let large = &mut self.large;
         let now = groups.now();
@@ -300,9 +331,9 @@ impl Compaction {
         let remaining = remaining.or_else(|| (is_filling && large.has_large).then(next)?);
         large.allowance = match remaining {
             // The longer a save has already kept the writers waiting, the longer it can still take.
-            Some(remaining) if is_filling => {
-                Some(2 * storage.room() / (THROTTLE_TICKS + remaining + 3 * large.throttled_ticks) + 1)
-            }
+            Some(remaining) if is_filling => Some(
+                2 * storage.room() / (THROTTLE_TICKS + remaining + 3 * large.throttled_ticks) + 1,
+            ),
             Some(_) | None => None,
         };
         if large.allowance.is_none() {

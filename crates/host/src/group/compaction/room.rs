@@ -27,8 +27,9 @@ struct Shortage {
 pub(super) struct RoomWaiters {
     /// The groups whose writes wait for room in the log, in the order in which they get it.
     queued: VecDeque<GroupId>,
-    /// The groups that may append one write without room. Each failed attempt to save a state allows one, because a command can
-    /// remove the cause of the failure, for example by deleting data.
+    /// The groups that may append one write without room. Each failed attempt to save a state
+    /// allows one, because a command can remove the cause of the failure, for example by deleting
+    /// data.
     pub(super) probes: BTreeSet<GroupId>,
     shortage: Option<Shortage>,
     /// Whether no leader may append writes, because a backup chooses its consistent cut.
@@ -54,17 +55,23 @@ impl RoomWaiters {
     /// Begins or extends the period in which writes lack room, which `is_lacking` measures.
     fn note_wait(&mut self, now: Tick) {
         let since = self.shortage.map_or(now, |shortage| shortage.since);
-        self.shortage = Some(Shortage { since, last_wait: now });
+        self.shortage = Some(Shortage {
+            since,
+            last_wait: now,
+        });
     }
 
     /// Returns whether writes have been waiting for room for more than an election timeout.
     pub(super) fn is_lacking(&self, now: Tick) -> bool {
-        self.shortage.is_some_and(|shortage| now - shortage.since > ELECTION_TICKS)
+        self.shortage
+            .is_some_and(|shortage| now - shortage.since > ELECTION_TICKS)
     }
 
-    /// Ends the period of shortage if no write has had to wait recently, and forgets the groups that no longer wait.
+    /// Ends the period of shortage if no write has had to wait recently, and forgets the groups
+    /// that no longer wait.
     pub(super) fn tick(&mut self, groups: &mut Groups) {
-        self.shortage.take_if(|shortage| groups.now() - shortage.last_wait > ELECTION_TICKS / 2);
+        self.shortage
+            .take_if(|shortage| groups.now() - shortage.last_wait > ELECTION_TICKS / 2);
         self.probes.retain(|&id| groups.contains(id));
         self.queued.retain(|&id| {
             groups.get_mut(id).is_some_and(|group| {
@@ -78,8 +85,8 @@ impl RoomWaiters {
 impl Compaction {
     /// Returns the number of bytes that the log still accepts for the writes of this group.
     fn room_of(&self, id: GroupId, groups: &GroupsView, storage: &Storage) -> u64 {
-        // A group is stuck if it has not removed its old entries in time. The log has moved them into kept files, but they still count
-        // against the room of this group.
+        // A group is stuck if it has not removed its old entries in time. The log has moved them
+        // into kept files, but they still count against the room of this group.
         let stuck = self.demands.get(&id).filter(|it| it.is_stuck(groups.now()));
         let room = storage.room_of(id);
         let charged = stuck.map_or(0, |it| {
@@ -93,7 +100,8 @@ impl Compaction {
         room.saturating_sub(charged)
     }
 
-    /// Like `room_of`, but also limited by the throttling for large saves and by the window of the disk. The catalog is exempt from both.
+    /// Like `room_of`, but also limited by the throttling for large saves and by the window of the
+    /// disk. The catalog is exempt from both.
     fn paced_room_of(&self, id: GroupId, groups: &GroupsView, storage: &Storage) -> u64 {
         let window = if id == CATALOG {
             u64::MAX
@@ -105,13 +113,15 @@ impl Compaction {
             .min(window)
     }
 
-    /// Stops or resumes the writes of all leaders on this host. A backup pauses them while it chooses a common moment of all groups.
+    /// Stops or resumes the writes of all leaders on this host. A backup pauses them while it
+    /// chooses a common moment of all groups.
     pub(crate) const fn pause_writes(&mut self, is_paused: bool) {
         self.room.is_paused = is_paused;
     }
 
-    /// Returns the number of bytes that a leader may append now. After a failed save, this is at least 1, so that one command can remove
-    /// the cause. That exception ends near twice the limit of the log.
+    /// Returns the number of bytes that a leader may append now. After a failed save, this is at
+    /// least 1, so that one command can remove the cause. That exception ends near twice the limit
+    /// of the log.
     pub(crate) fn room_to_append(
         &self,
         id: GroupId,
@@ -121,8 +131,8 @@ impl Compaction {
         if self.room.is_paused {
             return 0;
         }
-        // `GROUP_BYTES` leaves room for the votes and the stored values of each group. `write_queue_room` is limited only on a nearly full
-        // disk.
+        // `GROUP_BYTES` leaves room for the votes and the stored values of each group.
+        // `write_queue_room` is limited only on a nearly full disk.
         let needed =
             || storage.used_bytes() + self.charged_bytes(id) + groups.len() as u64 * GROUP_BYTES;
         let may_probe = self.room.probes.contains(&id)
@@ -132,7 +142,8 @@ impl Compaction {
             .max(may_probe.into())
     }
 
-    /// Decides whether a follower takes a message from its leader. If not, the leader sends its entries again.
+    /// Decides whether a follower takes a message from its leader. If not, the leader sends its
+    /// entries again.
     pub(crate) fn accepts(
         &mut self,
         id: GroupId,
@@ -147,14 +158,16 @@ impl Compaction {
         let Some(group) = groups.get(id) else {
             return true;
         };
-        // A group that has only uncommitted entries needs further ones to commit them. Its leader limits their size.
+        // A group that has only uncommitted entries needs further ones to commit them. Its leader
+        // limits their size.
         let room = if group.committed().0 > group.raft.log_start() {
             self.room_of(id, groups, storage)
         } else {
             storage.room_of(id)
         };
-        // A follower that keeps refusing entries counts as making no progress. On a full disk, a part of the reserve must remain for
-        // votes and cleaning. Accepted bytes are counted at once, because they reach the batch only at the end of the round.
+        // A follower that keeps refusing entries counts as making no progress. On a full disk, a
+        // part of the reserve must remain for votes and cleaning. Accepted bytes are counted at
+        // once, because they reach the batch only at the end of the round.
         if room == 0 {
             self.room.note_wait(groups.now());
             if let Some(group) = groups.touch(id) {
@@ -171,7 +184,8 @@ impl Compaction {
         room > 0
     }
 
-    /// Removes and returns the next group whose writes have waited for room, if the log has room again.
+    /// Removes and returns the next group whose writes have waited for room, if the log has room
+    /// again.
     pub(crate) fn next_with_room(
         &mut self,
         groups: &mut Groups,
@@ -181,7 +195,8 @@ impl Compaction {
             return None;
         }
         let has_room = |&id| self.paced_room_of(id, groups, storage) > 0;
-        // The catalog has extra room and ignores the window of the disk, because its commands delete and move the other groups.
+        // The catalog has extra room and ignores the window of the disk, because its commands
+        // delete and move the other groups.
         let is_catalog_next =
             || groups.get(CATALOG).is_some_and(|it| it.is_queued) && has_room(&CATALOG);
         if storage.window_room() == 0 && storage.room() > 0 && !is_catalog_next() {

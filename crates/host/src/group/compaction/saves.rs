@@ -1,7 +1,7 @@
 //! The jobs that save the states of groups.
 //!
-//! A large snapshot would take the whole disk, and the writes of the log would wait behind it. So it pauses after each fsync, as long as
-//! the log is in use and has room.
+//! A large snapshot would take the whole disk, and the writes of the log would wait behind it. So
+//! it pauses after each fsync, as long as the log is in use and has room.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use metrics::{counter, histogram};
 use super::{Compaction, CompactionDone};
 use crate::clock::Tick;
 use crate::error::replica::ReplicaError;
+use crate::event_log::LogLine;
 use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
 use crate::group::watchdog::Watchdog;
 use crate::jobs::{Queue, TypedJob};
-use crate::event_log::LogLine;
 use crate::log::GroupId;
 use crate::machine::{
     Applier, EncodingFlaw, EncodingMonitor, SaveReason, Saved, Saving, SnapshotPacer, pause_after,
@@ -49,7 +49,8 @@ pub(super) struct Saves {
     order: VecDeque<GroupId>,
     wanted: SortedMap<GroupId, SaveReason>,
     running: SortedMap<GroupId, Save>,
-    /// The groups that wait for the removal of their snapshots: see [`ReplacedSnapshots::blocks_saves`].
+    /// The groups that wait for the removal of their snapshots: see
+    /// [`ReplacedSnapshots::blocks_saves`].
     pub(super) blocked: BTreeSet<GroupId>,
 }
 
@@ -88,7 +89,8 @@ impl Saves {
         working.map(|(&id, _)| id)
     }
 
-    /// Returns the groups whose saves have run for more than a tick and do not hang, each with the elapsed ticks.
+    /// Returns the groups whose saves have run for more than a tick and do not hang, each with the
+    /// elapsed ticks.
     pub(super) fn lasting(&self, now: Tick) -> impl Iterator<Item = (GroupId, u64)> {
         let all = self
             .working(now)
@@ -104,8 +106,8 @@ impl Saves {
         hanging.map(|(&id, _)| id)
     }
 
-    /// Removes and returns the next group that may begin to save. A further save begins only beside saves that have run for
-    /// `STUCK_TICKS`.
+    /// Removes and returns the next group that may begin to save. A further save begins only beside
+    /// saves that have run for `STUCK_TICKS`.
     fn next(&mut self, now: Tick) -> Option<GroupId> {
         let running = &self.running;
         let position = self
@@ -115,7 +117,11 @@ impl Saves {
         let may_begin = running.len() < MAX_HANGING_SAVES
             && running.len() - self.hanging(now).count() < MAX_SAVES
             && running.values().all(|it| now - it.since >= STUCK_TICKS);
-        if may_begin { self.order.remove(position) } else { None }
+        if may_begin {
+            self.order.remove(position)
+        } else {
+            None
+        }
     }
 
     pub(super) fn check_invariants(&self, groups: &Groups) {
@@ -127,7 +133,8 @@ impl Saves {
     }
 }
 
-/// Records the metrics of a finished save, and logs it if it has stored a state. `saved` is `None` after a failure.
+/// Records the metrics of a finished save, and logs it if it has stored a state. `saved` is `None`
+/// after a failure.
 fn report(save: Option<&Save>, saved: Option<&Saved>, groups: &Groups) {
     let outcome = if saved.is_some() { "ok" } else { "failed" };
     counter!("almadia_snapshots_saved", "outcome" => outcome).increment(1);
@@ -150,7 +157,8 @@ fn report(save: Option<&Save>, saved: Option<&Saved>, groups: &Groups) {
 }
 
 impl Compaction {
-    /// Updates for each running save whether it must pause for the writes of the log, and checks its progress.
+    /// Updates for each running save whether it must pause for the writes of the log, and checks
+    /// its progress.
     pub(super) fn tick_saves(&mut self, now: Tick, storage: &Storage) {
         for (&id, save) in &self.saves.running {
             // The job reads this flag through the shared `monitor`.
@@ -165,10 +173,15 @@ impl Compaction {
         }
     }
 
-    /// Returns the queue for a job that clones a service: the dedicated thread if it is free, and otherwise any background thread.
+    /// Returns the queue for a job that clones a service: the dedicated thread if it is free, and
+    /// otherwise any background thread.
     pub(super) fn queue_for_copy(&self) -> Queue {
         let is_thread_busy = self.trials.thread_since.is_some()
-            || self.saves.running.values().any(|save| save.queue == Queue::Save);
+            || self
+                .saves
+                .running
+                .values()
+                .any(|save| save.queue == Queue::Save);
         if is_thread_busy {
             Queue::Background
         } else {
@@ -178,16 +191,16 @@ impl Compaction {
 
     /// Returns whether the snapshot of a group has to pause for the writes of the log.
     fn yields(&self, id: GroupId, storage: &Storage) -> bool {
-        // It pauses only while the log is being written and has room to spare. Otherwise nothing competes with it, or the log needs it
-        // soon.
+        // It pauses only while the log is being written and has room to spare. Otherwise nothing
+        // competes with it, or the log needs it soon.
         storage.is_in_use()
             && storage.is_limited
             && !storage.is_disk_full()
             && storage.has_spare_room(self.charged_bytes(id))
     }
 
-    /// Returns whether a group writes a large snapshot that makes progress, or waits for its turn. Moving its entries instead would delay
-    /// all writers.
+    /// Returns whether a group writes a large snapshot that makes progress, or waits for its turn.
+    /// Moving its entries instead would delay all writers.
     pub(super) fn is_worth_waiting(&self, id: GroupId, now: Tick) -> bool {
         let Some(save) = self.saves.running.get(&id) else {
             return self.large.is_waiting(id);
@@ -195,9 +208,10 @@ impl Compaction {
         if self.is_large(id) {
             !save.watchdog.is_hanging(now)
         } else {
-            // The size is not known yet. An fsync, or an encoding over several ticks, shows that the state is large.
-                (save.syncs > 0 || save.watchdog.encoding_ticks > 1)
-                    && now - save.watchdog.progressed < STUCK_TICKS
+            // The size is not known yet. An fsync, or an encoding over several ticks, shows that
+            // the state is large.
+            (save.syncs > 0 || save.watchdog.encoding_ticks > 1)
+                && now - save.watchdog.progressed < STUCK_TICKS
         }
     }
 
@@ -206,9 +220,9 @@ impl Compaction {
         save.is_some_and(|it| it.watchdog.is_hanging(now))
     }
 
-    /// Requests that a group saves its state, unless it pauses after a failure.
-    /// A running or queued request with the same or a stronger purpose absorbs it. `Host` is stronger than `Log`, because it needs a
-    /// file.
+    /// Requests that a group saves its state, unless it pauses after a failure. A running or queued
+    /// request with the same or a stronger purpose absorbs it. `Host` is stronger than `Log`,
+    /// because it needs a file.
     pub(crate) fn request_save(&mut self, group: &RunningGroup, purpose: SaveReason) {
         let id = group.id();
         let saves = &mut self.saves;
@@ -225,15 +239,16 @@ impl Compaction {
         }
     }
 
-    /// Starts a job for each queued save that may begin now. The pin keeps the state machine until `saved`, even if the group ends.
+    /// Starts a job for each queued save that may begin now. The pin keeps the state machine until
+    /// `saved`, even if the group ends.
     pub(crate) fn start_saves(&mut self, groups: &mut Groups) {
         let now = groups.now();
         while let Some(id) = self.saves.next(now) {
             if let Some((purpose, group)) = self.saves.wanted.remove(&id).zip(groups.get_mut(id)) {
                 let applier = Arc::clone(&group.applier);
                 let reasons = self.replacement_reasons(group);
-                // The job reports its progress through the monitor. A state above this size is streamed instead of being encoded in
-                // memory.
+                // The job reports its progress through the monitor. A state above this size is
+                // streamed instead of being encoded in memory.
                 let monitor = EncodingMonitor::streaming(self.settings.limits.large_state_bytes);
                 // The save also tests the encoding, so the state needs no separate trial.
                 group.is_untried = false;
@@ -277,7 +292,8 @@ impl Compaction {
         save.work = save.work + took;
         let tick = self.settings.tick();
         let mut queue = save.queue;
-        // The file gets an fsync after each `step_bytes`. The pause after it is proportional to the work since the previous one.
+        // The file gets an fsync after each `step_bytes`. The pause after it is proportional to the
+        // work since the previous one.
         let syncs = save.watchdog.monitor.written_bytes() / self.settings.limits.step_bytes;
         if mem::replace(&mut save.syncs, syncs) < syncs {
             let pause = pause_after(mem::take(&mut save.work), tick);
@@ -297,7 +313,8 @@ impl Compaction {
         }));
     }
 
-    /// Forgets a finished job, and records the size and the flaws of the state. `saved` is `None` after a failure. Returns the purpose of the save, and whether the state cannot be encoded.
+    /// Forgets a finished job, and records the size and the flaws of the state. `saved` is `None`
+    /// after a failure. Returns the purpose of the save, and whether the state cannot be encoded.
     fn end_save(
         &mut self,
         key: ReplicaKey,
@@ -324,8 +341,9 @@ impl Compaction {
         (purpose, is_unsavable)
     }
 
-    /// Processes the end of a save. After a success, it removes the entries that the saved state replaces. After an error, it plans a
-    /// retry and admits one write, because a command can remove the cause.
+    /// Processes the end of a save. After a success, it removes the entries that the saved state
+    /// replaces. After an error, it plans a retry and admits one write, because a command can
+    /// remove the cause.
     pub(super) fn saved(
         &mut self,
         key: ReplicaKey,
@@ -341,10 +359,11 @@ impl Compaction {
         };
         group.is_unsavable = is_unsavable;
         let batch = &mut storage.batch;
-        // The snapshot files that end before `before` become obsolete. With `blocks_saves`, the next save waits for their removal, because
-        // its file could get the same name.
+        // The snapshot files that end before `before` become obsolete. With `blocks_saves`, the
+        // next save waits for their removal, because its file could get the same name.
         let (compacted, before, blocks_saves) = match saved {
-            // A provisional file replaces no entries, because the replica keeps them during an upgrade.
+            // A provisional file replaces no entries, because the replica keeps them during an
+            // upgrade.
             Ok(Saved::Provisional) => {
                 self.room.probes.remove(&id);
                 return group.save_postponed();

@@ -129,7 +129,8 @@ fn the_entries_of_a_closed_group_are_moved_only_if_all_members_know_kept_files()
     assert!(parts.storage.is_limited);
 }
 
-/// Otherwise a replica that never takes its snapshot would fill the log of its leader, and stop all groups on that host.
+/// Otherwise a replica that never takes its snapshot would fill the log of its leader, and stop all
+/// groups on that host.
 #[test]
 fn retentions_that_end_at_once_do_not_keep_entries_in_the_log() {
     let folder = TempDir::new().unwrap();

@@ -1,7 +1,9 @@
-//! The trial encodings of services. They find a state that cannot be saved, or that changes in its encoding, long before the log is full.
+//! The trial encodings of services. They find a state that cannot be saved, or that changes in its
+//! encoding, long before the log is full.
 //!
-//! A job tries the groups that have applied commands, one after the other. A pause follows that is much longer than the job. A large
-//! state can be decoded only from a file, so it gets a snapshot instead.
+//! A job tries the groups that have applied commands, one after the other. A pause follows that is
+//! much longer than the job. A large state can be decoded only from a file, so it gets a snapshot
+//! instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +27,8 @@ use crate::tuning::{
 pub(super) struct Trials {
     /// The tick of the next job.
     next: Tick,
-    /// The busy ticks that have to pass before a job may begin in such a tick. Idle ones do not count, so a burst of writes ends first.
+    /// The busy ticks that have to pass before a job may begin in such a tick. Idle ones do not
+    /// count, so a burst of writes ends first.
     busy_ticks_left: u64,
     /// The tick since which a job occupies [`Queue::Save`].
     pub(super) thread_since: Option<Tick>,
@@ -49,8 +52,14 @@ impl Trials {
         })
     }
 
-    /// Records whether encoding and decoding has changed the state of a replica, after an encoding that has succeeded.
-    pub(super) fn note(&mut self, key: ReplicaKey, flaw: Option<EncodingFlaw>, groups: &mut Groups) {
+    /// Records whether encoding and decoding has changed the state of a replica, after an encoding
+    /// that has succeeded.
+    pub(super) fn note(
+        &mut self,
+        key: ReplicaKey,
+        flaw: Option<EncodingFlaw>,
+        groups: &mut Groups,
+    ) {
         let earlier = self.mismatches.remove(&key.group);
         if let Some(EncodingFlaw::Changes(mismatch)) = flaw {
             // The engine publishes a new problem at once.
@@ -61,7 +70,8 @@ impl Trials {
 }
 
 impl Compaction {
-    /// Starts a job that test-encodes the services that have applied commands, unless the pause after the last job still lasts.
+    /// Starts a job that test-encodes the services that have applied commands, unless the pause
+    /// after the last job still lasts.
     pub(super) fn tick_trials(&mut self, groups: &mut Groups) {
         // A tick is busy if all groups together have applied many entries since the last one.
         let is_busy = std::mem::take(&mut groups.applied_entries) > BUSY_ENTRIES;
@@ -116,8 +126,9 @@ impl Compaction {
         }));
     }
 
-    /// Processes the results of trial encodings, and plans a pause in proportion to their duration `took`. `Ok(true)` means that the
-    /// state is too large for a trial in memory, so it gets a real snapshot.
+    /// Processes the results of trial encodings, and plans a pause in proportion to their duration
+    /// `took`. `Ok(true)` means that the state is too large for a trial in memory, so it gets a
+    /// real snapshot.
     pub(super) fn tried(
         &mut self,
         results: Vec<TrialEncoding>,

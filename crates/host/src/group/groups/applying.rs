@@ -1,6 +1,7 @@
 //! When the state machines get their tasks, and what follows from their results.
 //!
-//! Each job wakes two threads, and can be a transaction on a disk. So a busy host postpones and batches the tasks for which none of its callers waits.
+//! Each job wakes two threads, and can be a transaction on a disk. So a busy host postpones and
+//! batches the tasks for which none of its callers waits.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -12,10 +13,10 @@ use almadia::Entries;
 use metrics::counter;
 
 use super::{GroupDone, Groups};
+use crate::event_log::LogLine;
 use crate::group::proposals::{WriteNumber, WriteResult};
 use crate::group::running::RunningGroup;
 use crate::jobs::{Jobs, Queue, TypedJob};
-use crate::event_log::LogLine;
 use crate::log::GroupId;
 use crate::machine::{Applied, Applier, CheckKind, MachineReport, StateSummary, Task};
 use crate::membership::ReplicaKey;
@@ -39,7 +40,8 @@ pub(crate) struct FinishedTask {
     pub(crate) has_split_changed: bool,
 }
 
-/// Creates the job that runs the queued tasks of a state machine. `is_retry` is true for another attempt after a failure.
+/// Creates the job that runs the queued tasks of a state machine. `is_retry` is true for another
+/// attempt after a failure.
 pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> TypedJob<GroupDone> {
     let applier = Arc::clone(applier);
     TypedJob::new(Queue::Apply(applier.key.group.0), move |worker| {
@@ -49,8 +51,9 @@ pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> TypedJob<Grou
 }
 
 impl PostponedTasks {
-    /// Queues tasks for the state machine of a group, and adds a job for them. A follower on which no caller waits postpones that job to
-    /// batch more entries, unless it restores a snapshot or has fallen asleep.
+    /// Queues tasks for the state machine of a group, and adds a job for them. A follower on which
+    /// no caller waits postpones that job to batch more entries, unless it restores a snapshot or
+    /// has fallen asleep.
     pub(super) fn queue_tasks(
         &mut self,
         group: &mut RunningGroup,
@@ -68,8 +71,9 @@ impl PostponedTasks {
             group.handed = last.map_or(group.handed, |it| it.index);
             group.applier.add(tasks);
         }
-        // No further task follows those of a group that has fallen asleep.
-        // A busy follower that skips ticks starts the job at its next tick (`has_late_tasks`). Any other one waits for `start_postponed_tasks`.
+        // No further task follows those of a group that has fallen asleep. A busy follower that
+        // skips ticks starts the job at its next tick (`has_late_tasks`). Any other one waits for
+        // `start_postponed_tasks`.
         if group.is_passive_follower() && !restores && !group.raft.is_asleep() {
             if has_new {
                 group.has_late_tasks = group.can_apply_late();
@@ -79,7 +83,8 @@ impl PostponedTasks {
             }
         } else if mem::take(&mut group.has_late_tasks) | self.groups.remove(&id) || has_new {
             let mut job = apply_job(&group.applier, false);
-            // The thread of the engine may run an inline job itself, which saves waking two threads.
+            // The thread of the engine may run an inline job itself, which saves waking two
+            // threads.
             job.is_inline = !restores && group.applier.is_fast();
             jobs.push(job);
         }
@@ -148,7 +153,8 @@ impl Groups {
             GroupDone::Fetched(key, request, result) => {
                 self.fetched((key, request), result, storage, transport)
             }
-            // The jobs of `Checksum` and `State` have read the state for `verify`. Their pin has kept the state machine meanwhile.
+            // The jobs of `Checksum` and `State` have read the state for `verify`. Their pin has
+            // kept the state machine meanwhile.
             GroupDone::Checksum(key, index, checksum) => {
                 self.unpin(key.group);
                 self.touch_run(key)?.end_checksum(index, checksum);
@@ -164,8 +170,8 @@ impl Groups {
         None
     }
 
-    /// Passes the progress of a state machine to its Raft node, and returns the results of the writes of this host. Returns `None` if
-    /// this run of the group has ended or fails.
+    /// Passes the progress of a state machine to its Raft node, and returns the results of the
+    /// writes of this host. Returns `None` if this run of the group has ended or fails.
     fn applied(
         &mut self,
         key: ReplicaKey,

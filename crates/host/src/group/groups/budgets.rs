@@ -1,8 +1,9 @@
 //! How much a replica may send: its part of the [budget](crate::flow::Budget) of each peer.
 //!
-//! A follower without space drops entries, but answers heartbeats. The Raft node would read and send them again after each answer.
-//! So it gets only one entry at a time, and an unhealthy one gets it after growing pauses. The retries never end, because the news of
-//! its recovery can be lost.
+//! A follower without space drops entries, but answers heartbeats. The Raft node would read and
+//! send them again after each answer. So it gets only one entry at a time, and an unhealthy one
+//! gets it after growing pauses. The retries never end, because the news of its recovery can be
+//! lost.
 
 use almadia::{AppendEntriesResponse, Body, LogIndex, Message, NodeId, Progress, ProgressState};
 use std::collections::BTreeMap;
@@ -34,7 +35,8 @@ pub(super) struct Budgets {
     peers: Vec<NodeId>,
 }
 
-/// Returns the priority of the traffic of a group to a peer. A lagging follower that the quorum does not need comes last.
+/// Returns the priority of the traffic of a group to a peer. A lagging follower that the quorum
+/// does not need comes last.
 fn priority(group: &RunningGroup, to: NodeId) -> Priority {
     let is_needed =
         !group.is_leader() || group.has_caught_up(to) || group.raft.needs_for_quorum(to);
@@ -50,7 +52,8 @@ fn priority(group: &RunningGroup, to: NodeId) -> Priority {
 }
 
 impl Budgets {
-    /// Advances the clock, and regularly forgets the followers that have not rejected entries for a long time.
+    /// Advances the clock, and regularly forgets the followers that have not rejected entries for a
+    /// long time.
     pub(super) fn tick(&mut self, now: Tick) {
         self.now = now;
         if now % ELECTION_TICKS == 0 {
@@ -59,7 +62,8 @@ impl Budgets {
         }
     }
 
-    /// Records a rejected `AppendEntries` before the Raft node gets the response, to detect a follower that keeps dropping entries.
+    /// Records a rejected `AppendEntries` before the Raft node gets the response, to detect a
+    /// follower that keeps dropping entries.
     pub(super) fn note_rejection(&mut self, group: &RunningGroup, message: &Message) {
         let is_rejection = matches!(
             message.body,
@@ -86,13 +90,15 @@ impl Budgets {
         }
     }
 
-    /// Records entries that were read from the disk for a peer. The next `grant` permits at least their size, even if the link is full.
+    /// Records entries that were read from the disk for a peer. The next `grant` permits at least
+    /// their size, even if the link is full.
     pub(super) fn note_fetched(&mut self, id: GroupId, to: NodeId, bytes: u64) {
         self.fetched.entry(id).or_default().push((to, bytes));
     }
 
-    /// Returns the budget for a follower that has rejected entries for an election timeout without progress, or `None` for any other one.
-    /// The budget is 1 byte, which permits one entry, or 0 during the backoff. `is_futile` means that the disk of the follower is full.
+    /// Returns the budget for a follower that has rejected entries for an election timeout without
+    /// progress, or `None` for any other one. The budget is 1 byte, which permits one entry, or 0
+    /// during the backoff. `is_futile` means that the disk of the follower is full.
     fn retry_budget(
         &self,
         group: &RunningGroup,
@@ -117,8 +123,9 @@ impl Budgets {
         Some((is_answered && self.now - rejections.last >= pause).into())
     }
 
-    /// Sets the bytes that a leader may send to each peer, before its output is collected. Followers that are probed or keep rejecting
-    /// get at most one entry. All others get their share of the link, and are remembered for `queue_on_full_links`.
+    /// Sets the bytes that a leader may send to each peer, before its output is collected.
+    /// Followers that are probed or keep rejecting get at most one entry. All others get their
+    /// share of the link, and are remembered for `queue_on_full_links`.
     pub(super) fn grant(
         &mut self,
         group: &mut RunningGroup,
@@ -151,7 +158,8 @@ impl Budgets {
             let retry_budget = self.retry_budget(group, to, progress, is_futile);
             let fixed_budget = match progress.state() {
                 ProgressState::Replicate { .. } => retry_budget,
-                // The first entry of a leader needs no turn. Other probes may be rejected, and so carry nothing.
+                // The first entry of a leader needs no turn. Other probes may be rejected, and so
+                // carry nothing.
                 ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => Some(
                     (progress.match_index() == LogIndex::ZERO
                         && progress.next_index() > group.committed())
@@ -175,12 +183,14 @@ impl Budgets {
             group.raft.set_budget(to, bytes);
             fixed_budget.is_none()
         });
-        // True if all lagging followers with full disks are in their backoff. They can then sleep without the missing entries.
+        // True if all lagging followers with full disks are in their backoff. They can then sleep
+        // without the missing entries.
         group.raft.spares_full_disks = spares_all == Some(true);
         self.peers = peers;
     }
 
-    /// Queues the leader of the preceding `grant` on each link whose budget it has used up while it has further entries.
+    /// Queues the leader of the preceding `grant` on each link whose budget it has used up while it
+    /// has further entries.
     pub(super) fn queue_on_full_links(&self, group: &RunningGroup, transport: &mut Transport) {
         for &to in &self.peers {
             let waits = |it: &Progress| {
@@ -195,7 +205,8 @@ impl Budgets {
     }
 }
 
-/// Queues a group for a turn on the link to a peer. In its turn, the engine collects its output again with a new allowance.
+/// Queues a group for a turn on the link to a peer. In its turn, the engine collects its output
+/// again with a new allowance.
 pub(super) fn wait(group: &RunningGroup, to: NodeId, transport: &mut Transport) {
     transport
         .replica_budget(to)

@@ -1,19 +1,20 @@
-//! The work for groups whose replicas exchange notes: comparisons, versions, and the pause of a replica.
+//! The work for groups whose replicas exchange notes: comparisons, versions, and the pause of a
+//! replica.
 //!
-//! [`Checks`](crate::service::consistency::Checks) keeps the knowledge of each group. This module passes notes and results to it, and
-//! acts on its conclusions.
+//! [`Checks`](crate::service::consistency::Checks) keeps the knowledge of each group. This module
+//! passes notes and results to it, and acts on its conclusions.
 
 use std::mem;
 use std::sync::Arc;
 
 use super::{GroupDone, Groups, current};
+use crate::event_log::LogLine;
 use crate::group::running::{Activity, DivergedRange, Pause, WakeReason};
 use crate::jobs::TypedJob;
-use crate::event_log::LogLine;
 use crate::log::GroupId;
 use crate::machine::{CheckKind, ComparedCopy, Items, StateSummary};
 use crate::membership::{FIRST_GROUP, HostId, Liveness, ReplicaKey};
-use crate::service::{Checks, KindVersion, ClockSample};
+use crate::service::{Checks, ClockSample, KindVersion};
 use crate::settings::{Divergence, Settings};
 use crate::situations::situation;
 use crate::status::problem::Problem;
@@ -21,14 +22,16 @@ use crate::storage::{Storage, Written, read_version, write_diverged, write_versi
 use crate::transport::{Frame, Transport};
 use crate::tuning::{ELECTION_TICKS, MAX_NAMED};
 
-/// Returns the version above which this host lets no service rise: the lower one of the configured and the stored pin.
+/// Returns the version above which this host lets no service rise: the lower one of the configured
+/// and the stored pin.
 pub(super) fn held_version(settings: &Settings, storage: &Storage) -> u32 {
     let stored = storage.metadata.held_version;
     settings.held_version.min(stored.unwrap_or(u32::MAX))
 }
 
 impl Groups {
-    /// Applies a change of the pinned version, and wakes the services whose program is newer than their group.
+    /// Applies a change of the pinned version, and wakes the services whose program is newer than
+    /// their group.
     pub(crate) fn hold_version(&mut self, storage: &Storage) {
         self.view.held_version = held_version(&self.view.settings, storage);
         for group in self.view.running.values_mut() {
@@ -53,8 +56,8 @@ impl Groups {
         if self.is_time_for_all(ELECTION_TICKS) {
             self.find_times_ahead();
         }
-        // The horizon is the time up to which timers can be due. A timer may have been postponed since it was planned, so it is planned
-        // again.
+        // The horizon is the time up to which timers can be due. A timer may have been postponed
+        // since it was planned, so it is planned again.
         while let Some(id) = self.scheduler.take_timer(self.clocks.horizon()) {
             if let Some(group) = self.view.running.get_mut(&id) {
                 group.planned_timer = None;
@@ -66,7 +69,8 @@ impl Groups {
         }
     }
 
-    /// Finds the services whose replicated time is ahead of the clocks. They usually sleep, so they cannot report this themselves.
+    /// Finds the services whose replicated time is ahead of the clocks. They usually sleep, so they
+    /// cannot report this themselves.
     fn find_times_ahead(&mut self) {
         self.ahead.clear();
         if self.clocks.lead_of(self.latest_time).is_none() {
@@ -90,14 +94,15 @@ impl Groups {
             .extend(times().filter_map(problem).take(MAX_NAMED));
     }
 
-    /// Returns the problems with time: a wrong own clock, which matters only to services, and the services whose time is ahead.
+    /// Returns the problems with time: a wrong own clock, which matters only to services, and the
+    /// services whose time is ahead.
     pub(crate) fn clock_problems(&self) -> impl Iterator<Item = Problem> {
         let own = (self.has_services && self.clocks.is_own_wrong()).then_some(Problem::Clock);
         own.into_iter().chain(self.ahead.iter().cloned())
     }
 
-    /// Passes the version of its kind from the catalog to a placed service, and wakes a leader for which this is new. Returns `None` if
-    /// the group does not run or has no checks.
+    /// Passes the version of its kind from the catalog to a placed service, and wakes a leader for
+    /// which this is new. Returns `None` if the group does not run or has no checks.
     pub(crate) fn set_kind(&mut self, id: GroupId, kind: KindVersion) -> Option<()> {
         let group = current(&mut self.view.running, id, self.view.now)?;
         let is_news = group
@@ -109,7 +114,8 @@ impl Groups {
                 "a kind rises before its leader sleeps",
                 group.activity == Activity::Awake && !group.is_checking,
             );
-            // A group that is awake is not queued to wake, and its next tick could otherwise let it sleep.
+            // A group that is awake is not queued to wake, and its next tick could otherwise let it
+            // sleep.
             group.is_checking = true;
             self.scheduler.queue_to_wake(group, WakeReason::Host);
         }
@@ -129,7 +135,8 @@ impl Groups {
         true
     }
 
-    /// Asks the other replicas of a service about their programs and their losses. Repeat the call until it returns true.
+    /// Asks the other replicas of a service about their programs and their losses. Repeat the call
+    /// until it returns true.
     pub(crate) fn request_versions(&mut self, id: GroupId) -> bool {
         let service = current(&mut self.view.running, id, self.view.now).filter(|it| it.is_service);
         let Some(group) = service else {
@@ -143,8 +150,9 @@ impl Groups {
         checks.all(|it| it.request_versions(members, &self.clocks, tick))
     }
 
-    /// Passes a message of the consistency checks, such as a digest report, to a group, and acts on the outcome. This can start a job
-    /// that compares results, or change when an idle group gets its next tick.
+    /// Passes a message of the consistency checks, such as a digest report, to a group, and acts on
+    /// the outcome. This can start a job that compares results, or change when an idle group gets
+    /// its next tick.
     pub(crate) fn receive_note(
         &mut self,
         (id, host): (GroupId, HostId),
@@ -164,7 +172,8 @@ impl Groups {
         if let Some(checks) = &mut group.checks {
             let members = group.raft.node().membership();
             let due = checks.until_due(tick);
-            // A peer has answered, so the backoff of the own reports is reset. The note can also carry the clock of its sender.
+            // A peer has answered, so the backoff of the own reports is reset. The note can also
+            // carry the clock of its sender.
             checks.reset_backoff();
             let note_clock = |clock| self.clocks.note(host, clock, self.view.instant);
             let members = (members, group.raft.is_placed());
@@ -178,13 +187,16 @@ impl Groups {
             let is_calm = checks.has_nothing_to_report();
             let is_earlier = checks.until_due(tick) < due;
             group.is_checking = true;
-            // Nothing is left to compare or to answer. A tick of the checks can then clear `is_checking` at once.
+            // Nothing is left to compare or to answer. A tick of the checks can then clear
+            // `is_checking` at once.
             if is_calm {
                 let clock = ClockSample::of(&self.view.settings, self.view.instant).clock;
                 group.tick_checks(clock, self.scheduler.may_be_quiet(id), hosts);
             }
-            // Such a group gets a tick only when its checks are due, and that time may have changed.
-            needs_plan |= (is_earlier || !group.is_checking) && group.activity == Activity::AsleepUntilCheck;
+            // Such a group gets a tick only when its checks are due, and that time may have
+            // changed.
+            needs_plan |=
+                (is_earlier || !group.is_checking) && group.activity == Activity::AsleepUntilCheck;
         }
         if !group.is_checking && group.is_done() {
             self.pause_ticks_at_once(id, hosts);
@@ -195,7 +207,8 @@ impl Groups {
         }
     }
 
-    /// Lets a follower that has fallen asleep send the digest of its new results to its leader. Returns `None` for any other replica.
+    /// Lets a follower that has fallen asleep send the digest of its new results to its leader.
+    /// Returns `None` for any other replica.
     pub(super) fn offer_results(&mut self, id: GroupId, transport: &mut Transport) -> Option<()> {
         let group = self.view.running.get_mut(&id);
         let group = group.filter(|it| it.is_checking && it.is_asleep_and_applied())?;
@@ -206,8 +219,9 @@ impl Groups {
         Some(())
     }
 
-    /// Passes what a state machine reports after a task to the consistency checks: results, lost fields, its version and its next timer.
-    /// Pauses the replica if it has met data that its program does not know. The result only serves early returns.
+    /// Passes what a state machine reports after a task to the consistency checks: results, lost
+    /// fields, its version and its next timer. Pauses the replica if it has met data that its
+    /// program does not know. The result only serves early returns.
     pub(super) fn update_checks(
         &mut self,
         key: ReplicaKey,
@@ -218,8 +232,8 @@ impl Groups {
         let id = key.group;
         let group = self.view.running.get_mut(&id)?;
         let last = summary.last_applied.index.0;
-        // Losses are fields that the service has ignored or dropped during an upgrade. Compaction reports those of `with_losses`, and
-        // test-encodes the states in `untried`.
+        // Losses are fields that the service has ignored or dropped during an upgrade. Compaction
+        // reports those of `with_losses`, and test-encodes the states in `untried`.
         if let Some(losses) = group.service().and_then(Checks::losses) {
             let has_news = losses.take_news();
             if has_news {
@@ -231,7 +245,8 @@ impl Groups {
                 self.untried.push_back(id);
             }
         }
-        // Settling delays the regular reports, so that one digest from each follower can do the comparison when the group falls asleep.
+        // Settling delays the regular reports, so that one digest from each follower can do the
+        // comparison when the group falls asleep.
         if self.scheduler.may_be_quiet(id) && self.scheduler.may_sleep(id) {
             let tick = group.raft.current_tick();
             group
@@ -267,8 +282,9 @@ impl Groups {
         self.read_for_comparison((key, last), findings.copy?, findings.is_chosen)
     }
 
-    /// Starts the job that encodes or hashes a copy of the state at the index `last`, for `verify`. `is_chosen` means that the state
-    /// machine has supplied its own data, whose checksum only the caller compares.
+    /// Starts the job that encodes or hashes a copy of the state at the index `last`, for `verify`.
+    /// `is_chosen` means that the state machine has supplied its own data, whose checksum only the
+    /// caller compares.
     fn read_for_comparison(
         &mut self,
         (key, last): (ReplicaKey, u64),
@@ -277,7 +293,8 @@ impl Groups {
     ) -> Option<()> {
         let id = key.group;
         let group = self.view.running.get_mut(&id)?;
-        // The state of a service is compared as its encoded bytes, and any other state by its hashes.
+        // The state of a service is compared as its encoded bytes, and any other state by its
+        // hashes.
         let is_decoded = group.is_service;
         if is_chosen {
             group
@@ -285,8 +302,8 @@ impl Groups {
                 .as_mut()?
                 .begin_checksum(last, Arc::clone(&monitor));
         }
-        // A watchdog follows the steps of the job through `monitor`, to notice if it hangs. The pin keeps the state machine for the
-        // job.
+        // A watchdog follows the steps of the job through `monitor`, to notice if it hangs. The pin
+        // keeps the state machine for the job.
         group.begin_encoding(last, Arc::clone(&monitor));
         let applier = Arc::clone(&group.applier);
         let event_log = self.settings.event_log.clone();
@@ -326,8 +343,9 @@ impl Groups {
         Some(())
     }
 
-    /// Sends the pending messages of the consistency checks, and answers the calls of `verify` that are complete. If the replica differs
-    /// from a majority, this reports it or pauses it, as configured. Returns `Some` only for such a new problem.
+    /// Sends the pending messages of the consistency checks, and answers the calls of `verify` that
+    /// are complete. If the replica differs from a majority, this reports it or pauses it, as
+    /// configured. Returns `Some` only for such a new problem.
     pub(super) fn act_on_checks(
         &mut self,
         id: GroupId,
@@ -346,9 +364,13 @@ impl Groups {
         let checks = group.checks.as_ref()?;
         let members = group.raft.node().membership();
         let stops = checks.divergence == Divergence::Stop;
-        // With `true`, only peers with the same version of the program count. A difference from other versions only needs an upgrade.
+        // With `true`, only peers with the same version of the program count. A difference from
+        // other versions only needs an upgrade.
         if let Some(span) = checks.diverged(members, true) {
-            let range = DivergedRange { first: span.after + 1, last: span.last };
+            let range = DivergedRange {
+                first: span.after + 1,
+                last: span.last,
+            };
             group.diverged = Some(Box::new(range));
             if stops {
                 let stored = Some((range.first, range.last));

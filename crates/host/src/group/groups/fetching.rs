@@ -1,4 +1,5 @@
-//! The job that reads entries from the log for the Raft nodes: for a replica that catches up, or to apply them after a start.
+//! The job that reads entries from the log for the Raft nodes: for a replica that catches up, or to
+//! apply them after a start.
 //!
 //! One job at a time serves all groups, so a disk that hangs occupies one thread.
 
@@ -26,7 +27,8 @@ pub(super) struct Fetching {
 }
 
 impl Fetching {
-    /// Queues the log reads that the Raft node of a group has requested. Entries for a peer reserve their size in the budget of its link.
+    /// Queues the log reads that the Raft node of a group has requested. Entries for a peer reserve
+    /// their size in the budget of its link.
     pub(super) fn collect(
         &mut self,
         group: &RunningGroup,
@@ -49,7 +51,8 @@ impl Fetching {
         self.start(storage, jobs);
     }
 
-    /// Starts one job for all waiting reads, unless a job is running. `storage` records since when it reads.
+    /// Starts one job for all waiting reads, unless a job is running. `storage` records since when
+    /// it reads.
     fn start(&mut self, storage: &mut Storage, jobs: &mut Jobs<GroupDone>) {
         if self.running > 0 || self.waiting.is_empty() {
             return;
@@ -66,8 +69,9 @@ impl Fetching {
 }
 
 impl Groups {
-    /// Passes the result of a log read to its Raft node, and starts the next job if this was the last result. A temporary error is
-    /// retried later. A permanent one stops the group, unless the entries were compacted meanwhile.
+    /// Passes the result of a log read to its Raft node, and starts the next job if this was the
+    /// last result. A temporary error is retried later. A permanent one stops the group, unless the
+    /// entries were compacted meanwhile.
     pub(super) fn fetched(
         &mut self,
         (key, request): (ReplicaKey, EntriesRequest),

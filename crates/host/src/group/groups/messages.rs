@@ -8,10 +8,10 @@ use metrics::counter;
 
 use super::budgets;
 use super::{Groups, current};
+use crate::event_log::LogLine;
 use crate::flow::Sender;
 use crate::group::pipeline::Work;
 use crate::group::running::{Activity, RoleInTerm, RunningGroup};
-use crate::event_log::LogLine;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, HostId, Liveness, ReplicaKey};
 use crate::settings::Settings;
@@ -42,7 +42,8 @@ fn send(
 ) -> Vec<Message> {
     let mut snapshots = Vec::new();
     for message in messages {
-        // A sleeping follower withholds answers that its leader would ignore. A leader that coalesces its ticks omits heartbeats that carry no news.
+        // A sleeping follower withholds answers that its leader would ignore. A leader that
+        // coalesces its ticks omits heartbeats that carry no news.
         if group.raft.withholds(&message) || group.omits(&message) {
             continue;
         }
@@ -53,7 +54,8 @@ fn send(
                     .spend(append.entries.size_bytes());
             }
         }
-        // A snapshot is refused if its file is damaged, or if the replica is sealed: it has diverged, so its state must not spread.
+        // A snapshot is refused if its file is damaged, or if the replica is sealed: it has
+        // diverged, so its state must not spread.
         if !matches!(message.body, Body::InstallSnapshot(_)) {
             transport.send_to_replica(message.to, Frame::Message(id, message));
         } else if group.has_bad_snapshot || group.is_sealed() {
@@ -89,17 +91,20 @@ fn receiver_of_writes(group: &RunningGroup) -> Option<NodeId> {
     group.raft.has_unsent_writes().then_some(leader)
 }
 
-/// Runs before the output of a group is collected. Announces that this replica is awake, and reports a new apply lag to the leader. Also
-/// ends the lease if the settings of a peer make leases unsafe.
+/// Runs before the output of a group is collected. Announces that this replica is awake, and
+/// reports a new apply lag to the leader. Also ends the lease if the settings of a peer make leases
+/// unsafe.
 fn send_replica_news(group: &mut RunningGroup, hosts: &Liveness, transport: &mut Transport) {
     let id = group.id();
     if id != FIRST_GROUP {
-        // `Awake` asks for a heartbeat. It goes to the leader, or to the possible leaders if none is known.
+        // `Awake` asks for a heartbeat. It goes to the leader, or to the possible leaders if none
+        // is known.
         for to in group.raft.take_awake_recipients(hosts) {
             transport.send_to_replica(to, Frame::SleepSignal(id, SleepSignal::Awake));
         }
     }
-    // The acknowledgement of the last entries could otherwise bring the leadership before the next tick.
+    // The acknowledgement of the last entries could otherwise bring the leadership before the next
+    // tick.
     if let Some(leader) = group.other_leader() {
         if group.raft.apply_lag_ticks.is_none() && group.has_long_apply_lag() {
             group.raft.set_apply_lag(true);
@@ -113,12 +118,15 @@ fn send_replica_news(group: &mut RunningGroup, hosts: &Liveness, transport: &mut
 }
 
 impl Groups {
-    /// Passes a message to a group. Returns whether to call [`run_ready_loop`](Self::run_ready_loop) at once: an idle group and a follower that coalesces its ticks have little to batch, and are in the cache of the processor now.
+    /// Passes a message to a group. Returns whether to call
+    /// [`run_ready_loop`](Self::run_ready_loop) at once: an idle group and a follower that
+    /// coalesces its ticks have little to batch, and are in the cache of the processor now.
     pub(crate) fn step(&mut self, id: GroupId, message: Message, hosts: &Liveness) -> bool {
         let Some(group) = self.view.running.get_mut(&id) else {
             return false;
         };
-        // A placed group can have had another replica on this host. A sleeping leader also ignores late answers, which would wake it.
+        // A placed group can have had another replica on this host. A sleeping leader also ignores
+        // late answers, which would wake it.
         let is_for_other_incarnation = group.raft.is_placed() && message.to != group.replica();
         if is_for_other_incarnation || group.raft.ignores(&message) {
             return false;
@@ -156,7 +164,8 @@ impl Groups {
         }
     }
 
-    /// Sends the writes for the groups that a host leads again, because some of them were lost on the way.
+    /// Sends the writes for the groups that a host leads again, because some of them were lost on
+    /// the way.
     pub(crate) fn reachable(&mut self, host: HostId) {
         for (&id, group) in self.view.running.iter_mut() {
             if group.raft.has_writes() && group.other_leader() == Some(group.raft.replica_on(host))
@@ -167,7 +176,8 @@ impl Groups {
         }
     }
 
-    /// Records that this host could not store an incoming snapshot. The replica then counts as making no progress, as with a full log.
+    /// Records that this host could not store an incoming snapshot. The replica then counts as
+    /// making no progress, as with a full log.
     pub(crate) fn snapshot_refused(&mut self, id: GroupId, storage: &mut Storage) {
         // On a nearly full disk, this requests a new measurement of the free space.
         storage.review_space();
@@ -176,8 +186,8 @@ impl Groups {
         }
     }
 
-    /// Reports the end of a snapshot transfer to the Raft node. A lost file is marked for replacement, and a failed stream falls back to
-    /// a file.
+    /// Reports the end of a snapshot transfer to the Raft node. A lost file is marked for
+    /// replacement, and a failed stream falls back to a file.
     pub(crate) fn snapshot_sent(&mut self, Transferred { key, to, result }: Transferred) {
         let event_log = &self.settings.event_log;
         let with_ids = |line: LogLine| line.group(key.group).peer(to);
@@ -195,7 +205,8 @@ impl Groups {
             group.read_failed(error.to_string());
         }
         if let Ok(()) | Err(SendError::NoStream(_)) = result {
-            // The job that writes a file also reports a state machine that fails or hangs, and lets its leader hand over.
+            // The job that writes a file also reports a state machine that fails or hangs, and lets
+            // its leader hand over.
             group.raft.set_needs_file(result.is_err());
         }
         let (status, outcome) = match result {
@@ -206,8 +217,9 @@ impl Groups {
         group.raft.snapshot_sent(to, status);
     }
 
-    /// Runs the Ready loop of a group, and acts on its output: adds its log writes to the batch, sends its messages, and passes committed entries to the state
-    /// machine. A leader appends about `room` bytes of users' writes. Returns `None` if the group does not run or has failed.
+    /// Runs the Ready loop of a group, and acts on its output: adds its log writes to the batch,
+    /// sends its messages, and passes committed entries to the state machine. A leader appends
+    /// about `room` bytes of users' writes. Returns `None` if the group does not run or has failed.
     pub(crate) fn run_ready_loop(
         &mut self,
         id: GroupId,
@@ -221,7 +233,8 @@ impl Groups {
             group.raft.replace_lost_leader(hosts);
         }
         send_replica_news(group, hosts, transport);
-        // A follower forwards its writes, so the budget of the link to its leader replaces the room of the log.
+        // A follower forwards its writes, so the budget of the link to its leader replaces the room
+        // of the log.
         let leader = receiver_of_writes(group);
         if let Some(leader) = leader {
             room = transport.allowance(transport.host_of(leader), Sender::Replica(id));
@@ -230,7 +243,11 @@ impl Groups {
         group.prepare_service_writes(&self.view.settings, &self.clocks, self.view.instant);
         // A leader that a single request has woken may sleep again at once.
         let is_briefly_awake = group.raft.has_woken_briefly();
-        let sleep_point = if is_briefly_awake { self.scheduler.try_sleep(group, hosts) } else { None };
+        let sleep_point = if is_briefly_awake {
+            self.scheduler.try_sleep(group, hosts)
+        } else {
+            None
+        };
         // On a full disk, the catalog writes only within its reserve.
         if id == CATALOG && group.is_leader() {
             room = room.min(self.catalog_room.unwrap_or(room));
@@ -247,7 +264,10 @@ impl Groups {
             self.publish(id);
             group = self.view.running.get_mut(&id)?;
         }
-        let role = RoleInTerm { term: group.term(), is_leader: group.is_leader() };
+        let role = RoleInTerm {
+            term: group.term(),
+            is_leader: group.is_leader(),
+        };
         let mut output = GroupOutput {
             has_reads: !work.reads.is_empty(),
             has_new_role: mem::replace(&mut group.collected_as, role) != role,
@@ -271,38 +291,44 @@ impl Groups {
         self.invalidate_leader_metrics(id);
         self.charge_catalog_reserve(id, (storage.batch.size_bytes() - batch_bytes) as u64);
         Some(output)
-        }
+    }
 
-        /// Passes the output of a Ready loop to the readers, the state machine, the log and the peers. Returns the `InstallSnapshot` messages, which compaction sends. `full_link` is the leader of a follower whose writes have used up the budget of that link.
-        fn dispatch_work(
-            &mut self,
-            id: GroupId,
-            work: Work,
-            full_link: Option<NodeId>,
-            hosts: &Liveness,
-            storage: &mut Storage,
-            transport: &mut Transport,
-        ) -> Option<Vec<Message>> {
-            let group = self.view.running.get_mut(&id)?;
-            group.answer_reads(&work.reads);
-            self.usage.note(group, &work, self.view.now, self.view.instant);
-            self.postponed.queue_tasks(group, work.tasks, &mut self.jobs);
-            self.fetching.collect(group, storage, transport, &mut self.jobs);
-            self.budgets.queue_on_full_links(group, transport);
-            if let Some(leader) = full_link {
-                if group.raft.has_unsent_writes() {
-                    budgets::wait(group, leader, transport);
-                }
+    /// Passes the output of a Ready loop to the readers, the state machine, the log and the
+    /// peers. Returns the `InstallSnapshot` messages, which compaction sends. `full_link` is
+    /// the leader of a follower whose writes have used up the budget of that link.
+    fn dispatch_work(
+        &mut self,
+        id: GroupId,
+        work: Work,
+        full_link: Option<NodeId>,
+        hosts: &Liveness,
+        storage: &mut Storage,
+        transport: &mut Transport,
+    ) -> Option<Vec<Message>> {
+        let group = self.view.running.get_mut(&id)?;
+        group.answer_reads(&work.reads);
+        self.usage
+            .note(group, &work, self.view.now, self.view.instant);
+        self.postponed
+            .queue_tasks(group, work.tasks, &mut self.jobs);
+        self.fetching
+            .collect(group, storage, transport, &mut self.jobs);
+        self.budgets.queue_on_full_links(group, transport);
+        if let Some(leader) = full_link {
+            if group.raft.has_unsent_writes() {
+                budgets::wait(group, leader, transport);
             }
-            if let Some(number) = work.written {
-                storage.report(Written::Ready(group.key(), number));
-            }
-            self.scheduler.update_after_work(group, hosts, self.view.settings.limits.turns);
-            let snapshots = send(id, group, work.messages, transport);
-            forward(id, work.forwarded, &self.view.settings, transport);
-            if group.is_done() {
-                self.pause_ticks_at_once(id, hosts);
-            }
-            Some(snapshots)
         }
+        if let Some(number) = work.written {
+            storage.report(Written::Ready(group.key(), number));
+        }
+        self.scheduler
+            .update_after_work(group, hosts, self.view.settings.limits.turns);
+        let snapshots = send(id, group, work.messages, transport);
+        forward(id, work.forwarded, &self.view.settings, transport);
+        if group.is_done() {
+            self.pause_ticks_at_once(id, hosts);
+        }
+        Some(snapshots)
+    }
 }

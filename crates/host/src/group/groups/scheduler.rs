@@ -1,9 +1,12 @@
 //! Which groups get a tick.
 //!
-//! The engine does not look at a group whose Raft node sleeps, unless the group has callers, problems, a near timer or results to compare. An idle
-//! group that cannot sleep gets only some of the ticks.
+//! The engine does not look at a group whose Raft node sleeps, unless the group has callers,
+//! problems, a near timer or results to compare. An idle group that cannot sleep gets only some of
+//! the ticks.
 //!
-//! A group that has to wake up first waits in a queue for a slot, which limits how many groups wake at once. The timer of a service is the time at which its leader has to propose a command by itself.
+//! A group that has to wake up first waits in a queue for a slot, which limits how many groups wake
+//! at once. The timer of a service is the time at which its leader has to propose a command by
+//! itself.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -11,9 +14,9 @@ use std::num::NonZeroU64;
 
 use almadia::{Membership, NodeId};
 
-use super::waking::{WakeLoad, WakeLimiter};
+use super::waking::{WakeLimiter, WakeLoad};
 use crate::clock::Tick;
-use crate::group::running::{Activity, TickPause, RunningGroup, WakeReason};
+use crate::group::running::{Activity, RunningGroup, TickPause, WakeReason};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, Liveness};
 use crate::service::Checks;
@@ -30,12 +33,14 @@ pub(super) struct TickScheduler {
     pub(super) served: usize,
     /// The timers of services that are not near yet, by their times.
     timers: BTreeSet<(u64, GroupId)>,
-    /// The groups whose members are not [`Conditions::members`], and the placed groups that move or rely on other hosts.
+    /// The groups whose members are not [`Conditions::members`], and the placed groups that move or
+    /// rely on other hosts.
     pub(super) with_unsettled_members: BTreeSet<GroupId>,
     pub(super) conditions: Conditions,
 }
 
-/// Whether this host should lead. Each change wakes all groups, because a sleeping leader would not notice it.
+/// Whether this host should lead. Each change wakes all groups, because a sleeping leader would not
+/// notice it.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) enum HostHealth {
     Good,
@@ -63,7 +68,8 @@ pub(super) struct Conditions {
 }
 
 impl TickScheduler {
-    /// Returns the number of groups that may wake at a time, together with the number of awake groups.
+    /// Returns the number of groups that may wake at a time, together with the number of awake
+    /// groups.
     pub(super) fn load(&self, slots: usize) -> WakeLoad {
         let awake = self.awake.len();
         WakeLoad { slots, awake }
@@ -75,16 +81,17 @@ impl TickScheduler {
         self.wake_for_work(group);
     }
 
-    /// Wakes a group without a slot. Unlike after `wake`, it may go idle again before its next tick.
+    /// Wakes a group without a slot. Unlike after `wake`, it may go idle again before its next
+    /// tick.
     fn wake_for_work(&mut self, group: &mut RunningGroup) {
         if mem::replace(&mut group.activity, Activity::Awake) != Activity::Awake {
             self.awake.insert(group.id());
         }
     }
 
-    /// Records whether the timer of a service is near, which means not after the time `horizon`. A later timer is stored for
-    /// `take_timer`, unless the group has an earlier entry there. Many services postpone their timer with each command, which then
-    /// changes nothing here.
+    /// Records whether the timer of a service is near, which means not after the time `horizon`. A
+    /// later timer is stored for `take_timer`, unless the group has an earlier entry there. Many
+    /// services postpone their timer with each command, which then changes nothing here.
     pub(super) fn set_timer(&mut self, group: &mut RunningGroup, horizon: u64) {
         let time = group.service().and_then(Checks::timer_time);
         group.has_near_timer = time.is_some_and(|it| it <= horizon);
@@ -112,7 +119,8 @@ impl TickScheduler {
         self.timers.pop_first().map(|(_, id)| id)
     }
 
-    /// Removes a group that has ended, and frees its slot. Its entries among the idle and the waiting groups are skipped later.
+    /// Removes a group that has ended, and frees its slot. Its entries among the idle and the
+    /// waiting groups are skipped later.
     pub(super) fn forget(&mut self, group: &RunningGroup) {
         let id = group.id();
         self.remove_timer(group);
@@ -121,31 +129,37 @@ impl TickScheduler {
         self.waking.end(id);
     }
 
-    /// Queues a group to be woken, unless it is awake. `reason` selects the queue. A group that waits already only moves to a more
-    /// urgent one.
+    /// Queues a group to be woken, unless it is awake. `reason` selects the queue. A group that
+    /// waits already only moves to a more urgent one.
     pub(super) fn queue_to_wake(&mut self, group: &mut RunningGroup, reason: WakeReason) {
-        // Only a tick notices a change of the host, so the group must not go idle before it has had one.
+        // Only a tick notices a change of the host, so the group must not go idle before it has had
+        // one.
         group.needs_tick |= reason == WakeReason::Host;
         match group.activity {
             Activity::Awake => {}
             Activity::QueuedToWake(earlier) if earlier <= reason => {}
-            Activity::QueuedToWake(_) | Activity::Idle | Activity::AsleepUntilCheck | Activity::Asleep => {
+            Activity::QueuedToWake(_)
+            | Activity::Idle
+            | Activity::AsleepUntilCheck
+            | Activity::Asleep => {
                 group.activity = Activity::QueuedToWake(reason);
                 self.waking.add(reason, group.id());
             }
         }
     }
 
-    /// Records whether the members of a group are unsettled, so that it must not sleep. A group on all hosts needs the final members of the cluster. A placed one is unsettled while its members change, or if this host does not watch the keepalives of a voter.
+    /// Records whether the members of a group are unsettled, so that it must not sleep. A group on
+    /// all hosts needs the final members of the cluster. A placed one is unsettled while its
+    /// members change, or if this host does not watch the keepalives of a voter.
     pub(super) fn update_unsettled(&mut self, group: &RunningGroup) {
         let raft = &group.raft;
         let own = group.raft.node().membership();
         let is_watched = |&it: &NodeId| self.conditions.hosts.contains(&HostId::of_node(it));
         let is_settled = if raft.is_placed() {
             raft.is_member()
-                    && raft.is_complete()
-                    && !own.is_joint()
-                    && own.incoming().iter().all(is_watched)
+                && raft.is_complete()
+                && !own.is_joint()
+                && own.incoming().iter().all(is_watched)
         } else {
             Some(own) == self.conditions.members.as_ref()
         };
@@ -156,30 +170,43 @@ impl TickScheduler {
         };
     }
 
-    /// Returns whether the cluster and the members of a group permit its sleep. The first group never
-    /// sleeps.
+    /// Returns whether the cluster and the members of a group permit its sleep. The first group
+    /// never sleeps.
     pub(super) fn may_sleep(&self, id: GroupId) -> bool {
         id != FIRST_GROUP && self.conditions.can_sleep && !self.with_unsettled_members.contains(&id)
     }
 
-    /// Returns whether a group may omit its regular digest reports and its last heartbeat before sleep. All members must support this.
+    /// Returns whether a group may omit its regular digest reports and its last heartbeat before
+    /// sleep. All members must support this.
     pub(super) fn may_be_quiet(&self, id: GroupId) -> bool {
         id != FIRST_GROUP && self.conditions.can_be_quiet
     }
 
-    /// Lets the Raft node of a leader sleep, if nothing needs its ticks. Returns the term and the last index to announce to its
-    /// followers.
-    pub(super) fn try_sleep(&self, group: &mut RunningGroup, hosts: &Liveness) -> Option<SleepPoint> {
+    /// Lets the Raft node of a leader sleep, if nothing needs its ticks. Returns the term and the
+    /// last index to announce to its followers.
+    pub(super) fn try_sleep(
+        &self,
+        group: &mut RunningGroup,
+        hosts: &Liveness,
+    ) -> Option<SleepPoint> {
         let id = group.id();
-        // A retaining leader keeps entries for a follower that catches up from a snapshot, and paces them at each tick.
+        // A retaining leader keeps entries for a follower that catches up from a snapshot, and
+        // paces them at each tick.
         if !self.may_sleep(id) || group.is_retaining() {
             return None;
         }
         group.raft.sleep_as_leader(hosts, self.may_be_quiet(id))
     }
 
-    /// Runs after the output of a group was collected. Wakes an idle group that has got work. Frees its slot for the next group, unless its Raft node has unfinished work or its members are unsettled.
-    pub(super) fn update_after_work(&mut self, group: &mut RunningGroup, hosts: &Liveness, slots: usize) {
+    /// Runs after the output of a group was collected. Wakes an idle group that has got work. Frees
+    /// its slot for the next group, unless its Raft node has unfinished work or its members are
+    /// unsettled.
+    pub(super) fn update_after_work(
+        &mut self,
+        group: &mut RunningGroup,
+        hosts: &Liveness,
+        slots: usize,
+    ) {
         let stays = match group.activity {
             Activity::Awake => true,
             Activity::AsleepUntilCheck | Activity::Asleep => group.may_stay_asleep(),
@@ -191,7 +218,10 @@ impl TickScheduler {
         if !group.raft.is_occupied() && !self.with_unsettled_members.contains(&group.id()) {
             self.waking.end(group.id());
             // Most of these groups only wait until they can sleep again.
-            if self.load(slots).is_overloaded() && group.has_just_woken() && !group.coalesces_ticks() {
+            if self.load(slots).is_overloaded()
+                && group.has_just_woken()
+                && !group.coalesces_ticks()
+            {
                 group.free_buffers();
             }
         }
@@ -207,8 +237,8 @@ impl TickScheduler {
             Some(TickPause::Ticks(ticks)) => {
                 self.idle.entry(now + ticks).or_default().push(group.id());
                 if group.raft.is_asleep() && group.is_settling() {
-                    // The replicas still compare their results, so this frees only buffers. `fall_asleep` also drops the state of a
-                    // finished comparison.
+                    // The replicas still compare their results, so this frees only buffers.
+                    // `fall_asleep` also drops the state of a finished comparison.
                     group.fall_asleep_keeping_checks();
                 }
                 if group.raft.is_asleep() {
@@ -228,7 +258,8 @@ impl TickScheduler {
         true
     }
 
-    /// Returns whether this scheduler contains the timer and the ticks that a group expects. This serves the check of the invariants.
+    /// Returns whether this scheduler contains the timer and the ticks that a group expects. This
+    /// serves the check of the invariants.
     pub(super) fn is_planned(&self, group: &RunningGroup) -> bool {
         let planned = group
             .planned_timer

@@ -1,8 +1,9 @@
 //! How sleeping groups learn of failures.
 //!
-//! A sleeping replica relies on other hosts. Each of them sends [`SleepSignal::NotLeading`] when one of its replicas ends. That news fails
-//! to arrive only if the host falls silent, restarts or loses frames. The last two change its epoch, which each keepalive contains.
-//! So this host suspects another one whenever that falls silent, comes back, or shows another epoch.
+//! A sleeping replica relies on other hosts. Each of them sends [`SleepSignal::NotLeading`] when
+//! one of its replicas ends. That news fails to arrive only if the host falls silent, restarts or
+//! loses frames. The last two change its epoch, which each keepalive contains. So this host
+//! suspects another one whenever that falls silent, comes back, or shows another epoch.
 
 use super::{Groups, current};
 use crate::group::running::{RunningGroup, WakeReason};
@@ -11,8 +12,8 @@ use crate::membership::{HostId, Liveness};
 use crate::transport::{Frame, SleepPoint, SleepSignal, Transport};
 
 impl Groups {
-    /// Processes a message of the sleep protocol: the leader falls asleep, another replica looks for a leader, or the sender does not
-    /// lead.
+    /// Processes a message of the sleep protocol: the leader falls asleep, another replica looks
+    /// for a leader, or the sender does not lead.
     pub(crate) fn receive_sign(
         &mut self,
         (id, from): (GroupId, HostId),
@@ -44,8 +45,8 @@ impl Groups {
                     || raft.replace_leader(from, hosts)
                     || may_sleep && raft.replace_lost_leader(hosts)
             }
-            // If the sender was the leader, this replica looks for a new one. A sleeping leader wakes if it has no quorum without the
-            // sender.
+            // If the sender was the leader, this replica looks for a new one. A sleeping leader
+            // wakes if it has no quorum without the sender.
             SleepSignal::NotLeading => raft.replace_leader(from, hosts) || raft.suspect(from),
         };
         if has_work {
@@ -56,14 +57,16 @@ impl Groups {
         }
     }
 
-    /// Wakes the sleeping groups that rely on a host, because messages from it may have been lost. `is_lost` means that the host is
-    /// silent. If it is not, groups with results to compare with it wake up too.
+    /// Wakes the sleeping groups that rely on a host, because messages from it may have been lost.
+    /// `is_lost` means that the host is silent. If it is not, groups with results to compare with
+    /// it wake up too.
     pub(crate) fn suspect(&mut self, host: HostId, is_lost: bool) {
         for group in self.view.running.values_mut() {
             group.catch_up(self.view.now);
             let replica = group.raft.replica_on(host);
             let checks = group.checks.as_mut();
-            // `is_open` means that a comparison with this replica is unfinished. `ask_once` plans one report, unless one is due soon.
+            // `is_open` means that a comparison with this replica is unfinished. `ask_once` plans
+            // one report, unless one is due soon.
             let open = checks.filter(|it| !is_lost && it.is_open(replica));
             let compares = open.is_some_and(|it| it.ask_once(group.is_checking));
             group.is_checking |= compares;
@@ -83,7 +86,8 @@ impl Groups {
         }
     }
 
-    /// Wakes the leaders of the groups that a host should lead. A replica that lacks entries does this by itself, as soon as it is open.
+    /// Wakes the leaders of the groups that a host should lead. A replica that lacks entries does
+    /// this by itself, as soon as it is open.
     pub(crate) fn offer_leadership(&mut self, to: HostId, is_wanted: impl Fn(GroupId) -> bool) {
         self.wake_leaders(|group| {
             let node = group.raft.node();
@@ -95,9 +99,18 @@ impl Groups {
         });
     }
 
-    /// Announces the term and the last index at which a leader sleeps, to the followers that sleep with it. This must follow its last heartbeats.
-    pub(crate) fn announce_sleep(&self, id: GroupId, sleep_point: SleepPoint, transport: &mut Transport) {
-        for &to in self.get(id).map_or(&[][..], |it| it.raft.sleeping_followers()) {
+    /// Announces the term and the last index at which a leader sleeps, to the followers that sleep
+    /// with it. This must follow its last heartbeats.
+    pub(crate) fn announce_sleep(
+        &self,
+        id: GroupId,
+        sleep_point: SleepPoint,
+        transport: &mut Transport,
+    ) {
+        for &to in self
+            .get(id)
+            .map_or(&[][..], |it| it.raft.sleeping_followers())
+        {
             transport.send_to_replica(
                 to,
                 Frame::SleepSignal(

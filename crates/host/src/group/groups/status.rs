@@ -8,8 +8,8 @@ use almadia::{Membership, NodeId};
 use metrics::{counter, gauge};
 
 use super::Groups;
-use crate::group::running::{LeaderInTerm, RunningGroup};
 use crate::event_log::{EventLog, LogLine};
+use crate::group::running::{LeaderInTerm, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, ReplicaId};
 use crate::small::SortedMap;
@@ -18,7 +18,8 @@ use crate::status::problem::Problem;
 use crate::status::published::{self, GroupStatus, Leader};
 use crate::tuning::ADVICE_TICKS;
 
-/// The number of groups that this host leads, and the number of their entries that each member lacks.
+/// The number of groups that this host leads, and the number of their entries that each member
+/// lacks.
 #[derive(Clone)]
 pub(super) struct Leaders {
     led: u32,
@@ -27,7 +28,8 @@ pub(super) struct Leaders {
 }
 
 impl Leaders {
-    /// Counts a group. If this host leads it, also adds the number of entries that each member lacks.
+    /// Counts a group. If this host leads it, also adds the number of entries that each member
+    /// lacks.
     fn add(&mut self, group: &RunningGroup) {
         self.leaderless += u32::from(group.leader().is_none());
         if group.is_leader() {
@@ -51,7 +53,8 @@ fn members_of(membership: &Membership) -> Cow<'_, [NodeId]> {
     }
 }
 
-/// Returns the state that the status shows for a replica. `advice` is a hint from the cluster for a host that waits to be added.
+/// Returns the state that the status shows for a replica. `advice` is a hint from the cluster for a
+/// host that waits to be added.
 fn state_of(group: &RunningGroup, advice: Option<&String>) -> State {
     let members = group.raft.node().membership();
     let me = group.replica();
@@ -65,7 +68,8 @@ fn state_of(group: &RunningGroup, advice: Option<&String>) -> State {
             let advice = advice.map(|it| format!(". {it}")).unwrap_or_default();
             State::Waiting(format!("the host has asked its cluster to add it{advice}"))
         }
-        // A replica takes part if it votes, or is meant to stay a learner. Any other learner is still catching up.
+        // A replica takes part if it votes, or is meant to stay a learner. Any other learner is
+        // still catching up.
         (false, true) if group.raft.takes_part(me) => State::Running,
         (false, true) => State::Waiting("the host is receiving the data of its cluster".to_owned()),
     }
@@ -133,9 +137,9 @@ impl Groups {
             )
         } else {
             let advice = self.advice.as_ref();
-                let recent =
-                    advice.filter(|(_, at)| id == FIRST_GROUP && self.view.now - *at < ADVICE_TICKS);
-                state_of(group, recent.map(|(text, _)| text))
+            let recent =
+                advice.filter(|(_, at)| id == FIRST_GROUP && self.view.now - *at < ADVICE_TICKS);
+            state_of(group, recent.map(|(text, _)| text))
         };
         let mut status = group.status.lock();
         let members = members_of(node.membership());
@@ -149,7 +153,10 @@ impl Groups {
             has_new_voters,
             &self.settings.event_log,
         );
-        group.shown.set(LeaderInTerm { term: node.current_term(), leader: node.leader() });
+        group.shown.set(LeaderInTerm {
+            term: node.current_term(),
+            leader: node.leader(),
+        });
         let has_new_state = mem::replace(&mut status.state, state) != status.state;
         status.leader = match node.why_no_leader() {
             Some(reason) => Leader::Unknown(Box::new(reason)),
@@ -183,7 +190,8 @@ impl Groups {
         }
     }
 
-    /// Records the gauges of the groups. The arguments count the callers that wait outside of the replicas.
+    /// Records the gauges of the groups. The arguments count the callers that wait outside of the
+    /// replicas.
     pub(crate) fn record_metrics(&self, mut writes: usize, mut reads: usize) {
         let mut apply_lag = 0;
         for group in self.awake() {
@@ -199,14 +207,16 @@ impl Groups {
         gauge!("almadia_waiting_reads").set(reads as f64);
     }
 
-    /// Invalidates the cached metrics of the leaders. Call this when a group may have changed its role or its followers.
+    /// Invalidates the cached metrics of the leaders. Call this when a group may have changed its
+    /// role or its followers.
     pub(super) fn invalidate_leader_metrics(&mut self, id: GroupId) {
         if id != FIRST_GROUP {
             self.further_leaders = None;
         }
     }
 
-    /// Records the numbers of led and of leaderless groups, and the lag of each peer. Sleeping groups count too, so the sums are cached.
+    /// Records the numbers of led and of leaderless groups, and the lag of each peer. Sleeping
+    /// groups count too, so the sums are cached.
     pub(crate) fn record_leaders(&mut self) {
         let hosts = self.member_ids();
         let known = self

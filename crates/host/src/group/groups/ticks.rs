@@ -21,7 +21,8 @@ use crate::tuning::DECLINE_TICKS;
 pub(crate) struct Ticked {
     /// The purpose for which an earlier attempt has left the state unsaved.
     pub(crate) unsaved: Option<SaveReason>,
-    /// The position at which a leader has fallen asleep. Its output has to be collected before [`Groups::announce_sleep`].
+    /// The position at which a leader has fallen asleep. Its output has to be collected before
+    /// [`Groups::announce_sleep`].
     pub(crate) sleep_point: Option<SleepPoint>,
     has_work: bool,
     /// Whether the status of the group has to be published again.
@@ -63,10 +64,13 @@ impl Groups {
         }
     }
 
-    /// Moves a group that waits to be woken into the more urgent queue, because a caller needs it. It may need its first election.
+    /// Moves a group that waits to be woken into the more urgent queue, because a caller needs it.
+    /// It may need its first election.
     pub(crate) fn prioritize_wake(&mut self, id: GroupId) {
         let group = self.view.running.get_mut(&id);
-        if let Some(group) = group.filter(|it| it.activity == Activity::QueuedToWake(WakeReason::Host)) {
+        if let Some(group) =
+            group.filter(|it| it.activity == Activity::QueuedToWake(WakeReason::Host))
+        {
             self.scheduler.queue_to_wake(group, WakeReason::Callers);
         }
     }
@@ -76,12 +80,14 @@ impl Groups {
         for group in self.view.running.values_mut() {
             self.scheduler.update_unsettled(group);
             self.scheduler.queue_to_wake(group, WakeReason::Host);
-            // The consistency checks of a service need ticks, unless all members support omitting the regular digest reports.
+            // The consistency checks of a service need ticks, unless all members support omitting
+            // the regular digest reports.
             group.is_checking |= group.is_service && !self.scheduler.conditions.can_be_quiet;
         }
     }
 
-    /// Returns the number of awake groups, relative to `limits.turns`: the number of groups that may wake at a time.
+    /// Returns the number of awake groups, relative to `limits.turns`: the number of groups that
+    /// may wake at a time.
     fn load(&self) -> WakeLoad {
         self.scheduler.load(self.view.settings.limits.turns)
     }
@@ -101,7 +107,8 @@ impl Groups {
         self.scheduler.waking.is_due(self.load())
     }
 
-    /// Wakes as many queued groups as the limit allows, and touches them so that their output is collected.
+    /// Wakes as many queued groups as the limit allows, and touches them so that their output is
+    /// collected.
     pub(crate) fn wake_queued(&mut self) {
         let load = self.load();
         let TickScheduler { waking, awake, .. } = &mut self.scheduler;
@@ -118,8 +125,8 @@ impl Groups {
         });
     }
 
-    /// Advances the clock, and returns the groups that get this tick. Wakes all groups if the conditions of the host or the cluster have
-    /// changed.
+    /// Advances the clock, and returns the groups that get this tick. Wakes all groups if the
+    /// conditions of the host or the cluster have changed.
     pub(crate) fn begin_tick(
         &mut self,
         health: HostHealth,
@@ -129,14 +136,21 @@ impl Groups {
         self.view.now += 1;
         self.budgets.tick(self.view.now);
         self.has_late_machine = false;
-        // `served` counts the groups that have gone idle right after their work. Halving keeps it a measure of the recent load.
+        // `served` counts the groups that have gone idle right after their work. Halving keeps it a
+        // measure of the recent load.
         self.scheduler.served /= 2;
-        // The members are complete if the first group has no change left to do. The last result is valid while nothing has changed.
+        // The members are complete if the first group has no change left to do. The last result is
+        // valid while nothing has changed.
         let own = self.first().filter(|it| it.is_member());
         let last = &self.scheduler.conditions;
-        let still_complete = if last.member_changes == self.member_changes { last.members.as_ref() } else { None };
+        let still_complete = if last.member_changes == self.member_changes {
+            last.members.as_ref()
+        } else {
+            None
+        };
         let complete = own.filter(|it| still_complete == Some(it.members()) || it.is_complete());
-        // Sleeping groups rely on the keepalives of the watched hosts. Without placement, no group sleeps while the members change.
+        // Sleeping groups rely on the keepalives of the watched hosts. Without placement, no group
+        // sleeps while the members change.
         let watched = if has_placement { own } else { complete };
         let hosts = watched.map(|_| self.member_ids());
         let can_sleep = |it: &Vec<HostId>| transport.all_have(it, Features::SLEEP);
@@ -161,13 +175,19 @@ impl Groups {
             .remove(&self.view.now)
             .unwrap_or_default();
         let activity = |id| self.get(id).map(|it| it.activity);
-        due.retain(|&id| matches!(activity(id), Some(Activity::Idle | Activity::AsleepUntilCheck)));
+        due.retain(|&id| {
+            matches!(
+                activity(id),
+                Some(Activity::Idle | Activity::AsleepUntilCheck)
+            )
+        });
         due.extend(&self.scheduler.awake);
         due
     }
 
-    /// Passes `ticks` to a group, runs its periodic work, and lets an idle leader fall asleep. Call `end_tick` with the result. Returns
-    /// `None` if the group skips this tick, has had it already, does not run, or has failed.
+    /// Passes `ticks` to a group, runs its periodic work, and lets an idle leader fall asleep. Call
+    /// `end_tick` with the result. Returns `None` if the group skips this tick, has had it already,
+    /// does not run, or has failed.
     pub(crate) fn tick(
         &mut self,
         id: GroupId,
@@ -197,7 +217,8 @@ impl Groups {
             Err(error) => return self.check(id, Err(error)),
         };
         group.review_tick_coalescing(load.is_many(load.awake) && self.scheduler.may_sleep(id));
-        // A follower that coalesces its ticks has postponed its tasks to this tick. A failed task is retried after its backoff.
+        // A follower that coalesces its ticks has postponed its tasks to this tick. A failed task
+        // is retried after its backoff.
         if mem::take(&mut group.has_late_tasks) {
             self.jobs.push(apply_job(&group.applier, false));
         }
@@ -220,7 +241,11 @@ impl Groups {
             self.touched.insert(id);
         }
         let may_sleep = has_work && !group.coalesces_ticks();
-        let sleep_point = if may_sleep { self.scheduler.try_sleep(group, hosts) } else { None };
+        let sleep_point = if may_sleep {
+            self.scheduler.try_sleep(group, hosts)
+        } else {
+            None
+        };
         Some(Ticked {
             unsaved: group.unsaved(),
             sleep_point,
@@ -230,21 +255,32 @@ impl Groups {
     }
 
     /// Passes a tick to the consistency checks of a group, and acts on the outcome.
-    fn tick_checks(&mut self, id: GroupId, hosts: &Liveness, storage: &mut Storage, transport: &mut Transport) {
+    fn tick_checks(
+        &mut self,
+        id: GroupId,
+        hosts: &Liveness,
+        storage: &mut Storage,
+        transport: &mut Transport,
+    ) {
         let Some(group) = self.view.running.get_mut(&id) else {
             return;
         };
         let clock = ClockSample::of(&self.view.settings, self.view.instant).clock;
         group.tick_checks(clock, self.scheduler.may_be_quiet(id), hosts);
-        // During a pause between its digests, a follower gathers results, and offers them afterwards.
-        let pause = group.checks.as_ref().and_then(|checks| checks.pause_end(group.raft.current_tick()));
+        // During a pause between its digests, a follower gathers results, and offers them
+        // afterwards.
+        let pause = group
+            .checks
+            .as_ref()
+            .and_then(|checks| checks.pause_end(group.raft.current_tick()));
         if pause.is_some() {
             self.offer_results(id, transport);
         }
         self.act_on_checks(id, storage, transport);
     }
 
-    /// Plans the next tick of a group. Returns whether to collect its output at once, like [`step`](Self::step).
+    /// Plans the next tick of a group. Returns whether to collect its output at once, like
+    /// [`step`](Self::step).
     pub(crate) fn end_tick(&mut self, id: GroupId, ticked: &Ticked, hosts: &Liveness) -> bool {
         let is_idle = self.plan_next_tick(id, hosts);
         if ticked.needs_publishing {
@@ -256,22 +292,24 @@ impl Groups {
         ticked.has_work && is_idle
     }
 
-    /// Lets a group that has finished its work go idle without waiting for its next tick, because it is in the cache of the processor
-    /// now.
+    /// Lets a group that has finished its work go idle without waiting for its next tick, because
+    /// it is in the cache of the processor now.
     pub(super) fn pause_ticks_at_once(&mut self, id: GroupId, hosts: &Liveness) {
         self.scheduler.served += 1;
         self.publish(id);
         self.plan_next_tick(id, hosts);
     }
 
-    /// Schedules the next tick of a group. Returns true if the group is idle, and so skips at least the following tick or sleeps.
+    /// Schedules the next tick of a group. Returns true if the group is idle, and so skips at least
+    /// the following tick or sleeps.
     pub(super) fn plan_next_tick(&mut self, id: GroupId, hosts: &Liveness) -> bool {
         let group = self.view.running.get_mut(&id);
         group.is_some_and(|it| self.scheduler.plan(it, hosts, self.view.now))
     }
 }
 
-/// Updates what a group knows about its disk, its leader and its apply lag. Returns whether its state machine works, but is late.
+/// Updates what a group knows about its disk, its leader and its apply lag. Returns whether its
+/// state machine works, but is late.
 fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transport) -> bool {
     group.apply_lag.tick(group.applied, group.handed);
     // The leader learns of a long apply lag at once, and is reminded regularly.

@@ -1,4 +1,5 @@
-//! The busiest groups of this host, and the time that its leaders need to commit. Idle groups cost nothing here.
+//! The busiest groups of this host, and the time that its leaders need to commit. Idle groups cost
+//! nothing here.
 
 use std::mem;
 use std::time::{Duration, Instant};
@@ -8,9 +9,9 @@ use metrics::{counter, gauge, histogram};
 
 use super::Groups;
 use crate::clock::Tick;
+use crate::event_log::LogLine;
 use crate::group::pipeline::Work;
 use crate::group::running::RunningGroup;
-use crate::event_log::LogLine;
 use crate::log::GroupId;
 use crate::membership::CATALOG;
 use crate::status::BusyGroup;
@@ -42,7 +43,8 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Adds applied entries or reads to the calls of a group in this period. The catalog is not ranked.
+    /// Adds applied entries or reads to the calls of a group in this period. The catalog is not
+    /// ranked.
     pub(super) fn count(&mut self, group: &mut RunningGroup, calls: u64) {
         if calls > 0 && group.id() != CATALOG {
             if group.recent_calls == 0 {
@@ -54,7 +56,8 @@ impl Usage {
         }
     }
 
-    /// Counts the reads in the output of a group, and measures the commit latency of one sampled entry at a time.
+    /// Counts the reads in the output of a group, and measures the commit latency of one sampled
+    /// entry at a time.
     pub(super) fn note(&mut self, group: &mut RunningGroup, work: &Work, tick: Tick, now: Instant) {
         self.count(group, work.reads.len() as u64);
         let has_ended = |it: &mut CommitSample| {
@@ -89,8 +92,8 @@ impl Groups {
         &self.usage.busiest
     }
 
-    /// Ranks the groups by their calls at the end of each period, and logs a group that gets most of them. Also ends a commit sample that
-    /// has taken too long.
+    /// Ranks the groups by their calls at the end of each period, and logs a group that gets most
+    /// of them. Also ends a commit sample that has taken too long.
     pub(crate) fn rank_busiest(&mut self) {
         let usage = &mut self.usage;
         let now = self.view.instant;
@@ -133,8 +136,8 @@ impl Groups {
         counter!("almadia_replica_calls").increment(total);
         gauge!("almadia_busiest_group_calls_per_second")
             .set(top.first().map_or(0, |it| it.calls_per_second) as f64);
-        // A hot group gets at least two thirds of all calls, on a host with more than three groups. It is logged only when it becomes
-        // hot.
+        // A hot group gets at least two thirds of all calls, on a host with more than three groups.
+        // It is logged only when it becomes hot.
         let hot = top.first().filter(|it| {
             it.calls_per_second >= HOT_RATE.max(rate(total) * 2 / 3) && self.view.len() > 3
         });

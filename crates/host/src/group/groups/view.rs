@@ -1,4 +1,5 @@
-//! What other parts can read about the running groups and their host. Most of them need nothing else of [`Groups`](super::Groups).
+//! What other parts can read about the running groups and their host. Most of them need nothing
+//! else of [`Groups`](super::Groups).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -96,8 +97,8 @@ impl GroupsView {
         ClockSample::of(&self.settings, self.instant)
     }
 
-    /// Returns whether periodic work over all groups is due at this tick. The interval is `period` ticks, or a multiple of it with many
-    /// groups.
+    /// Returns whether periodic work over all groups is due at this tick. The interval is `period`
+    /// ticks, or a multiple of it with many groups.
     pub(crate) fn is_time_for_all(&self, period: u64) -> bool {
         let limits = &self.settings.limits;
         limits.is_time_for(self.len(), period, self.now)

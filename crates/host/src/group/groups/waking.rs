@@ -1,9 +1,12 @@
 //! The order in which sleeping groups wake up.
 //!
-//! If thousands of groups woke at once, their messages would wait for longer than an election timeout, and further elections would
-//! follow. So a group needs one of a limited number of slots to wake. It frees the slot when it has done its work. A message from another host needs no slot, because the sender has had one.
+//! If thousands of groups woke at once, their messages would wait for longer than an election
+//! timeout, and further elections would follow. So a group needs one of a limited number of slots
+//! to wake. It frees the slot when it has done its work. A message from another host needs no slot,
+//! because the sender has had one.
 //!
-//! A group stays awake for some ticks after that. If many do so, their ticks and heartbeats delay each other, and they stay awake even longer. So an overloaded host has fewer slots.
+//! A group stays awake for some ticks after that. If many do so, their ticks and heartbeats delay
+//! each other, and they stay awake even longer. So an overloaded host has fewer slots.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,7 +27,8 @@ struct WakeQueue {
     running: BTreeMap<GroupId, Tick>,
 }
 
-/// The number of slots of each queue on a host that is not overloaded, and the number of the groups that are awake.
+/// The number of slots of each queue on a host that is not overloaded, and the number of the groups
+/// that are awake.
 #[derive(Clone, Copy)]
 pub(crate) struct WakeLoad {
     pub(crate) slots: usize,
@@ -32,7 +36,8 @@ pub(crate) struct WakeLoad {
 }
 
 impl WakeLoad {
-    /// Returns whether this number of groups exceeds about a quarter of the slots, from which the host counts as busy.
+    /// Returns whether this number of groups exceeds about a quarter of the slots, from which the
+    /// host counts as busy.
     pub(crate) const fn is_many(self, groups: usize) -> bool {
         groups > self.slots / 4 + 1
     }
@@ -71,7 +76,8 @@ impl WakeLimiter {
         self.0.iter().any(|it| it.is_due(load))
     }
 
-    /// Wakes waiting groups while there are free slots. `wake` returns false if the group no longer waits.
+    /// Wakes waiting groups while there are free slots. `wake` returns false if the group no longer
+    /// waits.
     pub(crate) fn begin(
         &mut self,
         mut load: WakeLoad,
@@ -95,7 +101,8 @@ impl WakeLimiter {
         }
     }
 
-    /// Frees the slots that have been in use for `TURN_TICKS`, so that a group that never finishes cannot block the others.
+    /// Frees the slots that have been in use for `TURN_TICKS`, so that a group that never finishes
+    /// cannot block the others.
     pub(crate) fn tick(&mut self, tick: Tick) {
         for queue in &mut self.0 {
             queue.running.retain(|_, since| tick - *since < TURN_TICKS);

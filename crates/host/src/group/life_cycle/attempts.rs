@@ -1,8 +1,11 @@
 //! The attempts to open groups.
 //!
-//! An attempt asks the first group for the first voters, unless the log has them, and then restores the state in a job.
+//! An attempt asks the first group for the first voters, unless the log has them, and then restores
+//! the state in a job.
 //!
-//! The first voters are the initial configuration of a group. A start number distinguishes the runs of a group on this host. Each job has a weight, and a limit on the sum bounds the openings that run at once.
+//! The first voters are the initial configuration of a group. A start number distinguishes the runs
+//! of a group on this host. Each job has a weight, and a limit on the sum bounds the openings that
+//! run at once.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -23,7 +26,7 @@ use crate::group::opener::{OpenResult, Opener};
 use crate::jobs::{Queue, TypedJob, reply};
 use crate::log::GroupId;
 use crate::machine::{
-    AnyReplica, StateSource, GroupFile, Opening, Origin, Owner, Waiter, first_voters,
+    AnyReplica, GroupFile, Opening, Origin, Owner, StateSource, Waiter, first_voters,
 };
 use crate::membership::{FIRST_GROUP, HostId, Members, Plan, ReplicaKey};
 use crate::settings::Divergence;
@@ -59,7 +62,8 @@ struct OpenAttempt {
 struct OpenJob {
     /// Zero if the attempt hangs, and has made room for others.
     weight: usize,
-    /// The tick at which the job was last seen to read or write a state. `None` before the first tick.
+    /// The tick at which the job was last seen to read or write a state. `None` before the first
+    /// tick.
     progressed: Option<Tick>,
 }
 
@@ -72,13 +76,16 @@ pub(super) struct Attempts {
     ready: VecDeque<GroupId>,
     work: SortedMap<GroupId, OpenJob>,
     weight: usize,
-    /// Requests that wait for the first group, until their group is closed, or until a cancelled attempt has ended.
+    /// Requests that wait for the first group, until their group is closed, or until a cancelled
+    /// attempt has ended.
     deferred: SortedMap<GroupId, Vec<OpenRequest>>,
     /// Whether the first group was opened.
     has_begun: bool,
-    /// The number of refused openings whose state machines jobs are dropping, and the callers of `close` that wait for this.
+    /// The number of refused openings whose state machines jobs are dropping, and the callers of
+    /// `close` that wait for this.
     refusing: SortedMap<GroupId, (usize, Vec<Waiter>)>,
-    /// The number of the start of this process, and the groups that were open in it. A recovery can bring a deleted one back.
+    /// The number of the start of this process, and the groups that were open in it. A recovery can
+    /// bring a deleted one back.
     start: u32,
     used: IdSet,
     /// The members with which the last group was opened. Most groups have the same ones.
@@ -132,8 +139,8 @@ impl Attempts {
         self.work.entry(id).and_modify(|it| it.progressed = None);
     }
 
-    /// Lets other attempts take the place of those that hang. A hanging job keeps running, but its weight no longer counts. This applies
-    /// to at most `MAX_HANGING_CALLS` jobs at a time.
+    /// Lets other attempts take the place of those that hang. A hanging job keeps running, but its
+    /// weight no longer counts. This applies to at most `MAX_HANGING_CALLS` jobs at a time.
     pub(super) fn tick(&mut self, now: Tick) {
         let mut count = self.work.values().filter(|it| it.weight == 0).count();
         for work in self.work.values_mut() {
@@ -156,7 +163,8 @@ impl Attempts {
         self.all.values().map(|it| &it.replica).chain(deferred)
     }
 
-    /// Answers a call of `close`, but only after the state machines of refused openings of this group are dropped.
+    /// Answers a call of `close`, but only after the state machines of refused openings of this
+    /// group are dropped.
     pub(super) fn answer_closer(&mut self, id: GroupId, caller: Waiter) {
         match self.refusing.get_mut(&id) {
             Some((_, callers)) => callers.push(caller),
@@ -164,7 +172,8 @@ impl Attempts {
         }
     }
 
-    /// Records that the state machine of a refused opening was dropped. After the last one, answers the waiting calls of `close`.
+    /// Records that the state machine of a refused opening was dropped. After the last one, answers
+    /// the waiting calls of `close`.
     pub(super) fn refused(&mut self, id: GroupId) {
         if let Some((unfinished, closers)) = self.refusing.get_mut(&id) {
             *unfinished -= 1;
@@ -177,7 +186,8 @@ impl Attempts {
 }
 
 impl OpenAttempt {
-    /// Takes the caller away, unless a job has the attempt. The attempt itself stays until its requests are answered.
+    /// Takes the caller away, unless a job has the attempt. The attempt itself stays until its
+    /// requests are answered.
     fn cancel(&mut self, id: GroupId) -> Option<RefusedOpening> {
         self.beginning.take()?;
         let caller = mem::replace(&mut self.caller, oneshot::channel().0);
@@ -195,7 +205,8 @@ impl OpenRequest {
 }
 
 impl LifeCycle {
-    /// Lets the first group keep a long list of groups in a file. With it, a host cannot be downgraded to the first release.
+    /// Lets the first group keep a long list of groups in a file. With it, a host cannot be
+    /// downgraded to the first release.
     pub(crate) fn allow_group_file(&self) {
         self.attempts
             .group_file
@@ -218,7 +229,8 @@ impl LifeCycle {
         let cluster = storage.cluster();
         let group = key.group;
 
-        // The comparison of replicas grows with the square of their number, and the catalog has one on each host.
+        // The comparison of replicas grows with the square of their number, and the catalog has one
+        // on each host.
         let is_catalog = matches!(beginning, StateSource::Catalog);
         let opening = Opening {
             beginning,
@@ -248,7 +260,8 @@ impl LifeCycle {
         }
     }
 
-    /// Prepares the opening of the first group. `plan` lists the founding members of the cluster, which are its first voters.
+    /// Prepares the opening of the first group. `plan` lists the founding members of the cluster,
+    /// which are its first voters.
     fn first_opener(&self, plan: &Plan, storage: &Storage, random: &mut Random) -> Opener {
         let group = FIRST_GROUP;
         let start = storage.metadata.starts;
@@ -285,8 +298,8 @@ impl LifeCycle {
         self.run_openers(Queue::Background, vec![opener], now);
     }
 
-    /// Starts the first group with the result of its opening. After an error, the whole host stops, because all groups depend on this
-    /// one.
+    /// Starts the first group with the result of its opening. After an error, the whole host stops,
+    /// because all groups depend on this one.
     pub(super) fn first_opened(
         &mut self,
         opened: OpenResult,
@@ -313,7 +326,8 @@ impl LifeCycle {
         self.due.extend(self.attempts.deferred.keys());
     }
 
-    /// Queues one job that opens these groups one after another, and reports each result as soon as it has it.
+    /// Queues one job that opens these groups one after another, and reports each result as soon as
+    /// it has it.
     fn run_openers(&mut self, queue: Queue, openers: Vec<Opener>, now: Instant) {
         let settings = Arc::clone(&self.settings);
         let status = self.published.first.lock().of_new_group(now);
@@ -326,8 +340,8 @@ impl LifeCycle {
         }));
     }
 
-    /// Begins to open a group, or refuses the request. The request is deferred until the first group is open, and while this group is
-    /// closing or a cancelled attempt is ending.
+    /// Begins to open a group, or refuses the request. The request is deferred until the first
+    /// group is open, and while this group is closing or a cancelled attempt is ending.
     pub(crate) fn open(
         &mut self,
         request: OpenRequest,
@@ -375,7 +389,8 @@ impl LifeCycle {
         }
     }
 
-    /// Drops state machines, and then answers. A caller may open its data again as soon as it has the error.
+    /// Drops state machines, and then answers. A caller may open its data again as soon as it has
+    /// the error.
     fn refuse(&mut self, refusals: Vec<RefusedOpening>) {
         if refusals.is_empty() {
             return;
@@ -394,7 +409,8 @@ impl LifeCycle {
         }));
     }
 
-    /// Drops the state machines whose callers have given up. Without a leader, their requests could wait for a long time.
+    /// Drops the state machines whose callers have given up. Without a leader, their requests could
+    /// wait for a long time.
     pub(super) fn drop_cancelled(&mut self, now: Tick) {
         let Attempts { all, deferred, .. } = &mut self.attempts;
         // The search runs at each tick, or less often if there are very many attempts.
@@ -421,8 +437,8 @@ impl LifeCycle {
         self.refuse(requests.map(OpenRequest::cancel).chain(attempt).collect());
     }
 
-    /// Registers an accepted request to open a group. If the group was open before in this process, a new start number is persisted
-    /// first.
+    /// Registers an accepted request to open a group. If the group was open before in this process,
+    /// a new start number is persisted first.
     fn begin_attempt(&mut self, request: OpenRequest, groups: &GroupsView, storage: &mut Storage) {
         let id = request.group;
         let attempt = OpenAttempt {
@@ -438,15 +454,15 @@ impl LifeCycle {
         if !was_open {
             return self.find_voters(id, self.attempts.start, groups, storage);
         }
-        // The new run counts its writes and reads from zero. Without a new start, they would get the results of the old ones.
-        // This write also ends only after all writes of the old run.
+        // The new run counts its writes and reads from zero. Without a new start, they would get
+        // the results of the old ones. This write also ends only after all writes of the old run.
         storage.metadata.starts += 1;
         // When the new number is durable, the engine calls `find_voters` with it.
         storage.store_metadata(Written::Start(id, storage.metadata.starts));
     }
 
-    /// Continues to open a group as soon as its start number is durable. Takes the initial voters from the log, or else asks the first
-    /// group for them. A placed replica already has them.
+    /// Continues to open a group as soon as its start number is durable. Takes the initial voters
+    /// from the log, or else asks the first group for them. A placed replica already has them.
     pub(crate) fn find_voters(
         &mut self,
         id: GroupId,
@@ -460,7 +476,8 @@ impl LifeCycle {
         attempt.start = start;
         let voters = match attempt.beginning {
             Some(StateSource::Placed(_)) => return self.attempts.ready.push_back(id),
-            // A backup may be restored only if the current members allow it, and the request makes sure that they are current.
+            // A backup may be restored only if the current members allow it, and the request makes
+            // sure that they are current.
             Some(StateSource::Backup(_)) => None,
             Some(StateSource::Empty | StateSource::Derived(_) | StateSource::Catalog) | None => {
                 read_first_voters(&storage.log(id))
@@ -472,8 +489,9 @@ impl LifeCycle {
         }
     }
 
-    /// Queues the job that opens a group with these initial voters, or refuses the opening. `voters` is `None` if the first group has
-    /// stopped, and empty if the group was deleted or belongs to the catalog.
+    /// Queues the job that opens a group with these initial voters, or refuses the opening.
+    /// `voters` is `None` if the first group has stopped, and empty if the group was deleted or
+    /// belongs to the catalog.
     pub(crate) fn created(&mut self, id: GroupId, voters: Option<Bytes>, groups: &GroupsView) {
         let is_placed = self.belongs_to_catalog(id);
         let Some(attempt) = self.attempts.all.get_mut(&id) else {
@@ -500,7 +518,8 @@ impl LifeCycle {
         self.end_attempt(id, error);
     }
 
-    /// Refuses an attempt with `error`, and marks the group as due so that waiting calls to close or open it continue.
+    /// Refuses an attempt with `error`, and marks the group as due so that waiting calls to close
+    /// or open it continue.
     fn end_attempt(&mut self, id: GroupId, error: OpenError) {
         if let Some(attempt) = self.attempts.all.remove(&id) {
             self.refuse(vec![(id, attempt.replica, attempt.caller, error)]);
@@ -508,8 +527,8 @@ impl LifeCycle {
         self.due.insert(id);
     }
 
-    /// Starts jobs for the attempts that are ready, up to a limit on their total weight. Groups without a stored state are cheap to open,
-    /// and share one job unless they are placed.
+    /// Starts jobs for the attempts that are ready, up to a limit on their total weight. Groups
+    /// without a stored state are cheap to open, and share one job unless they are placed.
     pub(crate) fn start_openings(&mut self, now: Instant, storage: &Storage, random: &mut Random) {
         let mut light = Vec::new();
         while self.attempts.weight < self.settings.limits.openings && !self.is_suspended {
@@ -554,8 +573,8 @@ impl LifeCycle {
         }
     }
 
-    /// Starts a group that a job has opened, and sends its handle to the caller. Refuses the opening after an error, or if the group was
-    /// deleted or the host has failed meanwhile.
+    /// Starts a group that a job has opened, and sends its handle to the caller. Refuses the
+    /// opening after an error, or if the group was deleted or the host has failed meanwhile.
     pub(super) fn opened(
         &mut self,
         key: ReplicaKey,

@@ -1,7 +1,8 @@
 //! The removal of the data of deleted groups, and of placed replicas that have left this host.
 //!
-//! A deleted group first leaves the log, and then loses its snapshots: after a crash, the first group reports the deletion again.
-//! A placed replica loses its files first, because only its metadata in the log names them.
+//! A deleted group first leaves the log, and then loses its snapshots: after a crash, the first
+//! group reports the deletion again. A placed replica loses its files first, because only its
+//! metadata in the log names them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -23,12 +24,14 @@ pub(crate) type RemoveData = Box<dyn FnOnce() -> io::Result<()> + Send>;
 #[derive(Default)]
 pub(super) struct Removals {
     deleted: BTreeSet<GroupId>,
-    /// The deleted groups whose data may still be in the directory, and the callers that wait for its removal.
+    /// The deleted groups whose data may still be in the directory, and the callers that wait for
+    /// its removal.
     callers: SortedMap<GroupId, Vec<Waiter>>,
     /// The groups whose files have to be removed. Only placed replicas have a function.
     waiting: Vec<(GroupId, Option<RemoveData>)>,
     is_removing_files: bool,
-    /// The functions that have to be called, each with the result for the files. The tick at which each running call has begun.
+    /// The functions that have to be called, each with the result for the files. The tick at which
+    /// each running call has begun.
     uncalled: VecDeque<(GroupId, RemoveData, Result<(), String>)>,
     calls: SortedMap<GroupId, Tick>,
 }
@@ -39,7 +42,8 @@ impl Removals {
         self.callers.contains_key(&id)
     }
 
-    /// Returns the groups whose `RemoveData` function has been running for more than `LOADING_TICKS`.
+    /// Returns the groups whose `RemoveData` function has been running for more than
+    /// `LOADING_TICKS`.
     pub(super) fn hanging(&self, now: Tick) -> impl Iterator<Item = GroupId> {
         let calls = self
             .calls
@@ -60,7 +64,8 @@ impl LifeCycle {
             self.earlier.remove(&id);
             self.removals.callers.entry(id).or_default();
             if self.listed().contains(&id) || self.attempts.contains(id) {
-                // `settle` closes the group and removes it from the log. Its files follow afterwards.
+                // `settle` closes the group and removes it from the log. Its files follow
+                // afterwards.
                 self.due.insert(id);
             } else {
                 // A crash may have left snapshots behind.
@@ -69,7 +74,8 @@ impl LifeCycle {
         }
     }
 
-    /// Answers a caller when the data of a deleted group is gone from this host, or at once if no removal is pending.
+    /// Answers a caller when the data of a deleted group is gone from this host, or at once if no
+    /// removal is pending.
     pub(crate) fn answer_when_removed(&mut self, id: GroupId, caller: Waiter) {
         match self.removals.callers.get_mut(&id) {
             Some(callers) => callers.push(caller),
@@ -82,13 +88,15 @@ impl LifeCycle {
         self.removals.waiting.push((id, remove));
     }
 
-    /// Runs work that has to precede the removal of a placed replica, and that can hang like it. [`LifeEvent::FilesRemoved`] has its result.
+    /// Runs work that has to precede the removal of a placed replica, and that can hang like it.
+    /// [`LifeEvent::FilesRemoved`] has its result.
     pub(crate) fn prepare_removal(&mut self, id: GroupId, work: RemoveData, now: Tick) {
         self.removals.uncalled.push_back((id, work, Ok(())));
         self.call_next_removal(now);
     }
 
-    /// Starts one job that deletes the snapshot files of the waiting groups, unless such a job runs. Groups with a transfer wait longer.
+    /// Starts one job that deletes the snapshot files of the waiting groups, unless such a job
+    /// runs. Groups with a transfer wait longer.
     pub(super) fn start_removals(&mut self, storage: &Storage, transport: &Transport) {
         if self.removals.waiting.is_empty() || self.removals.is_removing_files {
             return;
@@ -113,8 +121,8 @@ impl LifeCycle {
         }));
     }
 
-    /// Continues after the job that deletes snapshot files. A placed replica removes its own data next. For a deleted group, this answers
-    /// the callers, or retries after an error.
+    /// Continues after the job that deletes snapshot files. A placed replica removes its own data
+    /// next. For a deleted group, this answers the callers, or retries after an error.
     pub(super) fn files_removed(
         &mut self,
         groups: Vec<(GroupId, Option<RemoveData>)>,
@@ -139,8 +147,8 @@ impl LifeCycle {
         self.call_next_removal(now);
     }
 
-    /// Starts the next function of the user that removes the data of a replica. These run one at a time, but a slow one lets the next
-    /// begin.
+    /// Starts the next function of the user that removes the data of a replica. These run one at a
+    /// time, but a slow one lets the next begin.
     pub(super) fn call_next_removal(&mut self, now: Tick) {
         let Removals {
             uncalled, calls, ..
@@ -157,7 +165,8 @@ impl LifeCycle {
         }
     }
 
-    /// Reports the result of a `RemoveData` function as an event, and starts the next such function.
+    /// Reports the result of a `RemoveData` function as an event, and starts the next such
+    /// function.
     pub(super) fn data_removed(&mut self, id: GroupId, result: Result<(), String>, now: Tick) {
         self.removals.calls.remove(&id);
         self.events.push_back(LifeEvent::FilesRemoved(id, result));

@@ -1,6 +1,7 @@
 //! The compaction of the log of a group.
 //!
-//! Decides which entries can be removed from the log, because a snapshot or the state machine itself has stored their effects.
+//! Decides which entries can be removed from the log, because a snapshot or the state machine
+//! itself has stored their effects.
 
 use almadia::{LogId, LogIndex, NodeId, Purpose, Snapshot, Storage, StorageError};
 
@@ -9,11 +10,12 @@ use crate::log::{Batch, Files};
 use crate::storage::{write_durable, write_on_disk, write_snapshot};
 
 impl<F: Files> Group<F> {
-    /// Adds a new snapshot of the state machine to `batch`, and removes entries from the log that the snapshot contains. Returns
-    /// false if the snapshot is not needed, because there is a newer one.
+    /// Adds a new snapshot of the state machine to `batch`, and removes entries from the log that
+    /// the snapshot contains. Returns false if the snapshot is not needed, because there is a newer
+    /// one.
     ///
-    /// Entries that other nodes still need stay in the log. But if the log is full, at least the older half of the entries is
-    /// removed.
+    /// Entries that other nodes still need stay in the log. But if the log is full, at least the
+    /// older half of the entries is removed.
     ///
     /// # Errors
     ///
@@ -36,11 +38,13 @@ impl<F: Files> Group<F> {
         Ok(true)
     }
 
-    /// Removes entries from the log after a state machine with its own disk has made all changes up to `position` durable. Adds
-    /// the removal to `batch`. No snapshot is needed, because the state machine itself stores the state.
+    /// Removes entries from the log after a state machine with its own disk has made all changes up
+    /// to `position` durable. Adds the removal to `batch`. No snapshot is needed, because the state
+    /// machine itself stores the state.
     ///
-    /// Removes at least the older half of the entries up to `position`, even if other nodes still need them. Returns false and
-    /// removes nothing if there is a newer snapshot, or if an earlier call has removed all these entries.
+    /// Removes at least the older half of the entries up to `position`, even if other nodes still
+    /// need them. Returns false and removes nothing if there is a newer snapshot, or if an earlier
+    /// call has removed all these entries.
     ///
     /// # Errors
     ///
@@ -50,7 +54,8 @@ impl<F: Files> Group<F> {
         batch: &mut Batch,
         position: &Snapshot,
     ) -> Result<bool, StorageError> {
-        // A state machine that cannot write repeats its position. Each record of it would fill the log, and cause the next save.
+        // A state machine that cannot write repeats its position. Each record of it would fill the
+        // log, and cause the next save.
         let is_known = self.saved == position.last_included
             && self.log_start() >= self.saved.index.0
             && self.node.storage().last_snapshot()?.is_none();
@@ -66,9 +71,10 @@ impl<F: Files> Group<F> {
         Ok(true)
     }
 
-    /// Returns the last entry that can be removed from the log as soon as the state in `snapshot` is durable. Returns `None` if there is
-    /// a newer snapshot. Otherwise it records the snapshot as the last saved state, and prepares the removal in `batch`. With `is_log_full`,
-    /// the older half goes even if followers still need it.
+    /// Returns the last entry that can be removed from the log as soon as the state in `snapshot`
+    /// is durable. Returns `None` if there is a newer snapshot. Otherwise it records the snapshot
+    /// as the last saved state, and prepares the removal in `batch`. With `is_log_full`, the older
+    /// half goes even if followers still need it.
     fn unneeded(
         &mut self,
         batch: &mut Batch,
@@ -94,8 +100,13 @@ impl<F: Files> Group<F> {
         self.prepare_removal(batch, unneeded).map(Some)
     }
 
-    /// Returns the entry up to which entries can be removed, at most `index`. Adds to `batch` what must be written before their removal.
-    fn prepare_removal(&mut self, batch: &mut Batch, index: LogIndex) -> Result<LogId, StorageError> {
+    /// Returns the entry up to which entries can be removed, at most `index`. Adds to `batch` what
+    /// must be written before their removal.
+    fn prepare_removal(
+        &mut self,
+        batch: &mut Batch,
+        index: LogIndex,
+    ) -> Result<LogId, StorageError> {
         let storage = self.node.storage();
         let index = index.min(self.retained_after.unwrap_or(index));
         let mut index = index.max(storage.first_index()?.previous());
@@ -116,9 +127,13 @@ impl<F: Files> Group<F> {
         Ok(LogId { term, index })
     }
 
-    /// Removes the entries up to `index` from the log, if the last saved state contains them. Returns false if the state has to
-    /// be saved again first.
-    pub(crate) fn compact_to(&mut self, batch: &mut Batch, index: LogIndex) -> Result<bool, StorageError> {
+    /// Removes the entries up to `index` from the log, if the last saved state contains them.
+    /// Returns false if the state has to be saved again first.
+    pub(crate) fn compact_to(
+        &mut self,
+        batch: &mut Batch,
+        index: LogIndex,
+    ) -> Result<bool, StorageError> {
         let is_saved = index <= self.saved.index;
         planted!(UnsavedCut => let is_saved = true);
         if !is_saved || self.pipeline.has_snapshot() {
@@ -129,8 +144,8 @@ impl<F: Files> Group<F> {
         Ok(true)
     }
 
-    /// Sets whether new replicas get the last snapshot, although it is older than their addition. This is needed while no later snapshot
-    /// can be written.
+    /// Sets whether new replicas get the last snapshot, although it is older than their addition.
+    /// This is needed while no later snapshot can be written.
     pub(crate) fn set_final_snapshot(&mut self, is_final: bool) {
         if self.node.storage().has_final_snapshot != is_final {
             self.node.storage_mut().has_final_snapshot = is_final;
@@ -144,13 +159,15 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Keeps the entries after `index` in the log, because another replica needs them after its snapshot. `None` ends this.
+    /// Keeps the entries after `index` in the log, because another replica needs them after its
+    /// snapshot. `None` ends this.
     pub(crate) const fn retain_after(&mut self, index: Option<LogIndex>) {
         self.retained_after = index;
     }
 
-    /// Paces followers that catch up: until the next call, each listed one gets only the entries before its index from the disk. Returns
-    /// whether this has replaced earlier limits, so that there may be more to send.
+    /// Paces followers that catch up: until the next call, each listed one gets only the entries
+    /// before its index from the disk. Returns whether this has replaced earlier limits, so that
+    /// there may be more to send.
     pub(crate) fn send_only_before(&mut self, ends: Box<[(NodeId, LogIndex)]>) -> bool {
         if ends == self.node.storage().ends {
             return false;

@@ -6,21 +6,22 @@ use super::Group;
 use crate::log::Files;
 
 impl<F: Files> Group<F> {
-    /// From now on, the Raft node does not read from the disk itself. The storage reads the uncommitted entries first, because a new
-    /// leader refuses writes until it knows their size.
+    /// From now on, the Raft node does not read from the disk itself. The storage reads the
+    /// uncommitted entries first, because a new leader refuses writes until it knows their size.
     pub(crate) fn fetch_in_jobs(&mut self) {
         let committed = self.node.commit_index();
         self.node.storage_mut().fetch_in_jobs(committed);
     }
 
-    /// Passes on the result of a fetch. `None` stands for entries that the log no longer contains. Starts the election that has waited
-    /// for these entries, unless there is a leader by now.
+    /// Passes on the result of a fetch. `None` stands for entries that the log no longer contains.
+    /// Starts the election that has waited for these entries, unless there is a leader by now.
     pub(crate) fn fetched(&mut self, request: EntriesRequest, entries: Option<Entries>) {
         let last = entries.as_ref().and_then(Entries::last_id);
         let needed = request.last.min(self.node.commit_index());
         self.node.storage().finish_fetch(request.purpose, entries);
         self.node.on_entries_fetched(request.purpose);
-        // The node had to search these entries for a change of the members before it could campaign. A status causes searches too.
+        // The node had to search these entries for a change of the members before it could
+        // campaign. A status causes searches too.
         let is_searched =
             request.purpose == Purpose::Scan && last.is_none_or(|it| it.index >= needed);
         let is_wanted = is_searched && std::mem::take(&mut self.awaits_scan);

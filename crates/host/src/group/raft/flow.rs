@@ -15,7 +15,8 @@ use crate::tuning::{ELECTION_TICKS, RECENT_TICKS};
 const RESTRAINT_TICKS: u64 = 2 * ELECTION_TICKS;
 
 impl<F: Files> Group<F> {
-    /// Sets how many bytes of entries this leader may still send to `peer`. A peer without a budget counts as having `u64::MAX`.
+    /// Sets how many bytes of entries this leader may still send to `peer`. A peer without a budget
+    /// counts as having `u64::MAX`.
     pub(crate) fn set_budget(&mut self, peer: NodeId, bytes: u64) {
         if self
             .node
@@ -28,12 +29,14 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns the numbers from that of the oldest unfinished request of this host to that of the newest one.
+    /// Returns the numbers from that of the oldest unfinished request of this host to that of the
+    /// newest one.
     pub(crate) fn write_numbers(&self) -> Range<u64> {
         self.writes.numbers()
     }
 
-    /// Returns whether `peer` is a voter, and the voters that answer and have caught up form no quorum. Its catch-up is then urgent.
+    /// Returns whether `peer` is a voter, and the voters that answer and have caught up form no
+    /// quorum. Its catch-up is then urgent.
     pub(crate) fn needs_for_quorum(&self, peer: NodeId) -> bool {
         let is_current = |id| {
             !self.peers.is_silent(id, self.now, RECENT_TICKS)
@@ -48,13 +51,14 @@ impl<F: Files> Group<F> {
             && !members.has_quorum(|id| id == self.node.id() || is_current(id))
     }
 
-    /// Returns whether writes of this host still have to be appended, or forwarded to the current leader.
+    /// Returns whether writes of this host still have to be appended, or forwarded to the current
+    /// leader.
     pub(crate) fn has_unsent_writes(&self) -> bool {
         self.writes.has_unsent()
     }
 
-    /// Tracks which writes the new entries contain, so that a leader does not append their retries. A follower does this too, because it
-    /// gets the retries if it is elected.
+    /// Tracks which writes the new entries contain, so that a leader does not append their retries.
+    /// A follower does this too, because it gets the retries if it is elected.
     pub(super) fn note_unapplied(&mut self, ready: &Ready) {
         if ready.snapshot.is_some() {
             self.unapplied = Unapplied::Empty;
@@ -74,8 +78,8 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Records at a tick whether the state machine has a long apply lag. While it has one, this counts the consecutive ticks without a
-    /// leader, for `lets_others_campaign`.
+    /// Records at a tick whether the state machine has a long apply lag. While it has one, this
+    /// counts the consecutive ticks without a leader, for `lets_others_campaign`.
     pub(crate) fn set_apply_lag(&mut self, is_long: bool) {
         self.apply_lag_ticks = match self.apply_lag_ticks {
             _ if !is_long => None,
@@ -84,8 +88,9 @@ impl<F: Files> Group<F> {
         };
     }
 
-    /// Returns whether this replica postpones its own election, because its state machine has a long apply lag. It does so only for a
-    /// limited time without a leader, and never as the only voter.
+    /// Returns whether this replica postpones its own election, because its state machine has a
+    /// long apply lag. It does so only for a limited time without a leader, and never as the only
+    /// voter.
     pub(super) fn lets_others_campaign(&self) -> bool {
         self.apply_lag_ticks
             .is_some_and(|it| u64::from(it) < RESTRAINT_TICKS)
@@ -98,7 +103,9 @@ impl<F: Files> Group<F> {
         self.peers.note_apply_lag(self.replica_on(host), self.now);
     }
 
-    /// Passes the leadership to a voter whose disk is clearly faster. The groups choose different ones. The successor must have no apply lag, and must reach all replicas. Nothing happens while the members change.
+    /// Passes the leadership to a voter whose disk is clearly faster. The groups choose different
+    /// ones. The successor must have no apply lag, and must reach all replicas. Nothing happens
+    /// while the members change.
     pub(super) fn leave_slow_disk(&mut self, hosts: &Liveness) {
         if hosts.faster.is_empty() || !self.is_complete() {
             return;

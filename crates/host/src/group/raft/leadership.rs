@@ -1,8 +1,10 @@
 //! Elections and transfers of leadership in a group.
 //!
-//! Decides when this replica tries to become the leader, and when it transfers leadership to another replica.
+//! Decides when this replica tries to become the leader, and when it transfers leadership to
+//! another replica.
 //!
-//! A hand-over is a transfer of leadership. A peer counts as running if the leader has heard it within the last `RECENT_TICKS` ticks.
+//! A hand-over is a transfer of leadership. A peer counts as running if the leader has heard it
+//! within the last `RECENT_TICKS` ticks.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
@@ -12,11 +14,11 @@ use super::Group;
 use crate::event_log::LogLine;
 use crate::log::Files;
 use crate::membership::Liveness;
-use crate::tuning::{RECENT_TICKS, INELIGIBLE_TICKS};
+use crate::tuning::{INELIGIBLE_TICKS, RECENT_TICKS};
 
 impl<F: Files> Group<F> {
-    /// Starts an election immediately. Does nothing if this node must not become the leader now, for example because it is not a
-    /// voter.
+    /// Starts an election immediately. Does nothing if this node must not become the leader now,
+    /// for example because it is not a voter.
     pub fn campaign(&mut self) {
         if !self.abstains() {
             self.awaits_scan = matches!(self.node.campaign(), Err(CampaignError::UnappliedChange));
@@ -30,7 +32,8 @@ impl<F: Files> Group<F> {
         self.try_hand_over(to, "a caller has requested it");
     }
 
-    /// Wakes the group, and transfers leadership to `to` if that would probably succeed at once. `reason` is for the log message.
+    /// Wakes the group, and transfers leadership to `to` if that would probably succeed at once.
+    /// `reason` is for the log message.
     pub(super) fn try_hand_over(&mut self, to: NodeId, reason: &'static str) {
         self.wake();
         if self.can_pass_leadership(to) {
@@ -38,13 +41,15 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Logs and requests a transfer of leadership. A refusal is ignored, and a transfer that is under way goes on.
+    /// Logs and requests a transfer of leadership. A refusal is ignored, and a transfer that is
+    /// under way goes on.
     pub(super) fn hand_over(&mut self, to: NodeId, reason: &'static str) {
         self.log_hand_over(to, reason);
         drop(self.node.transfer_leader(to));
     }
 
-    /// Logs the start of a transfer. Logs nothing if this node does not lead, is the successor itself, or is already transferring.
+    /// Logs the start of a transfer. Logs nothing if this node does not lead, is the successor
+    /// itself, or is already transferring.
     pub(super) fn log_hand_over(&self, to: NodeId, reason: &'static str) {
         if self.node.role() == RoleKind::Leader
             && self.node.basic_status().transferee.is_none()
@@ -73,11 +78,12 @@ impl<F: Files> Group<F> {
         Ok(())
     }
 
-    /// Returns whether a transfer of leadership to the replica `to` would probably succeed immediately.
+    /// Returns whether a transfer of leadership to the replica `to` would probably succeed
+    /// immediately.
     ///
-    /// During a transfer, a leader accepts no commands and no membership changes. So it starts a transfer only if `to` is running
-    /// and has almost the whole log. Only the leader knows whether this is the case. On all other nodes, the result is always
-    /// true.
+    /// During a transfer, a leader accepts no commands and no membership changes. So it starts a
+    /// transfer only if `to` is running and has almost the whole log. Only the leader knows whether
+    /// this is the case. On all other nodes, the result is always true.
     pub(super) fn can_pass_leadership(&self, to: NodeId) -> bool {
         if self.node.role() != RoleKind::Leader {
             return true;
@@ -88,20 +94,21 @@ impl<F: Files> Group<F> {
             && stored.is_some_and(|index| self.peers.has_caught_up(index))
     }
 
-    /// Returns whether a replica with all entries up to `stored` lacks only those that were committed within the last few ticks.
+    /// Returns whether a replica with all entries up to `stored` lacks only those that were
+    /// committed within the last few ticks.
     pub(crate) fn has_caught_up(&self, stored: LogIndex) -> bool {
         self.peers.has_caught_up(stored)
     }
 
-    /// Makes this replica transfer its leadership to another replica, now or when it becomes the leader. Call this when the host
-    /// is about to stop.
+    /// Makes this replica transfer its leadership to another replica, now or when it becomes the
+    /// leader. Call this when the host is about to stop.
     pub fn leave(&mut self) {
         self.wake();
         self.is_leaving = true;
     }
 
-    /// Returns whether this host can stop without an election in this group. This is the case if another replica leads, if this
-    /// replica was removed, or if there is no other voter.
+    /// Returns whether this host can stop without an election in this group. This is the case if
+    /// another replica leads, if this replica was removed, or if there is no other voter.
     #[must_use]
     pub fn is_led_elsewhere(&self) -> bool {
         let is_other = |leader| leader != self.node.id();
@@ -109,7 +116,8 @@ impl<F: Files> Group<F> {
         is_alone || self.is_removed || self.node.leader().is_some_and(is_other)
     }
 
-    /// Returns whether a write to the log hangs: it is still unfinished after an election timeout, and the disk makes no progress.
+    /// Returns whether a write to the log hangs: it is still unfinished after an election timeout,
+    /// and the disk makes no progress.
     #[must_use]
     pub fn is_disk_hanging(&self) -> bool {
         let limit = self.node.config().election_timeout_ticks().into();
@@ -117,7 +125,8 @@ impl<F: Files> Group<F> {
         !self.is_disk_working && since.is_some_and(|since| self.now - since >= limit)
     }
 
-    /// Returns whether the Raft node gets no messages and ticks until the disk answers, because its output would fill the memory.
+    /// Returns whether the Raft node gets no messages and ticks until the disk answers, because its
+    /// output would fill the memory.
     pub(super) fn awaits_disk(&self) -> bool {
         self.pipeline.is_clogged(self.now) && self.node.role() != RoleKind::Leader
     }
@@ -127,25 +136,28 @@ impl<F: Files> Group<F> {
         self.is_ineligible = is_ineligible;
     }
 
-    /// Returns whether this replica has a reason to pass its leadership on that concerns only this group.
+    /// Returns whether this replica has a reason to pass its leadership on that concerns only this
+    /// group.
     pub(crate) const fn declines_leadership(&self) -> bool {
         self.is_ineligible || self.is_leaving
     }
 
-    /// Lets the Raft node continue as if the state machine had applied the entries up to `index`. Otherwise a node whose state
-    /// machine is stuck before a membership change could not be elected, even if no other node can. Reads still wait for the state
-    /// machine.
+    /// Lets the Raft node continue as if the state machine had applied the entries up to `index`.
+    /// Otherwise a node whose state machine is stuck before a membership change could not be
+    /// elected, even if no other node can. Reads still wait for the state machine.
     pub(crate) fn follow_without_machine(&mut self, index: LogIndex) {
         drop(self.node.applied(index));
     }
 
-    /// Records for some ticks that another replica is unhealthy or stopping, and so must not be chosen as a successor.
+    /// Records for some ticks that another replica is unhealthy or stopping, and so must not be
+    /// chosen as a successor.
     pub(crate) fn note_ineligible(&mut self, replica: NodeId) {
-        self.ineligible_until.insert(replica, self.now + INELIGIBLE_TICKS);
+        self.ineligible_until
+            .insert(replica, self.now + INELIGIBLE_TICKS);
     }
 
-    /// Records the voters whose whole host cannot lead, until the next tick. Also drops the expired records, including those of
-    /// `note_ineligible`.
+    /// Records the voters whose whole host cannot lead, until the next tick. Also drops the expired
+    /// records, including those of `note_ineligible`.
     pub(super) fn note_ineligible_hosts(&mut self, hosts: &Liveness) {
         self.ineligible_until
             .reduce(|all| all.retain(|_, until| *until > self.now));
@@ -155,18 +167,21 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns whether a replica is eligible as a successor, because neither it nor its host was recently reported as unable to lead.
+    /// Returns whether a replica is eligible as a successor, because neither it nor its host was
+    /// recently reported as unable to lead.
     pub(crate) fn can_lead(&self, replica: NodeId) -> bool {
         !self.ineligible_until.contains_key(&replica)
     }
 
-    /// Returns whether this replica should not lead: it is unhealthy or stopping, or its disk is full or hangs.
+    /// Returns whether this replica should not lead: it is unhealthy or stopping, or its disk is
+    /// full or hangs.
     pub(super) fn has_to_yield(&self) -> bool {
         self.declines_leadership() || self.is_disk_full || self.is_disk_hanging()
     }
 
-    /// Transfers leadership to another replica if this one is about to stop or cannot work. With such a leader, callers would
-    /// have to wait. They also wait during a transfer, so this cancels a transfer whose successor has become silent.
+    /// Transfers leadership to another replica if this one is about to stop or cannot work. With
+    /// such a leader, callers would have to wait. They also wait during a transfer, so this cancels
+    /// a transfer whose successor has become silent.
     pub(super) fn yield_leadership(&mut self) {
         let successor = self.node.basic_status().transferee;
         if successor.is_some_and(|it| self.peers.is_silent(it, self.now, RECENT_TICKS)) {
@@ -181,7 +196,8 @@ impl<F: Files> Group<F> {
             self.wake();
         }
         let there = voters.into_iter().filter(|&it| self.can_take_over(it));
-        // Among equal replicas, the groups choose different ones. Otherwise one host would get all leaders of this one.
+        // Among equal replicas, the groups choose different ones. Otherwise one host would get all
+        // leaders of this one.
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         let group = self.node.storage().id();
         let stored = |it| self.node.progress(it).map(Progress::match_index);

@@ -1,8 +1,10 @@
 //! The members of a group on one host.
 //!
-//! Collects the information from which `membership` chooses the next change, and proposes this change.
+//! Collects the information from which `membership` chooses the next change, and proposes this
+//! change.
 //!
-//! The wanted members are the names of the hosts that the cluster should have. A placed group gets its voters from the catalog instead.
+//! The wanted members are the names of the hosts that the cluster should have. A placed group gets
+//! its voters from the catalog instead.
 
 use std::sync::Arc;
 
@@ -11,8 +13,8 @@ use almadia::{MemberChange, NodeId, Progress, RoleKind};
 use super::Group;
 use crate::log::Files;
 use crate::membership::{
-    Goal, HostId, Member, Members, LeaderView, NO_ROLES, ReplicaId, Roles, Step, Wanted, known_host,
-    naming,
+    Goal, HostId, LeaderView, Member, Members, NO_ROLES, ReplicaId, Roles, Step, Wanted,
+    known_host, naming,
 };
 use crate::tuning::RECENT_TICKS;
 
@@ -56,12 +58,14 @@ impl<F: Files> Group<F> {
 
     /// Records that a replica is running and wants to be a member of the group.
     ///
-    /// Returns true if the group has removed this replica and does not want it back. In this case, the caller has to tell the
-    /// replica that it was removed, because the members no longer send it messages. Only the leader returns true.
+    /// Returns true if the group has removed this replica and does not want it back. In this case,
+    /// the caller has to tell the replica that it was removed, because the members no longer send
+    /// it messages. Only the leader returns true.
     pub fn candidate(&mut self, replica: HostId, member: Member) -> bool {
         let name = member.name.clone();
         self.peers.candidate(replica, member, self.now);
-        // The group drops a silent replacement, but takes it back while the lost voter does not answer.
+        // The group drops a silent replacement, but takes it back while the lost voter does not
+        // answer.
         let may_return = || self.has_place(&name, &|id| self.answers(id));
         planted!(ReplacementRemoved => return self.has_removed(replica, &name));
         self.has_removed(replica, &name) && !may_return()
@@ -84,7 +88,8 @@ impl<F: Files> Group<F> {
         self.is_member() || self.past.known.contains_key(&me)
     }
 
-    /// Returns whether a wanted member with this name has no replica that takes part, among those that `counts` accepts.
+    /// Returns whether a wanted member with this name has no replica that takes part, among those
+    /// that `counts` accepts.
     fn has_place(&self, name: &str, counts: &dyn Fn(NodeId) -> bool) -> bool {
         let has_name = |id| self.takes_part(id) && self.name(id).is_some_and(|it| it == name);
         let mut members = self.node.membership().members().into_iter();
@@ -102,8 +107,8 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Records that the group has removed this replica. Drops all unfinished writes and reads, because this replica no longer
-    /// receives their results.
+    /// Records that the group has removed this replica. Drops all unfinished writes and reads,
+    /// because this replica no longer receives their results.
     pub fn removed(&mut self) {
         self.is_removed = true;
         self.give_up();
@@ -123,8 +128,8 @@ impl<F: Files> Group<F> {
 
     /// Returns whether this replica has to ask the group to make it a member.
     ///
-    /// A replica asks if it is not a member. It also asks if it knows no leader, because the group has possibly removed it. A
-    /// removed member learns about its removal only from the answer.
+    /// A replica asks if it is not a member. It also asks if it knows no leader, because the group
+    /// has possibly removed it. A removed member learns about its removal only from the answer.
     #[must_use]
     pub fn asks_for_admission(&self) -> bool {
         !self.is_placed() && (!self.is_member() || self.node.leader().is_none())
@@ -142,15 +147,16 @@ impl<F: Files> Group<F> {
         self.name_of(ReplicaId::of(of))
     }
 
-    /// Returns the name of the host of a replica. `known_host` strips the incarnation from the id, unless the whole id is that of a known
-    /// host.
+    /// Returns the name of the host of a replica. `known_host` strips the incarnation from the id,
+    /// unless the whole id is that of a known host.
     pub(crate) fn name_of(&self, replica: ReplicaId) -> Option<String> {
         let known = &self.members.known;
         let host = known_host(replica, |it| known.contains_key(it));
         known.get(&host).map(|member| member.name.clone())
     }
 
-    /// Returns whether the voters of the group are exactly the wanted members, so that no change is left to do.
+    /// Returns whether the voters of the group are exactly the wanted members, so that no change is
+    /// left to do.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         if let Some(placed) = &self.placed {
@@ -161,8 +167,9 @@ impl<F: Files> Group<F> {
             .is_complete_with(&replicas, &self.roles().learners)
     }
 
-    /// Starts the next step that is needed to reach the wanted members: a membership change, or a transfer of leadership. The leader
-    /// calls this at each tick, so it also advances the records about the peers.
+    /// Starts the next step that is needed to reach the wanted members: a membership change, or a
+    /// transfer of leadership. The leader calls this at each tick, so it also advances the records
+    /// about the peers.
     pub(super) fn change_members(&mut self) {
         let replicas = self.node.membership().to_conf_state();
         self.peers
@@ -184,7 +191,8 @@ impl<F: Files> Group<F> {
             None => {
                 let is_silent =
                     |id| id != me && self.peers.is_silent(id, self.now, self.replace_after);
-                let has_just_answered = |id| id == me || self.peers.is_there(id, self.now, RECENT_TICKS);
+                let has_just_answered =
+                    |id| id == me || self.peers.is_there(id, self.now, RECENT_TICKS);
                 let members = self.node.membership();
                 let goal = self.members.goal(
                     &self.roles().learners,
@@ -207,27 +215,31 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns the next step towards a goal. A new voter needs at least the entries up to the index `needed`.
+    /// Returns the next step towards a goal. A new voter needs at least the entries up to the index
+    /// `needed`.
     pub(super) fn step_towards(&self, goal: &Goal, needed: u64) -> Option<Step> {
         let leader = self.node.id();
         let has_log = |id| {
             let stored = self.node.progress(id).map(Progress::match_index);
             stored.is_some_and(|it| it.0 >= needed && self.peers.has_caught_up(it))
         };
-        // The planner can replace a replica that answers but does not work. An operator has asked for exactly these members.
+        // The planner can replace a replica that answers but does not work. An operator has asked
+        // for exactly these members.
         let is_eligible = |id| goal.is_requested || self.can_lead(id) && has_log(id);
         let mover = LeaderView {
             leader,
             members: self.node.membership(),
-            works: &|id| id == leader || self.peers.is_there(id, self.now, RECENT_TICKS) && is_eligible(id),
+            works: &|id| {
+                id == leader || self.peers.is_there(id, self.now, RECENT_TICKS) && is_eligible(id)
+            },
             has_log: &has_log,
             can_lead: &|id| self.can_lead(id),
         };
         mover.next_step(goal)
     }
 
-    /// Makes this replica record a new name for itself as soon as it leads, and as soon as the name is wanted. Until then, it
-    /// proposes no other membership change.
+    /// Makes this replica record a new name for itself as soon as it leads, and as soon as the name
+    /// is wanted. Until then, it proposes no other membership change.
     pub(crate) fn rename(&mut self, member: Member) {
         self.renamed = Some(Box::new(member));
     }

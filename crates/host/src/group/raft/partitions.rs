@@ -8,8 +8,8 @@ use crate::log::Files;
 use crate::membership::Liveness;
 
 impl<F: Files> Group<F> {
-    /// Returns the number of replicas that `leader` could not reach because of partial partitions. Replicas that are leaving do not
-    /// count.
+    /// Returns the number of replicas that `leader` could not reach because of partial partitions.
+    /// Replicas that are leaving do not count.
     pub(super) fn unreachable_count(&self, leader: NodeId, hosts: &Liveness) -> usize {
         if hosts.partitions().is_empty() {
             return 0;
@@ -26,14 +26,13 @@ impl<F: Files> Group<F> {
         if self.is_placed() {
             self.is_in_target(id)
         } else {
-            self
-                .name(id)
+            self.name(id)
                 .is_some_and(|it| self.members.wanted.contains(&it))
         }
     }
 
-    /// Returns the running voters that reach more replicas than this one, each with the number that it cannot reach. A voter that has to leave would pass
-    /// the leadership back.
+    /// Returns the running voters that reach more replicas than this one, each with the number that
+    /// it cannot reach. A voter that has to leave would pass the leadership back.
     pub(super) fn better_leaders(&self, hosts: &Liveness) -> impl Iterator<Item = (usize, NodeId)> {
         let own = self.unreachable_count(self.node.id(), hosts);
         let is_able = move |&id: &NodeId| {
@@ -46,7 +45,8 @@ impl<F: Files> Group<F> {
         rated.filter(move |&(misses, _)| misses < own)
     }
 
-    /// Transfers leadership to the healthy voter that reaches the most replicas, if it reaches more than this leader.
+    /// Transfers leadership to the healthy voter that reaches the most replicas, if it reaches more
+    /// than this leader.
     pub(super) fn avoid_partial_partitions(&mut self, hosts: &Liveness) {
         self.postpone_worse_leader(hosts);
         let best = self

@@ -1,9 +1,11 @@
 //! A replica of a placed group: how its leader carries out the decisions of the catalog.
 //!
-//! The copy of the catalog on a host can be old. So the leader first appends a target to the log of the group, and changes the members
-//! only for the newest target in that log. Once the members equal this target, they stay so until the next one.
+//! The copy of the catalog on a host can be old. So the leader first appends a target to the log of
+//! the group, and changes the members only for the newest target in that log. Once the members
+//! equal this target, they stay so until the next one.
 //!
-//! A directive is a command that the leader appends by itself, to assign a target or to begin or abort a split.
+//! A directive is a command that the leader appends by itself, to assign a target or to begin or
+//! abort a split.
 
 use std::sync::Arc;
 
@@ -22,10 +24,12 @@ use crate::tuning::TRANSFER_TICKS;
 #[derive(Debug, Default)]
 pub(super) struct PlacedState {
     directed: Arc<Directed>,
-    /// The target of the current move and the wanted leader, as this host has them from the catalog.
+    /// The target of the current move and the wanted leader, as this host has them from the
+    /// catalog.
     target: Option<Box<Target>>,
     leader: ReplicaId,
-    /// Whether the wanted leader reaches fewer replicas than this one, has a clearly slower disk, or its host has to catch up first.
+    /// Whether the wanted leader reaches fewer replicas than this one, has a clearly slower disk,
+    /// or its host has to catch up first.
     leader_waits: bool,
     last_directive: LogId,
     next_transfer: Tick,
@@ -46,7 +50,8 @@ impl<F: Files> Group<F> {
         self.placed.is_some()
     }
 
-    /// Stores the replicas and the leader that the catalog wants for this group. Returns whether they have changed.
+    /// Stores the replicas and the leader that the catalog wants for this group. Returns whether
+    /// they have changed.
     pub(crate) fn set_goal(&mut self, target: Option<&Target>, leader: ReplicaId) -> bool {
         let placed = self.placed.get_or_insert_default();
         let is_new = (placed.target.as_deref(), placed.leader) != (target, leader);
@@ -57,15 +62,16 @@ impl<F: Files> Group<F> {
         is_new
     }
 
-    /// Takes over what the state machine has applied. Returns whether a split has reached another stage. `directed` has the newest target
-    /// and the last split in the log.
+    /// Takes over what the state machine has applied. Returns whether a split has reached another
+    /// stage. `directed` has the newest target and the last split in the log.
     pub(crate) fn set_directed(&mut self, directed: Arc<Directed>) -> bool {
         let has_changed = self.split() != directed.split;
         self.placed.get_or_insert_default().directed = directed;
         if has_changed {
             // A frozen group skips writes.
             self.send_again();
-            // The skipped write may have carried the initial state of a service, so the next one carries it again.
+            // The skipped write may have carried the initial state of a service, so the next one
+            // carries it again.
             self.timestamping.begin_again();
         }
         has_changed
@@ -86,7 +92,8 @@ impl<F: Files> Group<F> {
         self.split().map_or(GroupId::NONE, Split::last_child)
     }
 
-    /// Returns the host of a replica of this group. In a group on all hosts, both have the same id, which can use all 64 bits.
+    /// Returns the host of a replica of this group. In a group on all hosts, both have the same id,
+    /// which can use all 64 bits.
     pub(crate) fn host_of(&self, replica: NodeId) -> HostId {
         if self.is_placed() {
             HostId::of_node(replica)
@@ -95,17 +102,16 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns the id of the replica that this group has on a host. If a placed group has several there, this is the leader or else the
-    /// lowest id. If it has none, this is the id of the host itself.
+    /// Returns the id of the replica that this group has on a host. If a placed group has several
+    /// there, this is the leader or else the lowest id. If it has none, this is the id of the host
+    /// itself.
     pub(crate) fn replica_on(&self, host: HostId) -> NodeId {
         let member = host.member_node().expect("no host has the id 0");
         if !self.is_placed() {
             return member;
         }
         let members = self.node.membership();
-        let is_there = |it: &NodeId| {
-            HostId::of_node(*it) == host
-        };
+        let is_there = |it: &NodeId| HostId::of_node(*it) == host;
         let all = [members.incoming(), members.outgoing(), members.learners()];
         let first = || all.into_iter().flatten().copied().filter(is_there).min();
         self.node
@@ -115,7 +121,8 @@ impl<F: Files> Group<F> {
             .unwrap_or(member)
     }
 
-    /// Returns whether the members are exactly the voters of a target, without learners or a joint configuration.
+    /// Returns whether the members are exactly the voters of a target, without learners or a joint
+    /// configuration.
     fn has_only(&self, target: &Target) -> bool {
         let members = self.node.membership();
         let voters = members.incoming();
@@ -127,7 +134,8 @@ impl<F: Files> Group<F> {
                 .all(|&it| target.voters.contains(&ReplicaId::of(it)))
     }
 
-    /// Returns whether this replica would know even after a crash that the group has reached a target.
+    /// Returns whether this replica would know even after a crash that the group has reached a
+    /// target.
     pub(crate) fn has_reached(&self, target: &Target) -> bool {
         let has_its_voters = self.has_only(target);
         planted!(PlacedEarlyConfirm => let has_its_voters = true);
@@ -139,18 +147,21 @@ impl<F: Files> Group<F> {
             && !self.pipeline.has_snapshot()
     }
 
-    /// Returns whether no move is pending: the log contains the target from the catalog, and the members equal the target in the log.
+    /// Returns whether no move is pending: the log contains the target from the catalog, and the
+    /// members equal the target in the log.
     pub(super) fn is_in_place(&self, placed: &PlacedState) -> bool {
         placed.unassigned().is_none() && self.unreached(placed).is_none()
     }
 
-    /// Returns the target in the log of the group and its index, if the members still differ from it.
+    /// Returns the target in the log of the group and its index, if the members still differ from
+    /// it.
     fn unreached<'a>(&self, placed: &'a PlacedState) -> Option<&'a (Target, u64)> {
         let target = placed.directed.target.as_ref();
         target.filter(|(target, _)| !self.has_only(target))
     }
 
-    /// Returns whether this replica may act on the placement: it leads, and has applied an entry of its term and its last directive.
+    /// Returns whether this replica may act on the placement: it leads, and has applied an entry of
+    /// its term and its last directive.
     fn may_direct(&self) -> bool {
         let term = self.node.current_term();
         let index = self.applied;
@@ -160,32 +171,42 @@ impl<F: Files> Group<F> {
             && self.placed.as_deref().is_some_and(is_applied)
     }
 
-    /// Appends a directive if this is possible now. Repeat the call until the state shows its effect.
+    /// Appends a directive if this is possible now. Repeat the call until the state shows its
+    /// effect.
     pub(crate) fn direct(&mut self, directive: &Directive) {
         self.wake();
         self.append_directive(&LogCommand::directive(directive));
     }
 
-    /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split. The command is only stored here. The
-    /// leader appends it with its next writes, because a service has to give it a timestamp first.
+    /// Like [`direct`](Self::direct), for the command with which a frozen group completes its
+    /// split. The command is only stored here. The leader appends it with its next writes, because
+    /// a service has to give it a timestamp first.
     pub(crate) fn complete_split(&mut self, child: GroupId, command: &[u8]) {
         self.wake();
-        self.placed.get_or_insert_default().split_completion = Some(Box::new(LogCommand::complete_split(child, command)));
+        self.placed.get_or_insert_default().split_completion =
+            Some(Box::new(LogCommand::complete_split(child, command)));
     }
 
     /// Returns whether the command that completes a split waits to be appended.
     pub(super) fn has_split_completion(&self) -> bool {
-        self.placed.as_ref().is_some_and(|it| it.split_completion.is_some())
+        self.placed
+            .as_ref()
+            .is_some_and(|it| it.split_completion.is_some())
     }
 
     /// Tries once to append the pending command that completes a split and unfreezes the group.
     pub(super) fn append_split_completion(&mut self) {
-        if let Some(command) = self.placed.as_mut().and_then(|it| it.split_completion.take()) {
+        if let Some(command) = self
+            .placed
+            .as_mut()
+            .and_then(|it| it.split_completion.take())
+        {
             self.append_directive(&command);
         }
     }
 
-    /// Appends a command that concerns the placement, unless this replica does not lead or has not applied the previous one.
+    /// Appends a command that concerns the placement, unless this replica does not lead or has not
+    /// applied the previous one.
     fn append_directive(&mut self, command: &Bytes) {
         if self.may_direct() && self.timestamping.append(&mut self.node, command) {
             self.placed.get_or_insert_default().last_directive = self.node.last_log();
@@ -202,8 +223,9 @@ impl<F: Files> Group<F> {
         target.is_none_or(|(target, _)| target.voters.contains(&ReplicaId::of(id)))
     }
 
-    /// Decides whether to postpone the transfer to the leader that the catalog wants. It waits while that host catches up, has a clearly
-    /// slower disk, or reaches fewer replicas than this one.
+    /// Decides whether to postpone the transfer to the leader that the catalog wants. It waits
+    /// while that host catches up, has a clearly slower disk, or reaches fewer replicas than this
+    /// one.
     pub(super) fn postpone_worse_leader(&mut self, hosts: &Liveness) {
         let wanted = self.placed.as_ref().and_then(|it| it.leader.node());
         let waits = wanted.is_some_and(|it| {
@@ -216,7 +238,8 @@ impl<F: Files> Group<F> {
             .for_each(|it| it.leader_waits = waits);
     }
 
-    /// Returns the other voter that the catalog wants as the leader, unless the transfer is postponed.
+    /// Returns the other voter that the catalog wants as the leader, unless the transfer is
+    /// postponed.
     fn wanted_leader(&self) -> Option<NodeId> {
         let wanted = self
             .placed
@@ -227,7 +250,8 @@ impl<F: Files> Group<F> {
         (wanted != self.node.id() && self.node.membership().is_voter(wanted)).then_some(wanted)
     }
 
-    /// Returns whether this leader must stay awake, to pass its leadership to one of these replicas.
+    /// Returns whether this leader must stay awake, to pass its leadership to one of these
+    /// replicas.
     pub(super) fn awaits_successor(&self, replicas: &[NodeId], hosts: &Liveness) -> bool {
         self.wanted_leader().is_some_and(|it| {
             replicas.contains(&it)
@@ -237,8 +261,9 @@ impl<F: Files> Group<F> {
         })
     }
 
-    /// Returns the next step to the target, or else to the wanted leader. If the log lacks the target from the catalog, this appends it
-    /// and returns no step. Transfers to the wanted leader are at least `TRANSFER_TICKS` apart.
+    /// Returns the next step to the target, or else to the wanted leader. If the log lacks the
+    /// target from the catalog, this appends it and returns no step. Transfers to the wanted leader
+    /// are at least `TRANSFER_TICKS` apart.
     pub(super) fn next_placed_step(&mut self) -> Option<Step> {
         if !self.may_direct() {
             return None;

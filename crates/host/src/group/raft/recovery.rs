@@ -1,10 +1,11 @@
 //! The Raft node of a group during a recovery.
 //!
-//! The recovery freezes each remaining replica: it raises its term to that of the recovery. Such a replica ignores all earlier terms,
-//! and starts no election until it has the members from the [`Reset`]. The recovery then acts as the leader of this term.
+//! The recovery freezes each remaining replica: it raises its term to that of the recovery. Such a
+//! replica ignores all earlier terms, and starts no election until it has the members from the
+//! [`Reset`]. The recovery then acts as the leader of this term.
 //!
-//! A recovery replaces the voters of a group that has lost its quorum. Its term is a multiple of a large constant, so each later term
-//! shows the last recovery.
+//! A recovery replaces the voters of a group that has lost its quorum. Its term is a multiple of a
+//! large constant, so each later term shows the last recovery.
 
 use almadia::{AppendEntries, Body, ChangeError, Halted, LogId, LogIndex, Message, Term};
 
@@ -24,7 +25,8 @@ impl<F: Files> Group<F> {
         self.members_term.0 < self.recovery_term()
     }
 
-    /// Returns the number of ticks for which this replica has been frozen by a recovery without a leader.
+    /// Returns the number of ticks for which this replica has been frozen by a recovery without a
+    /// leader.
     pub(crate) fn recovery_freeze_ticks(&self) -> u64 {
         if self.is_frozen_by_recovery() && self.node.leader().is_none() {
             self.now - self.led_since
@@ -33,12 +35,14 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns the last entry of a snapshot whose members the Raft node has, even before the state machine gets it.
+    /// Returns the last entry of a snapshot whose members the Raft node has, even before the state
+    /// machine gets it.
     pub(crate) fn restored(&self) -> LogIndex {
         self.pipeline.snapshot_index().unwrap_or_default()
     }
 
-    /// Makes this replica wait for the recovery with this term, unless it has reached the term already.
+    /// Makes this replica wait for the recovery with this term, unless it has reached the term
+    /// already.
     pub(crate) fn freeze_for_recovery(&mut self, term: Term) {
         if self.node.current_term() < term {
             self.wake();
@@ -47,8 +51,8 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Passes the entries and the commit index of a recovery to the Raft node, as if a leader of the current term had sent them. The node
-    /// then forgets this pretended leader.
+    /// Passes the entries and the commit index of a recovery to the Raft node, as if a leader of
+    /// the current term had sent them. The node then forgets this pretended leader.
     pub(crate) fn append_recovered(&mut self, entries: AppendEntries) -> Result<(), Halted> {
         let to = self.node.id();
         let term = self.node.current_term();
@@ -72,8 +76,9 @@ impl<F: Files> Group<F> {
         self.halted()
     }
 
-    /// Returns whether to drop a message because of a recovery: it has an earlier term, comes from a non-member without a term, or would
-    /// start an election too early. An answer would tell a lost replica the new term.
+    /// Returns whether to drop a message because of a recovery: it has an earlier term, comes from
+    /// a non-member without a term, or would start an election too early. An answer would tell a
+    /// lost replica the new term.
     pub(super) fn is_from_before_recovery(&self, message: &Message) -> bool {
         match (self.recovery_term(), message.term.0) {
             (0, _) => false,
@@ -86,8 +91,9 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Advances the clock of the Raft node, but never to the end of its election timeout. Just before the timeout, the node steps down in
-    /// its own term instead, which forgets the leader and restarts the timer.
+    /// Advances the clock of the Raft node, but never to the end of its election timeout. Just
+    /// before the timeout, the node steps down in its own term instead, which forgets the leader
+    /// and restarts the timer.
     pub(super) fn tick_without_campaign(&mut self) -> Result<(), Halted> {
         if self.node.ticks_until_action() <= 1 {
             self.node.step_down(self.node.current_term());
@@ -95,7 +101,8 @@ impl<F: Files> Group<F> {
         self.node.tick_many(1)
     }
 
-    /// Replaces the members with those in the committed entry of a recovery. This replica may then start elections again.
+    /// Replaces the members with those in the committed entry of a recovery. This replica may then
+    /// start elections again.
     pub(super) fn apply_reset(&mut self, reset: &Reset, entry: LogId) -> Result<(), Halted> {
         for change in reset.changes(self.node.membership()) {
             if let Err(ChangeError::Halted(halted)) = self.node.apply_conf_change(&change) {

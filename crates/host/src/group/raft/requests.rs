@@ -1,8 +1,10 @@
 //! The writes and reads of callers in a group.
 //!
-//! Decides to which node a write is sent, and which commands the leader appends while its log has little room.
+//! Decides to which node a write is sent, and which commands the leader appends while its log has
+//! little room.
 //!
-//! The leader of a service puts its time and its version into an entry as a timestamp, so that all replicas apply it alike.
+//! The leader of a service puts its time and its version into an entry as a timestamp, so that all
+//! replicas apply it alike.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -13,7 +15,9 @@ use bytes::Bytes;
 use super::Group;
 use crate::group::pipeline::Work;
 use crate::log::{Files, GroupId};
-use crate::machine::{Decoded, Guard, LogCommand, RequestId, Timestamp, is_routed, is_split_completion, is_write};
+use crate::machine::{
+    Decoded, Guard, LogCommand, RequestId, Timestamp, is_routed, is_split_completion, is_write,
+};
 use crate::membership::{ClusterChange, Features, NamesChange};
 use crate::small::grow_queue;
 use crate::storage::GroupStorage;
@@ -24,11 +28,12 @@ use crate::tuning::MAX_FORWARDED_BYTES;
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
     commands: VecDeque<(RequestId, Bytes)>,
-    /// Hosts retry the writes that wait for long. The duplicates would make all later writes wait even longer. This can lack
-    /// the first command, which is usually the only one.
+    /// Hosts retry the writes that wait for long. The duplicates would make all later writes wait
+    /// even longer. This can lack the first command, which is usually the only one.
     ids: BTreeSet<RequestId>,
     bytes: usize,
-    /// Whether these writes come before those of this host. This alternates, so that both get a share of the room.
+    /// Whether these writes come before those of this host. This alternates, so that both get a
+    /// share of the room.
     goes_first: bool,
 }
 
@@ -66,27 +71,29 @@ pub(super) struct Timestamping {
 #[derive(Debug, Default)]
 struct LeaderTimestamps {
     next: Option<Timestamp>,
-    /// The state that the first timestamp of this leader has to carry, and the term in which one has carried it.
+    /// The state that the first timestamp of this leader has to carry, and the term in which one
+    /// has carried it.
     first_state: Option<Bytes>,
     carried: Option<Term>,
     counted: Option<CountedTime>,
-    }
+}
 
-    /// The instant up to which the appended timestamps of a leader have counted the time.
-    #[derive(Clone, Copy, Debug)]
-    struct CountedTime {
-        term: Term,
-        until: Instant,
-    }
+/// The instant up to which the appended timestamps of a leader have counted the time.
+#[derive(Clone, Copy, Debug)]
+struct CountedTime {
+    term: Term,
+    until: Instant,
+}
 
 impl Timestamping {
-    /// Lets the next timestamp carry the first state again, because the last one may have been skipped.
+    /// Lets the next timestamp carry the first state again, because the last one may have been
+    /// skipped.
     pub(super) fn begin_again(&mut self) {
         self.leader.iter_mut().for_each(|it| it.carried = None);
     }
 
-    /// Proposes a command, and returns false if the node refuses it. For a service, the pending timestamp goes into the context of the
-    /// next write.
+    /// Proposes a command, and returns false if the node refuses it. For a service, the pending
+    /// timestamp goes into the context of the next write.
     pub(super) fn append<F: Files>(
         &mut self,
         node: &mut RawNode<GroupStorage<F>>,
@@ -95,9 +102,15 @@ impl Timestamping {
         let Some(leader) = &mut self.leader else {
             return node.propose(Bytes::new(), command.clone()).is_ok();
         };
-        let timestamp = if is_write(command) || is_split_completion(command) { leader.next } else { None };
+        let timestamp = if is_write(command) || is_split_completion(command) {
+            leader.next
+        } else {
+            None
+        };
         let first_state = leader.first_state.as_deref().unwrap_or_default();
-        let context = timestamp.map(|it| it.encode(first_state)).unwrap_or_default();
+        let context = timestamp
+            .map(|it| it.encode(first_state))
+            .unwrap_or_default();
         let is_appended = node.propose(context, command.clone()).is_ok();
         if !is_appended {
             return false;
@@ -112,13 +125,14 @@ impl Timestamping {
             }
         }
         true
-        }
+    }
 }
 
 impl<F: Files> Group<F> {
-    /// Sets the timestamp for the writes that the next call of [`ready_loop`](Self::ready_loop) appends. With `None`, they wait.
-    /// `first_state` is the initial state of the service, which only one timestamp in a term carries. This also fills in the milliseconds
-    /// since the last appended timestamp.
+    /// Sets the timestamp for the writes that the next call of [`ready_loop`](Self::ready_loop)
+    /// appends. With `None`, they wait. `first_state` is the initial state of the service, which
+    /// only one timestamp in a term carries. This also fills in the milliseconds since the last
+    /// appended timestamp.
     pub(crate) fn set_timestamp(
         &mut self,
         timestamp: Option<Timestamp>,
@@ -133,7 +147,9 @@ impl<F: Files> Group<F> {
         if counted.is_none() && timestamp.is_some() {
             counted = Some(CountedTime { term, until: now });
         }
-        let passed = counted.map_or(0, |counted| now.saturating_duration_since(counted.until).as_millis() as u64);
+        let passed = counted.map_or(0, |counted| {
+            now.saturating_duration_since(counted.until).as_millis() as u64
+        });
         let is_carried = leader.carried == Some(term);
         **leader = LeaderTimestamps {
             next: timestamp.map(|it| Timestamp { passed, ..it }),
@@ -143,29 +159,39 @@ impl<F: Files> Group<F> {
         };
     }
 
-    /// Returns whether the leader of a service needs a new timestamp: it has commands to append, or has had no timestamp in this term.
+    /// Returns whether the leader of a service needs a new timestamp: it has commands to append, or
+    /// has had no timestamp in this term.
     pub(crate) fn needs_timestamp(&self) -> bool {
-        let counted = || self.timestamping.leader.as_ref()?.counted.map(|counted| counted.term);
+        let counted = || {
+            self.timestamping
+                .leader
+                .as_ref()?
+                .counted
+                .map(|counted| counted.term)
+        };
         self.has_writes()
             || self.timestamping.waits
             || self.has_split_completion()
             || counted() != Some(self.node.current_term())
     }
 
-    /// Lets the writes wait for a timestamp, in case this replica becomes the leader. Returns whether it has led until now.
+    /// Lets the writes wait for a timestamp, in case this replica becomes the leader. Returns
+    /// whether it has led until now.
     pub(crate) fn stop_timestamping(&mut self) -> bool {
         self.timestamping.waits = true;
         self.timestamping.leader.take().is_some()
     }
 
-    /// Adds a request to compare the states, and returns its number. The result is the index of its entry.
+    /// Adds a request to compare the states, and returns its number. The result is the index of its
+    /// entry.
     pub(crate) fn verify(&mut self) -> Option<u64> {
         self.wake();
         self.writes.add(LogCommand::verify, self.now)
     }
 
-    /// Appends the record that ends an upgrade, if this is possible now. It is never forwarded, because a member can be downgraded meanwhile.
-    /// `formats` are the stored formats that may be used from this record on. Returns whether it was appended.
+    /// Appends the record that ends an upgrade, if this is possible now. It is never forwarded,
+    /// because a member can be downgraded meanwhile. `formats` are the stored formats that may be
+    /// used from this record on. Returns whether it was appended.
     pub(crate) fn begin_formats(&mut self, formats: Features) -> bool {
         self.wake();
         self.broadcast_commits();
@@ -185,21 +211,23 @@ impl<F: Files> Group<F> {
         self.reads.retain(|_| false);
     }
 
-    /// Drops the writes that wait for long, and for whose numbers and commands `is_dropped` returns true.
+    /// Drops the writes that wait for long, and for whose numbers and commands `is_dropped` returns
+    /// true.
     pub(crate) fn drop_late_writes(&mut self, is_dropped: impl Fn(u64, &[u8]) -> bool) {
         self.writes.drop_late(self.now, is_dropped);
     }
 
-    /// Adds a write of a caller, and returns its number. Returns `None` if too many writes are unfinished.
+    /// Adds a write of a caller, and returns its number. Returns `None` if too many writes are
+    /// unfinished.
     ///
-    /// The group sends the write to the leader, and sends it again to each new leader until there is a result.
-    /// [`applied`](Self::applied) returns the number together with the result.
+    /// The group sends the write to the leader, and sends it again to each new leader until there
+    /// is a result. [`applied`](Self::applied) returns the number together with the result.
     pub fn write(&mut self, data: &[u8]) -> Option<u64> {
         self.write_in(None, data)
     }
 
-    /// Like [`write`](Self::write). With a guard, the write is fenced: the replicas refuse it if the term or the split has changed since
-    /// the caller's read.
+    /// Like [`write`](Self::write). With a guard, the write is fenced: the replicas refuse it if
+    /// the term or the split has changed since the caller's read.
     pub(crate) fn write_in(&mut self, guard: Option<&Guard>, data: &[u8]) -> Option<u64> {
         self.wake_for_request();
         let chunk = &mut self.chunk;
@@ -207,69 +235,77 @@ impl<F: Files> Group<F> {
         self.writes.add(encode, self.now)
     }
 
-    /// Adds a request to add, remove or replace a member, and returns the number of the request. Returns `None` if too many
-    /// requests are unfinished. The request is processed like a [`write`](Self::write).
+    /// Adds a request to add, remove or replace a member, and returns the number of the request.
+    /// Returns `None` if too many requests are unfinished. The request is processed like a
+    /// [`write`](Self::write).
     pub fn change_names(&mut self, change: &NamesChange) -> Option<u64> {
         let encode = |id, oldest| LogCommand::change_names(id, oldest, change);
         self.writes.add(encode, self.now)
     }
 
-    /// Adds a request to create another group, and returns its number. The request is processed like a [`write`](Self::write).
+    /// Adds a request to create another group, and returns its number. The request is processed
+    /// like a [`write`](Self::write).
     ///
-    /// The result contains the first voters of the other group, also if that group exists already. Decode it with
-    /// [`first_voters`](crate::engine::replica::first_voters).
+    /// The result contains the first voters of the other group, also if that group exists already.
+    /// Decode it with [`first_voters`](crate::engine::replica::first_voters).
     pub fn create_group(&mut self, group: GroupId) -> Option<u64> {
         let encode = |id, oldest| LogCommand::create_group(id, oldest, group);
         self.writes.add(encode, self.now)
     }
 
-    /// Drops the unfinished reads for which `has_caller` returns false, because no caller waits for them any more.
+    /// Drops the unfinished reads for which `has_caller` returns false, because no caller waits for
+    /// them any more.
     pub fn retain_reads(&mut self, has_caller: impl Fn(u64) -> bool) {
         self.reads.retain(has_caller);
     }
 
-    /// Adds a linearizable read of a caller, and returns its number. When the read can be answered, [`Work::reads`] contains this
-    /// number.
+    /// Adds a linearizable read of a caller, and returns its number. When the read can be answered,
+    /// [`Work::reads`] contains this number.
     pub fn read(&mut self) -> u64 {
         self.wake_for_request();
         self.note_read();
         self.reads.add()
     }
 
-    /// Adds a read like [`read`](Self::read), but without the use of leases: a majority always confirms that the leader still
-    /// leads.
+    /// Adds a read like [`read`](Self::read), but without the use of leases: a majority always
+    /// confirms that the leader still leads.
     pub fn read_confirmed(&mut self) -> u64 {
         self.wake_for_request();
         self.reads.add_confirmed()
     }
 
-    /// Adds a request to delete another group, and returns its number. The result is false if there is no such group.
+    /// Adds a request to delete another group, and returns its number. The result is false if there
+    /// is no such group.
     pub(crate) fn delete_group(&mut self, group: GroupId) -> Option<u64> {
         let encode = |id, oldest| LogCommand::delete_group(id, oldest, group);
         self.writes.add(encode, self.now)
     }
 
-    /// Adds a request to change the metadata of the cluster, and returns its number. Returns `None` if too many requests are unfinished.
+    /// Adds a request to change the metadata of the cluster, and returns its number. Returns `None`
+    /// if too many requests are unfinished.
     pub(crate) fn change_cluster(&mut self, change: &ClusterChange) -> Option<u64> {
         let encode = |id, oldest| LogCommand::change_cluster(id, oldest, change);
         self.writes.add(encode, self.now)
     }
 
-    /// Sends all unfinished writes to the leader again, because they or their results were probably lost.
+    /// Sends all unfinished writes to the leader again, because they or their results were probably
+    /// lost.
     pub(crate) const fn send_again(&mut self) {
         self.writes.begin_again(self.now);
     }
 
     /// Appends the commands of callers on another host to the log, if this node is the leader.
     ///
-    /// If this node cannot append all commands, it drops the rest. The other host sends them again later.
+    /// If this node cannot append all commands, it drops the rest. The other host sends them again
+    /// later.
     pub fn propose(&mut self, commands: Vec<Bytes>) {
         self.forward(commands);
         self.append_forwarded(&mut if self.is_disk_full { 0 } else { u64::MAX });
     }
 
-    /// Like [`propose`](Self::propose), but the writes wait until [`ready_loop`](Self::ready_loop) has room for them. Other commands
-    /// are appended at once. Writes are dropped if the disk or the queue is full, and their host sends them again.
+    /// Like [`propose`](Self::propose), but the writes wait until [`ready_loop`](Self::ready_loop)
+    /// has room for them. Other commands are appended at once. Writes are dropped if the disk or
+    /// the queue is full, and their host sends them again.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
         self.wake_for_request();
         // The leader itself sends the results of routed writes.
@@ -297,15 +333,16 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Like [`forward`](Self::forward), for the entry of a transaction. The transaction has locked its keys until the entry is applied.
-    /// So the entry ignores the limits of the queue, and is dropped only with the leadership.
+    /// Like [`forward`](Self::forward), for the entry of a transaction. The transaction has locked
+    /// its keys until the entry is applied. So the entry ignores the limits of the queue, and is
+    /// dropped only with the leadership.
     pub(crate) fn log_transaction(&mut self, id: RequestId, entry: Bytes) {
         self.wake_for_request();
         self.forwarded.get_or_insert_default().push(id, entry);
     }
 
-    /// Appends the writes from other hosts while `room` lasts, and subtracts their bytes. Drops retries that are still unapplied in the
-    /// log.
+    /// Appends the writes from other hosts while `room` lasts, and subtracts their bytes. Drops
+    /// retries that are still unapplied in the log.
     fn append_forwarded(&mut self, room: &mut u64) {
         while *room > 0 {
             let Some(forwarded) = &mut self.forwarded else {
@@ -331,8 +368,9 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Appends the unsent writes of this host while `room` lasts, and subtracts their bytes. Without room, it still appends the requests
-    /// that are not users' writes, such as changes of the members.
+    /// Appends the unsent writes of this host while `room` lasts, and subtracts their bytes.
+    /// Without room, it still appends the requests that are not users' writes, such as changes of
+    /// the members.
     fn append_own(&mut self, room: &mut u64) {
         let node = &mut self.node;
         self.writes.send(|id, command| {
@@ -351,9 +389,10 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Appends the waiting writes to the log if this node leads, or adds them to `work` for the leader. `room` is the number of bytes
-    /// that the log or the connection to the leader still accepts. The last command can exceed it. After a change of the leader or the
-    /// term, all unfinished writes are sent again.
+    /// Appends the waiting writes to the log if this node leads, or adds them to `work` for the
+    /// leader. `room` is the number of bytes that the log or the connection to the leader still
+    /// accepts. The last command can exceed it. After a change of the leader or the term, all
+    /// unfinished writes are sent again.
     pub(super) fn send_writes(&mut self, work: &mut Work, room: &mut u64) {
         let leadership = self.node.leader().map(|it| (it, self.node.current_term()));
         if self.node.role() != RoleKind::Leader {
@@ -368,12 +407,13 @@ impl<F: Files> Group<F> {
             self.writes.begin_again(self.now);
         }
         if leader == self.node.id() {
-            // The command that completes a split needs a timestamp like a write. Unlike a write, it is appended while the split has frozen
-            // the group.
+            // The command that completes a split needs a timestamp like a write. Unlike a write, it
+            // is appended while the split has frozen the group.
             if !self.timestamping.waits {
                 self.append_split_completion();
             }
-            let is_blocked = self.is_disk_full || self.timestamping.waits || self.frozen().is_some();
+            let is_blocked =
+                self.is_disk_full || self.timestamping.waits || self.frozen().is_some();
             let room = if is_blocked { &mut 0 } else { room };
             let had_room = *room > 0;
             if self.forwarded.as_ref().is_some_and(|it| it.goes_first) {
@@ -386,7 +426,8 @@ impl<F: Files> Group<F> {
             }
             return;
         }
-        // A new replica would get the results with its first snapshot, from a leader whose results no majority may have confirmed.
+        // A new replica would get the results with its first snapshot, from a leader whose results
+        // no majority may have confirmed.
         let is_log_empty = self.node.last_log().index.0 == 0;
         let mut commands = Vec::new();
         self.writes.send(|_, command| {

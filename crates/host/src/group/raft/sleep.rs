@@ -1,6 +1,9 @@
 //! When the Raft node of a group gets no ticks at all.
 //!
-//! A leader falls asleep when a majority has its whole log and all other replicas are absent. It then asks this majority to sleep too. A follower never falls asleep by itself. So a replica that has missed something keeps its ticks, and asks for a heartbeat. Every request and every message wakes a replica, except for late answers to heartbeats.
+//! A leader falls asleep when a majority has its whole log and all other replicas are absent. It
+//! then asks this majority to sleep too. A follower never falls asleep by itself. So a replica that
+//! has missed something keeps its ticks, and asks for a heartbeat. Every request and every message
+//! wakes a replica, except for late answers to heartbeats.
 //!
 //! A host counts as lost after it has been silent for an election timeout.
 
@@ -11,16 +14,17 @@ use almadia::{Body, Heartbeat, LogId, Message, NodeId, RoleKind, Token};
 use bytes::BytesMut;
 
 use super::Group;
-use crate::flow::Unapplied;
 use crate::event_log::LogLine;
+use crate::flow::Unapplied;
 use crate::log::Files;
 use crate::membership::{HostId, Liveness};
 use crate::transport::SleepPoint;
 use crate::tuning::{
-    ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, RECENT_TICKS, OVERTAKEN_TICKS, PRECEDENCE, SEARCH_TICKS,
+    ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, OVERTAKEN_TICKS, PRECEDENCE, RECENT_TICKS, SEARCH_TICKS,
 };
 
-/// Whether a replica has heard from the other replicas, or has to ask them for a heartbeat because they may sleep.
+/// Whether a replica has heard from the other replicas, or has to ask them for a heartbeat because
+/// they may sleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PeerContact {
     Known,
@@ -40,23 +44,27 @@ impl<F: Files> Group<F> {
         self.sleeping_followers.is_some()
     }
 
-    /// Returns the followers that sleep together with this leader. The list is empty on a follower, and while the node is awake.
+    /// Returns the followers that sleep together with this leader. The list is empty on a follower,
+    /// and while the node is awake.
     pub(crate) fn sleeping_followers(&self) -> &[NodeId] {
         self.sleeping_followers.as_deref().unwrap_or_default()
     }
 
-    /// Lets the Raft node get ticks again. The followers that have slept with a leader have to answer again before they count as running.
+    /// Lets the Raft node get ticks again. The followers that have slept with a leader have to
+    /// answer again before they count as running.
     pub(super) fn end_sleep(&mut self) {
         if self.is_asleep() {
             // A long sleep counts as the time that a new leader needs to learn which peers run.
             self.peers.slept(self.now - self.slept_at);
         }
         for follower in self.sleeping_followers.take().into_iter().flatten() {
-            self.peers.suspect(follower, self.now.earlier_by(RECENT_TICKS));
+            self.peers
+                .suspect(follower, self.now.earlier_by(RECENT_TICKS));
         }
     }
 
-    /// Wakes the node for a write or a read. If it has slept through a tick, no further one is likely, so it may sleep again as soon as it is done.
+    /// Wakes the node for a write or a read. If it has slept through a tick, no further one is
+    /// likely, so it may sleep again as soon as it is done.
     pub(super) fn wake_for_request(&mut self) {
         if self.is_asleep() && self.now > self.slept_at && self.node.role() == RoleKind::Leader {
             self.end_sleep();
@@ -67,21 +75,23 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns whether a single request has woken this leader, so that it may sleep again as soon as the request is done.
+    /// Returns whether a single request has woken this leader, so that it may sleep again as soon
+    /// as the request is done.
     pub(crate) const fn has_woken_briefly(&self) -> bool {
         self.is_briefly_awake
     }
 
-    /// Returns the term and the last index of this replica, if its whole log is committed and it has no work. It can sleep at this
-    /// position.
+    /// Returns the term and the last index of this replica, if its whole log is committed and it
+    /// has no work. It can sleep at this position.
     pub(crate) fn sleep_point(&self) -> Option<SleepPoint> {
         let term = self.node.current_term();
         let last = self.node.last_log().index;
         (self.node.commit_index() == last && !self.is_busy()).then_some(SleepPoint { term, last })
     }
 
-    /// Makes this node sleep if it is an idle leader, and the followers that run have its whole log and form a quorum with it. Returns
-    /// the position to announce to them after the last heartbeats. If `is_announcement_enough` and all followers sleep too, the announcement
+    /// Makes this node sleep if it is an idle leader, and the followers that run have its whole log
+    /// and form a quorum with it. Returns the position to announce to them after the last
+    /// heartbeats. If `is_announcement_enough` and all followers sleep too, the announcement
     /// replaces these heartbeats.
     pub(crate) fn sleep_as_leader(
         &mut self,
@@ -115,11 +125,13 @@ impl<F: Files> Group<F> {
         if !self.has_quorum(&sleeping_followers) || self.node.basic_status().transferee.is_some() {
             return None;
         }
-        let are_all = sleeping_followers.len() + 1 == members.incoming().len() + members.learners().len();
+        let are_all =
+            sleeping_followers.len() + 1 == members.incoming().len() + members.learners().len();
         // A leader that has woken briefly has had no tick.
         self.postpone_worse_leader(hosts);
         // Nothing would wake this leader when a better one becomes able to lead.
-        if self.awaits_successor(&sleeping_followers, hosts) || self.better_leaders(hosts).next().is_some()
+        if self.awaits_successor(&sleeping_followers, hosts)
+            || self.better_leaders(hosts).next().is_some()
         {
             return None;
         }
@@ -131,8 +143,9 @@ impl<F: Files> Group<F> {
         Some(sleep_point)
     }
 
-    /// Builds the heartbeat that a leader has omitted when it announced its sleep, so that this follower commits the last entries.
-    /// Returns `None` unless `from` is the leader, and this follower has all its entries without having committed them.
+    /// Builds the heartbeat that a leader has omitted when it announced its sleep, so that this
+    /// follower commits the last entries. Returns `None` unless `from` is the leader, and this
+    /// follower has all its entries without having committed them.
     pub(crate) fn heartbeat_in(&self, from: NodeId, sleep_point: SleepPoint) -> Option<Message> {
         let term = sleep_point.term;
         let index = sleep_point.last;
@@ -149,13 +162,16 @@ impl<F: Files> Group<F> {
         })
     }
 
-    /// Makes this node sleep if `from` is its leader, and has the same state. With a full disk, it can lack entries.
+    /// Makes this node sleep if `from` is its leader, and has the same state. With a full disk, it
+    /// can lack entries.
     pub(crate) fn sleep_as_follower(&mut self, from: NodeId, sleep_point: SleepPoint) {
         let is_spared = self.is_disk_full
             && self.node.current_term() == sleep_point.term
             && self.node.last_log().index < sleep_point.last
             && !self.is_busy();
-        if self.node.leader() == Some(from) && (self.sleep_point() == Some(sleep_point) || is_spared) {
+        if self.node.leader() == Some(from)
+            && (self.sleep_point() == Some(sleep_point) || is_spared)
+        {
             self.sleep(Vec::new());
         }
     }
@@ -168,7 +184,8 @@ impl<F: Files> Group<F> {
         self.is_briefly_awake = false;
     }
 
-    /// Keeps a leader with lease reads awake for some time after a read, because sleep would end its lease.
+    /// Keeps a leader with lease reads awake for some time after a read, because sleep would end
+    /// its lease.
     pub(super) fn note_read(&mut self) {
         if self.node.config().lease_reads() {
             self.awake_until = self.now + LEASE_TICKS;
@@ -188,7 +205,8 @@ impl<F: Files> Group<F> {
         self.forwarded.take_if(|it| it.is_empty());
     }
 
-    /// Returns the first voters of the group, and frees the memberships that only the start has needed.
+    /// Returns the first voters of the group, and frees the memberships that only the start has
+    /// needed.
     pub(crate) fn take_founders(&mut self) -> Box<[NodeId]> {
         self.node.storage_mut().take_founders()
     }
@@ -199,7 +217,8 @@ impl<F: Files> Group<F> {
         self.node.membership().has_quorum(is_there)
     }
 
-    /// Returns whether a message is a heartbeat response of this term from a follower that sleeps with this leader.
+    /// Returns whether a message is a heartbeat response of this term from a follower that sleeps
+    /// with this leader.
     fn is_late_answer(&self, message: &Message) -> bool {
         matches!(message.body, Body::HeartbeatResponse(_))
             && self.sleeping_followers().contains(&message.from)
@@ -211,14 +230,15 @@ impl<F: Files> Group<F> {
         is_mere_answer(message) && self.is_late_answer(message)
     }
 
-    /// Returns whether this sleeping follower does not send a message, which its leader would ignore.
+    /// Returns whether this sleeping follower does not send a message, which its leader would
+    /// ignore.
     pub(crate) fn withholds(&self, message: &Message) -> bool {
         is_mere_answer(message) && self.is_asleep()
     }
 
-    /// Updates the sleep state before the Raft node gets a message. Any message ends the sleep, except a late answer to the last
-    /// heartbeat. It also shows that another replica is awake, so this one stops asking. A message from a leader restarts the count of
-    /// silent ticks.
+    /// Updates the sleep state before the Raft node gets a message. Any message ends the sleep,
+    /// except a late answer to the last heartbeat. It also shows that another replica is awake, so
+    /// this one stops asking. A message from a leader restarts the count of silent ticks.
     pub(super) fn note_contact(&mut self, message: &Message) {
         if !self.is_late_answer(message) {
             self.end_sleep();
@@ -231,8 +251,8 @@ impl<F: Files> Group<F> {
         self.contact = PeerContact::Known;
     }
 
-    /// Counts the ticks in which a follower has heard no leader, which may be asleep. The follower regularly asks its leader for a
-    /// heartbeat, and after a longer silence it asks all hosts.
+    /// Counts the ticks in which a follower has heard no leader, which may be asleep. The follower
+    /// regularly asks its leader for a heartbeat, and after a longer silence it asks all hosts.
     pub(super) fn note_silence(&mut self) {
         if self.node.role() != RoleKind::Follower || self.is_removed {
             self.unheard_ticks = 0;
@@ -247,8 +267,9 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns the replicas that must now get `SleepSignal::Awake`, which asks for a heartbeat, and records the request as sent. These are the
-    /// leader, all voters if none is known, or all running hosts after a long silence. A leader sends heartbeats instead.
+    /// Returns the replicas that must now get `SleepSignal::Awake`, which asks for a heartbeat, and
+    /// records the request as sent. These are the leader, all voters if none is known, or all
+    /// running hosts after a long silence. A leader sends heartbeats instead.
     pub(crate) fn take_awake_recipients(&mut self, hosts: &Liveness) -> Vec<NodeId> {
         let mut recipients = match (self.contact, self.node.leader()) {
             (PeerContact::Known | PeerContact::Asked, _) => return Vec::new(),
@@ -257,14 +278,19 @@ impl<F: Files> Group<F> {
             (PeerContact::ToSearch, _) => hosts.running().filter_map(HostId::member_node).collect(),
         };
         let is_alone = self.node.membership().incoming() == [self.node.id()];
-        self.contact = if is_alone { PeerContact::Known } else { PeerContact::Asked };
+        self.contact = if is_alone {
+            PeerContact::Known
+        } else {
+            PeerContact::Asked
+        };
         self.node.ping();
         recipients.retain(|&it| it != self.node.id());
         recipients
     }
 
-    /// Returns whether this replica has unfinished work, or waits for a message from the others. A leader waits for all its entries: no caller
-    /// of its host may do so, and it would otherwise begin with the next groups faster than its followers can answer.
+    /// Returns whether this replica has unfinished work, or waits for a message from the others. A
+    /// leader waits for all its entries: no caller of its host may do so, and it would otherwise
+    /// begin with the next groups faster than its followers can answer.
     pub(crate) fn is_occupied(&self) -> bool {
         let leads = self.node.role() == RoleKind::Leader;
         self.is_busy()
@@ -272,8 +298,9 @@ impl<F: Files> Group<F> {
             || leads && self.applied < self.node.last_log().index
     }
 
-    /// Answers a member that is awake and looks for a leader: a leader sends heartbeats, and a pre-candidate repeats its requests.
-    /// Returns whether this replica has done so, and has output.
+    /// Answers a member that is awake and looks for a leader: a leader sends heartbeats, and a
+    /// pre-candidate repeats its requests. Returns whether this replica has done so, and has
+    /// output.
     pub(crate) fn answer_awake(&mut self, from: NodeId) -> bool {
         match self.node.role() {
             _ if !self.node.membership().contains(from) => return false,
@@ -286,8 +313,8 @@ impl<F: Files> Group<F> {
         true
     }
 
-    /// Stops relying on the replica `host`, which may have ended. Wakes a sleeping follower of it, or a sleeping leader that has no
-    /// quorum without it. Returns whether the node has woken up.
+    /// Stops relying on the replica `host`, which may have ended. Wakes a sleeping follower of it,
+    /// or a sleeping leader that has no quorum without it. Returns whether the node has woken up.
     pub(crate) fn suspect(&mut self, host: NodeId) -> bool {
         let Some(sleeping_followers) = &mut self.sleeping_followers else {
             return false;
@@ -308,15 +335,17 @@ impl<F: Files> Group<F> {
         wakes
     }
 
-    /// Forgets the leader if this is the replica `gone`. Exactly one of the other voters then starts an election at once, if they
-    /// agree on which hosts run. Returns whether `gone` was the leader.
+    /// Forgets the leader if this is the replica `gone`. Exactly one of the other voters then
+    /// starts an election at once, if they agree on which hosts run. Returns whether `gone` was the
+    /// leader.
     pub(crate) fn replace_leader(&mut self, gone: NodeId, hosts: &Liveness) -> bool {
         let me = self.node.id();
         if gone == me || self.node.leader() != Some(gone) {
             return false;
         }
         self.wake();
-        // The leader is new and its host runs, so the report of its end may be from before its election.
+        // The leader is new and its host runs, so the report of its end may be from before its
+        // election.
         if self.now < self.led_since + OVERTAKEN_TICKS && !hosts.is_replica_lost(gone) {
             // This replica asks again if the leader stays silent.
             return true;
@@ -347,8 +376,9 @@ impl<F: Files> Group<F> {
         true
     }
 
-    /// Returns whether to ignore the pre-vote of a rival whose log is no newer, because this replica was chosen to replace a lost leader.
-    /// Granting it would split the votes. This happens only a limited number of times.
+    /// Returns whether to ignore the pre-vote of a rival whose log is no newer, because this
+    /// replica was chosen to replace a lost leader. Granting it would split the votes. This happens
+    /// only a limited number of times.
     pub(super) fn outranks(&mut self, message: &Message) -> bool {
         if self.node.role() != RoleKind::PreCandidate {
             self.precedence = 0;
@@ -359,7 +389,8 @@ impl<F: Files> Group<F> {
         outranks
     }
 
-    /// Replaces a leader whose whole host has been silent for an election timeout. Returns whether there was such a leader.
+    /// Replaces a leader whose whole host has been silent for an election timeout. Returns whether
+    /// there was such a leader.
     pub(crate) fn replace_lost_leader(&mut self, hosts: &Liveness) -> bool {
         let lost = self.node.leader().filter(|&it| hosts.is_replica_lost(it));
         lost.is_some_and(|it| self.replace_leader(it, hosts))

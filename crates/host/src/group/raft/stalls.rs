@@ -1,7 +1,8 @@
-//! An unhealthy leader that can neither commit nor pass its leadership on makes room for an election.
+//! An unhealthy leader that can neither commit nor pass its leadership on makes room for an
+//! election.
 //!
-//! A transfer needs a successor with the whole log. A leader that cannot read its last entries never gets one, and its heartbeats
-//! would prevent an election for good.
+//! A transfer needs a successor with the whole log. A leader that cannot read its last entries
+//! never gets one, and its heartbeats would prevent an election for good.
 
 use almadia::{LogIndex, NodeId, RoleKind};
 
@@ -27,8 +28,9 @@ pub(super) struct Stall {
 }
 
 impl<F: Files> Group<F> {
-    /// Makes an unhealthy leader step down if its commit index has not moved for `STALL_TICKS`, although the others have a healthy
-    /// majority. Afterwards, it forgets the stall when there is a new leader, or when the time without own elections is over.
+    /// Makes an unhealthy leader step down if its commit index has not moved for `STALL_TICKS`,
+    /// although the others have a healthy majority. Afterwards, it forgets the stall when there is
+    /// a new leader, or when the time without own elections is over.
     pub(super) fn step_down_if_stalled(&mut self, hosts: &Liveness) {
         let now = self.now;
         let committed = self.node.commit_index();
@@ -61,17 +63,20 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns whether this replica starts no election: it awaits a recovery, has a long apply lag, or has just stepped down after a stall.
-    /// In the last case, it would often win again with its longer log.
+    /// Returns whether this replica starts no election: it awaits a recovery, has a long apply lag,
+    /// or has just stepped down after a stall. In the last case, it would often win again with its
+    /// longer log.
     pub(super) fn abstains(&self) -> bool {
         self.is_frozen_by_recovery()
             || self.lets_others_campaign()
             || self.stall.is_some() && self.node.leader().is_none()
     }
 
-    /// Returns whether a majority without this leader answers and is healthy. One of these replicas has all committed entries.
+    /// Returns whether a majority without this leader answers and is healthy. One of these replicas
+    /// has all committed entries.
     fn can_others_work(&self, hosts: &Liveness) -> bool {
-        // A replica that only a partial partition separates from this leader runs, and answers the others.
+        // A replica that only a partial partition separates from this leader runs, and answers the
+        // others.
         let me = self.host_of(self.node.id());
         let is_partitioned = |id: NodeId| hosts.partitions().misses(me, [self.host_of(id)]) > 0;
         let works = |&&id: &&NodeId| self.can_take_over(id) || is_partitioned(id);

@@ -15,7 +15,8 @@ pub(crate) enum Activity {
     Awake,
     /// The group gets some of the ticks.
     Idle,
-    /// The Raft node sleeps. The group gets a tick only when it has to compare its results, which can take long.
+    /// The Raft node sleeps. The group gets a tick only when it has to compare its results, which
+    /// can take long.
     AsleepUntilCheck,
     /// The group gets no ticks.
     Asleep,
@@ -59,14 +60,16 @@ impl RunningGroup {
     /// Returns the number of ticks until the consistency checks of a sleeping group have work.
     fn until_checks(&self, checks: &Checks) -> u64 {
         let now = self.raft.current_tick();
-        // A follower gathers results during a pause, and has to offer them for comparison at its end.
+        // A follower gathers results during a pause, and has to offer them for comparison at its
+        // end.
         match checks.pause_end(now) {
             Some(end) if !self.is_leader() => end.saturating_since(now).max(1),
             Some(_) | None => checks.until_due(now),
         }
     }
 
-    /// Returns whether the group is comparing its results by the single exchange of digests that follows falling asleep.
+    /// Returns whether the group is comparing its results by the single exchange of digests that
+    /// follows falling asleep.
     pub(crate) fn is_settling(&self) -> bool {
         self.checks
             .as_ref()
@@ -122,7 +125,8 @@ impl RunningGroup {
             && self.diverged.is_none()
     }
 
-    /// Returns whether the group has skipped ticks a moment ago, and so probably gets no further work soon.
+    /// Returns whether the group has skipped ticks a moment ago, and so probably gets no further
+    /// work soon.
     pub(crate) fn has_just_woken(&self) -> bool {
         self.ticked - self.last_skipped <= WOKEN_TICKS
     }
@@ -134,7 +138,8 @@ impl RunningGroup {
         self.applier.callers.shrink_to_fit();
     }
 
-    /// Frees the memory that a sleeping group does not need. This includes the state of the checks, if they have compared everything.
+    /// Frees the memory that a sleeping group does not need. This includes the state of the checks,
+    /// if they have compared everything.
     pub(crate) fn fall_asleep(&mut self) {
         self.fall_asleep_keeping_checks();
         if let Some(checks) = &mut self.checks {
@@ -142,8 +147,8 @@ impl RunningGroup {
         }
     }
 
-    /// Like `fall_asleep`, but keeps the state of the consistency checks. A group that is used again and again also keeps its buffers
-    /// until its results are compared.
+    /// Like `fall_asleep`, but keeps the state of the consistency checks. A group that is used
+    /// again and again also keeps its buffers until its results are compared.
     pub(crate) fn fall_asleep_keeping_checks(&mut self) {
         // Only later entries can make the group coalesce its ticks again.
         self.coalesces_until = Tick::START;
@@ -162,8 +167,9 @@ impl RunningGroup {
         self.last_skipped = tick;
     }
 
-    /// Counts the ticks that the group has skipped, up to this tick of the engine. The Raft node does not get these ticks. They also
-    /// do not count as time in which callers have waited or the state machine has hung.
+    /// Counts the ticks that the group has skipped, up to this tick of the engine. The Raft node
+    /// does not get these ticks. They also do not count as time in which callers have waited or the
+    /// state machine has hung.
     pub(crate) fn catch_up(&mut self, tick: Tick) {
         if tick > self.ticked {
             self.raft.skip(tick - self.ticked);
@@ -174,7 +180,8 @@ impl RunningGroup {
         }
     }
 
-    /// Catches up with the skipped ticks, and begins this tick of the engine. Returns false if the group has had it already.
+    /// Catches up with the skipped ticks, and begins this tick of the engine. Returns false if the
+    /// group has had it already.
     pub(crate) fn begin_tick(&mut self, tick: Tick) -> bool {
         self.catch_up(tick.earlier_by(1));
         self.needs_tick = false;

@@ -1,7 +1,9 @@
-//! Coalesced ticks. On a host with many awake groups, a group that keeps committing new entries does its periodic work less often.
+//! Coalesced ticks. On a host with many awake groups, a group that keeps committing new entries
+//! does its periodic work less often.
 //!
-//! Such a group can have fewer writes than ticks. Its ticks, heartbeats and short sleeps would then cost more than its writes, which show
-//! just as well that the replicas work. Each tick that the group gets decides again, so a fault is noticed only a few ticks later.
+//! Such a group can have fewer writes than ticks. Its ticks, heartbeats and short sleeps would then
+//! cost more than its writes, which show just as well that the replicas work. Each tick that the
+//! group gets decides again, so a fault is noticed only a few ticks later.
 
 use std::mem;
 
@@ -10,16 +12,18 @@ use almadia::{Body, Message, Token};
 use super::{Activity, RunningGroup};
 use crate::clock::Tick;
 
-/// A replica that coalesces its ticks gets one of this number of ticks. After its last write, it has all ticks again within two such periods. A leader can
-/// be silent for so long, which must stay well below an election timeout.
+/// A replica that coalesces its ticks gets one of this number of ticks. After its last write, it
+/// has all ticks again within two such periods. A leader can be silent for so long, which must stay
+/// well below an election timeout.
 const LEADER_PERIOD: u64 = 4;
 const FOLLOWER_PERIOD: u64 = 8;
 /// A job with this number of entries would gain little from further ones.
 const FULL_JOB: u64 = 16;
 
 impl RunningGroup {
-    /// Decides at a tick whether the group coalesces its next ticks. It must have new entries, and must have committed those that it had at its last
-    /// tick. `is_allowed` is true if the host has many awake groups, and this group is permitted to sleep.
+    /// Decides at a tick whether the group coalesces its next ticks. It must have new entries, and
+    /// must have committed those that it had at its last tick. `is_allowed` is true if the host has
+    /// many awake groups, and this group is permitted to sleep.
     pub(crate) fn review_tick_coalescing(&mut self, is_allowed: bool) {
         let node = self.raft.node();
         let earlier = mem::replace(&mut self.ticked_with, node.last_log().index);
@@ -28,7 +32,8 @@ impl RunningGroup {
             && earlier <= node.commit_index()
             && self.raft.can_skip_ticks()
             && self.is_trouble_free()
-            // A follower reports its apply lag at ticks. With fewer ticks, its leader would forget the report.
+            // A follower reports its apply lag at ticks. With fewer ticks, its leader would forget
+            // the report.
             && !self.has_long_apply_lag();
         self.coalesces_until = if !coalesces {
             Tick::START
@@ -39,8 +44,8 @@ impl RunningGroup {
         };
     }
 
-    /// Returns whether the group gets only some of the ticks although it is busy. This ends early if the group goes idle, or the host requests a
-    /// tick.
+    /// Returns whether the group gets only some of the ticks although it is busy. This ends early
+    /// if the group goes idle, or the host requests a tick.
     pub(crate) fn coalesces_ticks(&self) -> bool {
         self.ticked < self.coalesces_until
             && self.activity == Activity::Awake
@@ -48,7 +53,8 @@ impl RunningGroup {
             && !self.raft.is_asleep()
     }
 
-    /// Returns whether the group does without this tick of the engine. Only its clock advances then.
+    /// Returns whether the group does without this tick of the engine. Only its clock advances
+    /// then.
     pub(crate) fn skips_tick(&mut self, tick: Tick) -> bool {
         let skips = tick < self.coalesces_until && self.coalesces_ticks();
         if skips {
@@ -58,13 +64,14 @@ impl RunningGroup {
         skips
     }
 
-    /// Returns whether the tasks for which no caller waits can begin at the next tick of this group.
+    /// Returns whether the tasks for which no caller waits can begin at the next tick of this
+    /// group.
     pub(crate) fn can_apply_late(&self) -> bool {
         self.coalesces_ticks() && self.handed.0 < self.applied.0 + FULL_JOB
     }
 
-    /// Returns whether this is a heartbeat for which no read waits, to a follower that keeps up with a leader that coalesces its ticks. Such a heartbeat is
-    /// not sent.
+    /// Returns whether this is a heartbeat for which no read waits, to a follower that keeps up
+    /// with a leader that coalesces its ticks. Such a heartbeat is not sent.
     pub(crate) fn omits(&self, message: &Message) -> bool {
         let committed = self.committed();
         matches!(&message.body, Body::Heartbeat(it) if it.token == Token::None && it.leader_commit == committed)

@@ -37,14 +37,16 @@ impl RunningGroup {
             .map(Progress::match_index)
     }
 
-    /// Returns whether this leader knows that another replica lacks at most the commits of the last few ticks.
+    /// Returns whether this leader knows that another replica lacks at most the commits of the last
+    /// few ticks.
     pub(crate) fn has_caught_up(&self, replica: NodeId) -> bool {
         self.stored_by(replica).is_some_and(|it| {
             it >= self.committed() || !self.raft.is_asleep() && self.raft.has_caught_up(it)
         })
     }
 
-    /// Returns the numbers from the oldest unfinished write to the newest one, unless this replica refuses writes.
+    /// Returns the numbers from the oldest unfinished write to the newest one, unless this replica
+    /// refuses writes.
     pub(crate) fn write_numbers(&self) -> Option<Range<u64>> {
         (!self.is_removed() && !self.is_paused() && !self.raft.is_disk_full())
             .then(|| self.raft.write_numbers())
@@ -96,8 +98,9 @@ impl RunningGroup {
         self.raft.node().membership()
     }
 
-    /// Returns the last entry whose changes [`members`](Self::members) contains. The Raft node applies a membership change when the entry
-    /// is handed to the state machine, or when a snapshot arrives.
+    /// Returns the last entry whose changes [`members`](Self::members) contains. The Raft node
+    /// applies a membership change when the entry is handed to the state machine, or when a
+    /// snapshot arrives.
     pub(crate) fn members_index(&self) -> LogIndex {
         self.handed.max(self.raft.restored())
     }
@@ -150,7 +153,8 @@ impl RunningGroup {
         self.raft.is_removed()
     }
 
-    /// Returns whether this replica of a group on all hosts has to ask for membership, because it is no member or knows no leader.
+    /// Returns whether this replica of a group on all hosts has to ask for membership, because it
+    /// is no member or knows no leader.
     pub(crate) fn asks_for_admission(&self) -> bool {
         self.raft.asks_for_admission()
     }
@@ -167,7 +171,8 @@ impl RunningGroup {
         self.raft.host_of(replica)
     }
 
-    /// Returns whether this replica would know even after a crash that the group has reached a target.
+    /// Returns whether this replica would know even after a crash that the group has reached a
+    /// target.
     pub(crate) fn has_reached(&self, target: &Target) -> bool {
         self.raft.has_reached(target)
     }

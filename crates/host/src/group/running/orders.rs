@@ -1,4 +1,5 @@
-//! What other parts can ask of the Raft node of a group. Get the group through `Groups::touch`, or its output is not collected.
+//! What other parts can ask of the Raft node of a group. Get the group through `Groups::touch`, or
+//! its output is not collected.
 
 use almadia::Term;
 use bytes::Bytes;
@@ -23,8 +24,8 @@ pub(crate) enum OwnCommand<'a> {
 }
 
 impl RunningGroup {
-    /// Sends a command of the engine through the log, with retries like a caller's write. Returns the number of the write, or `None` if
-    /// too many earlier ones are unfinished.
+    /// Sends a command of the engine through the log, with retries like a caller's write. Returns
+    /// the number of the write, or `None` if too many earlier ones are unfinished.
     pub(crate) fn propose(&mut self, command: OwnCommand<'_>) -> Option<WriteNumber> {
         let number = match command {
             OwnCommand::Write(data) => self.raft.write(data),
@@ -41,14 +42,16 @@ impl RunningGroup {
         self.raft.forward(commands);
     }
 
-    /// Queues the entry of a transaction on this leader. Unlike a forwarded write, it is dropped only if the leadership ends.
+    /// Queues the entry of a transaction on this leader. Unlike a forwarded write, it is dropped
+    /// only if the leadership ends.
     pub(crate) fn log_transaction(&mut self, id: RequestId, entry: Bytes) {
         self.raft.log_transaction(id, entry);
     }
 
-    /// Lets the group drop stored results of writes, at most once in an election timeout. If this replica is among `origins`, it sends
-    /// the command for its own results, which would otherwise stay until its next write. A leader returns the hosts that it has to ask
-    /// for the same, because they have routed their writes.
+    /// Lets the group drop stored results of writes, at most once in an election timeout. If this
+    /// replica is among `origins`, it sends the command for its own results, which would otherwise
+    /// stay until its next write. A leader returns the hosts that it has to ask for the same,
+    /// because they have routed their writes.
     pub(crate) fn release_results(
         &mut self,
         origins: &[ReplicaId],
@@ -67,7 +70,8 @@ impl RunningGroup {
                 None => self.forward(commands),
             }
         }
-        // A route id stands for the router of a host. Only hosts with the feature `BOUNDS` understand the request.
+        // A route id stands for the router of a host. Only hosts with the feature `BOUNDS`
+        // understand the request.
         let hosts = origins
             .iter()
             .filter(|&&it| self.is_leader() && it.is_route())
@@ -77,24 +81,26 @@ impl RunningGroup {
             .collect()
     }
 
-    /// Appends the record that ends an upgrade, and permits these stored formats. Returns false if the Raft node refuses it, for example
-    /// as a follower.
+    /// Appends the record that ends an upgrade, and permits these stored formats. Returns false if
+    /// the Raft node refuses it, for example as a follower.
     pub(crate) fn begin_formats(&mut self, formats: Features) -> bool {
         self.raft.begin_formats(formats)
     }
 
-    /// Appends a directive if this is possible now. Repeat the call until the state shows its effect. A directive assigns new voters to a
-    /// placed group, or begins or aborts its split.
+    /// Appends a directive if this is possible now. Repeat the call until the state shows its
+    /// effect. A directive assigns new voters to a placed group, or begins or aborts its split.
     pub(crate) fn direct(&mut self, directive: &Directive) {
         self.raft.direct(directive);
     }
 
-    /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split.
+    /// Like [`direct`](Self::direct), for the command with which a frozen group completes its
+    /// split.
     pub(crate) fn complete_split(&mut self, child: GroupId, command: &[u8]) {
         self.raft.complete_split(child, command);
     }
 
-    /// Passes on the move and the leader that the catalog wants. Returns whether the group needs ticks for them.
+    /// Passes on the move and the leader that the catalog wants. Returns whether the group needs
+    /// ticks for them.
     pub(crate) fn set_goal(&mut self, target: Option<&Target>, leader: ReplicaId) -> bool {
         let has_work = self.raft.set_goal(target, leader) && self.is_leader();
         if has_work {
@@ -103,17 +109,20 @@ impl RunningGroup {
         has_work
     }
 
-    /// Records that a replica wants to be a member. Returns true if it has to learn that it was removed.
+    /// Records that a replica wants to be a member. Returns true if it has to learn that it was
+    /// removed.
     pub(crate) fn candidate(&mut self, host: HostId, member: Member) -> bool {
         self.raft.candidate(host, member)
     }
 
-    /// Returns whether the group has removed the replica of this host, and does not want it back. Only the leader returns true.
+    /// Returns whether the group has removed the replica of this host, and does not want it back.
+    /// Only the leader returns true.
     pub(crate) fn has_removed(&self, host: HostId, name: &str) -> bool {
         self.raft.has_removed(host, name)
     }
 
-    /// Records that the replica on a host is unhealthy or stopping, so that this leader does not choose it as a successor for some ticks.
+    /// Records that the replica on a host is unhealthy or stopping, so that this leader does not
+    /// choose it as a successor for some ticks.
     pub(crate) fn note_ineligible(&mut self, host: HostId) {
         self.raft.note_ineligible(self.raft.replica_on(host));
     }
@@ -123,7 +132,8 @@ impl RunningGroup {
         self.raft.note_apply_lag(host);
     }
 
-    /// Asks the leader once to transfer its leadership to this replica. Repeat the call until it leads.
+    /// Asks the leader once to transfer its leadership to this replica. Repeat the call until it
+    /// leads.
     pub(crate) fn ask_to_lead(&mut self) {
         self.raft.transfer_leader(self.replica());
     }
@@ -133,8 +143,8 @@ impl RunningGroup {
         self.raft.rename(member);
     }
 
-    /// Makes this replica wait for the recovery with this term. It enters that term, and starts no election until it has the voters that
-    /// the recovery has chosen.
+    /// Makes this replica wait for the recovery with this term. It enters that term, and starts no
+    /// election until it has the voters that the recovery has chosen.
     pub(crate) fn await_recovery(&mut self, term: Term) {
         self.raft.freeze_for_recovery(term);
     }

@@ -1,10 +1,12 @@
-//! The entries that a leader keeps for replicas that catch up from a snapshot, and the pace at which it sends them.
+//! The entries that a leader keeps for replicas that catch up from a snapshot, and the pace at
+//! which it sends them.
 //!
-//! At full speed, these entries would occupy the engine, and the writers would get a fifth of their usual results. So while the group
-//! commits without such a replica, it gets only a little more than the new entries. It gains in each tick, however fast the writes are.
+//! At full speed, these entries would occupy the engine, and the writers would get a fifth of their
+//! usual results. So while the group commits without such a replica, it gets only a little more
+//! than the new entries. It gains in each tick, however fast the writes are.
 //!
-//! `kept_bytes` is the size of the entries that were moved out of the shared log for this group. `max_log_bytes` is the size limit of
-//! that log.
+//! `kept_bytes` is the size of the entries that were moved out of the shared log for this group.
+//! `max_log_bytes` is the size limit of that log.
 
 use almadia::{LogIndex, NodeId};
 
@@ -27,21 +29,23 @@ pub(super) struct Retention {
 }
 
 impl Retention {
-    /// Returns the limit for the entries that are kept for this replica. Beyond it, the writes are almost as fast as the link, and
-    /// another snapshot is cheaper.
+    /// Returns the limit for the entries that are kept for this replica. Beyond it, the writes are
+    /// almost as fast as the link, and another snapshot is cheaper.
     const fn affordable_bytes(&self, max_log_bytes: u64) -> u64 {
         let of_log = max_log_bytes.saturating_mul(2);
         of_log.saturating_add(4 * self.size_bytes)
     }
 
-    /// Returns whether the kept entries take at most half of their limit. Only then is the replica paced.
+    /// Returns whether the kept entries take at most half of their limit. Only then is the replica
+    /// paced.
     const fn is_cheap(&self, kept_bytes: u64, max_log_bytes: u64) -> bool {
         kept_bytes <= self.affordable_bytes(max_log_bytes) / 2
     }
 }
 
 impl RunningGroup {
-    /// Keeps the entries after a snapshot until the replica `to` has received the snapshot and these entries.
+    /// Keeps the entries after a snapshot until the replica `to` has received the snapshot and
+    /// these entries.
     pub(crate) fn retain_for(&mut self, to: NodeId, after: LogIndex) {
         let new = Retention {
             after,
@@ -56,8 +60,9 @@ impl RunningGroup {
             .retain_after(self.retentions.values().map(|it| it.after).min());
     }
 
-    /// Records the state of a snapshot transfer, and returns whether it has made progress. One that has not begun yet counts as
-    /// progressing if `do_others_progress`, because it waits behind them.
+    /// Records the state of a snapshot transfer, and returns whether it has made progress. One that
+    /// has not begun yet counts as progressing if `do_others_progress`, because it waits behind
+    /// them.
     pub(crate) fn note_transfer(
         &mut self,
         transfer: &SnapshotTransfer,
@@ -80,8 +85,9 @@ impl RunningGroup {
         has_progressed
     }
 
-    /// Ends the retentions that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log. A
-    /// retention also ends after `RETENTION_TICKS` without progress. The others advance to the last entry that their replica has stored.
+    /// Ends the retentions that are no longer needed, or that cost too much. `kept_bytes` is the
+    /// size of the entries outside the log. A retention also ends after `RETENTION_TICKS` without
+    /// progress. The others advance to the last entry that their replica has stored.
     pub(crate) fn review_retentions(&mut self, kept_bytes: u64, max_log_bytes: u64) {
         let node = self.raft.node();
         let now = self.raft.current_tick();
@@ -104,9 +110,11 @@ impl RunningGroup {
             .retain_after(self.retentions.values().map(|it| it.after).min());
     }
 
-    /// Decides which entries the replicas get until the next tick. Returns whether the group may have further ones to send.
+    /// Decides which entries the replicas get until the next tick. Returns whether the group may
+    /// have further ones to send.
     ///
-    /// A replica is not paced if the kept entries grow large, because it would then need another snapshot.
+    /// A replica is not paced if the kept entries grow large, because it would then need another
+    /// snapshot.
     pub(crate) fn pace_retentions(
         &mut self,
         kept_bytes: u64,
@@ -124,7 +132,8 @@ impl RunningGroup {
                 let new = retention.committed.0 - earlier.0;
                 let first = node.progress(to)?.next_index().max(retention.after.next());
                 let is_paced = new > 0 && retention.is_cheap(kept_bytes, max_log_bytes);
-                // The replica gets as many entries as were committed since the last tick, plus `gain_bytes` by which it catches up.
+                // The replica gets as many entries as were committed since the last tick, plus
+                // `gain_bytes` by which it catches up.
                 let from = LogIndex(first.0 + new);
                 let end = node.storage().index_after(from, settings.gain_bytes())?;
                 is_paced.then_some((to, end))

@@ -10,8 +10,8 @@ use std::time::Instant;
 use bytes::Buf;
 use tokio::sync::oneshot::Sender;
 
-use super::{DivergedRange, RunningGroup};
 use super::orders::OwnCommand;
+use super::{DivergedRange, RunningGroup};
 use crate::clock::Tick;
 use crate::error::{ReadError, WriteError};
 use crate::group::proposals::{WriteNumber, WriteResult};
@@ -19,7 +19,10 @@ use crate::group::watchdog::Watchdog;
 use crate::jobs::reply;
 use crate::machine::{CheckKind, EncodingMonitor, Items, LossSummary, Timestamp};
 use crate::membership::Liveness;
-use crate::service::{Checks, Checksum, Clocks, LocalStatus, InternalCommand, LeaderProgress, StateComparison, ClockSample};
+use crate::service::{
+    Checks, Checksum, ClockSample, Clocks, InternalCommand, LeaderProgress, LocalStatus,
+    StateComparison,
+};
 use crate::settings::{Divergence, Settings};
 use crate::status::Verification;
 use crate::status::problem::Problem;
@@ -35,7 +38,8 @@ pub(crate) enum Pause {
 pub(super) struct LeaderCommand {
     due: InternalCommand,
     tick: Tick,
-    /// The numbers of the commands that have followed each other without a break, and of the last ones with the same time.
+    /// The numbers of the commands that have followed each other without a break, and of the last
+    /// ones with the same time.
     in_row: u64,
     equal: u64,
     /// The number of the write, until it has a result.
@@ -63,13 +67,14 @@ impl RunningGroup {
         self.encoding = Some(Box::new(Encoding { index, watchdog }));
     }
 
-    /// Stops watching the job that reads the state at `index`. The watch of a job for another index stays.
+    /// Stops watching the job that reads the state at `index`. The watch of a job for another index
+    /// stays.
     pub(crate) fn end_encoding(&mut self, index: u64) {
         self.encoding.take_if(|it| it.index == index);
     }
 
-    /// Passes the checksum from a finished job to the checks. If another such job still runs, returns `Some`, and watches it unless a job
-    /// is watched already.
+    /// Passes the checksum from a finished job to the checks. If another such job still runs,
+    /// returns `Some`, and watches it unless a job is watched already.
     pub(crate) fn end_checksum(&mut self, index: u64, checksum: Checksum) -> Option<()> {
         self.end_encoding(index);
         let members = self.raft.node().membership();
@@ -97,26 +102,30 @@ impl RunningGroup {
         }
     }
 
-    /// Returns which values the state of a service has lost during an upgrade, compared with its log.
+    /// Returns which values the state of a service has lost during an upgrade, compared with its
+    /// log.
     pub(crate) fn loss_summary(&self) -> Option<LossSummary> {
         Some(self.service()?.losses()?.summary())
     }
 
-    /// Returns whether all replicas that this one has heard could give a complete copy of their state, which every allowed program reads.
-    /// This is false while a state lacks values after an upgrade, or while a program is on trial and can still be rolled back.
+    /// Returns whether all replicas that this one has heard could give a complete copy of their
+    /// state, which every allowed program reads. This is false while a state lacks values after an
+    /// upgrade, or while a program is on trial and can still be rolled back.
     pub(crate) fn can_be_copied(&self) -> bool {
         let now = self.raft.current_tick();
         self.service()
             .is_none_or(|it| it.are_complete(now) && !it.can_any_program_roll_back(now))
     }
 
-    /// Returns whether the program has applied all entries that this replica had when it was opened.
+    /// Returns whether the program has applied all entries that this replica had when it was
+    /// opened.
     pub(crate) fn has_read(&self) -> bool {
         let opened_with = self.checks.as_ref().map_or(0, |it| it.opened_with);
         !self.is_paused() && self.applied.0 >= opened_with.min(self.last_entry().index.0)
     }
 
-    /// Returns the names of the members for which the next version waits. The list is empty unless the program of this host is ahead.
+    /// Returns the names of the members for which the next version waits. The list is empty unless
+    /// the program of this host is ahead.
     pub(crate) fn awaited_by_version(&self) -> Box<[String]> {
         let awaited = |it: &Checks| {
             it.awaited(
@@ -145,9 +154,15 @@ impl RunningGroup {
             .for_each(|it| it.suspend_timers(is_inert));
     }
 
-    /// Prepares the leader of a service for its next writes: sets their timestamp, and proposes its own due command, such as that of a
-    /// timer. On a follower, it makes writes wait for a timestamp in case the replica is elected.
-    pub(crate) fn prepare_service_writes(&mut self, settings: &Settings, clocks: &Clocks, now: Instant) {
+    /// Prepares the leader of a service for its next writes: sets their timestamp, and proposes its
+    /// own due command, such as that of a timer. On a follower, it makes writes wait for a
+    /// timestamp in case the replica is elected.
+    pub(crate) fn prepare_service_writes(
+        &mut self,
+        settings: &Settings,
+        clocks: &Clocks,
+        now: Instant,
+    ) {
         if self.is_service && !self.is_leader() {
             if self.raft.stop_timestamping() {
                 self.checks.iter_mut().for_each(|it| it.stop_timestamping());
@@ -157,12 +172,17 @@ impl RunningGroup {
         let Some(is_ahead) = self.service().map(Checks::is_ahead) else {
             return;
         };
-        if !(is_ahead || self.raft.needs_timestamp() || self.leader_command.is_some() || self.has_leader_work()) {
+        if !(is_ahead
+            || self.raft.needs_timestamp()
+            || self.leader_command.is_some()
+            || self.has_leader_work())
+        {
             return;
         }
         let tick = self.raft.current_tick();
         let own = is_ahead.then(|| LeaderProgress {
-            // An adopted group can shrink before its host has taken it over, and so before it follows its kind.
+            // An adopted group can shrink before its host has taken it over, and so before it
+            // follows its kind.
             is_complete: !self.raft.is_placed() && self.raft.is_complete(),
             has_read: self.has_read(),
             applied: self.applied.0,
@@ -183,11 +203,15 @@ impl RunningGroup {
                     .take_if(|it| it.number.is_none() && it.tick < tick),
             ),
         }
-        // The lineage identifies this leader and its term. A recovery or a restore can repeat an index and a time, but not this number.
+        // The lineage identifies this leader and its term. A recovery or a restore can repeat an
+        // index and a time, but not this number.
         let leadership = (settings.seed, self.id(), self.term());
         let lineage = BuildHasherDefault::<DefaultHasher>::default().hash_one(leadership);
         planted!(ServiceLineage => let lineage = 0);
-        let timestamp = timestamp.map(|timestamp| Timestamp { lineage, ..timestamp });
+        let timestamp = timestamp.map(|timestamp| Timestamp {
+            lineage,
+            ..timestamp
+        });
         self.raft.set_timestamp(timestamp, first_state, now);
     }
 
@@ -197,8 +221,8 @@ impl RunningGroup {
         self.is_leader() && self.service().is_some_and(is_open)
     }
 
-    /// Advances the consistency checks, and records in `is_checking` whether they need further ticks. `may_be_quiet` permits them to omit
-    /// the regular digest reports.
+    /// Advances the consistency checks, and records in `is_checking` whether they need further
+    /// ticks. `may_be_quiet` permits them to omit the regular digest reports.
     pub(crate) fn tick_checks(&mut self, clock: u64, may_be_quiet: bool, hosts: &Liveness) {
         if let Some(encoding) = &mut self.encoding {
             encoding.watchdog.check_progress(self.raft.current_tick());
@@ -218,7 +242,8 @@ impl RunningGroup {
         if let Some(checks) = &mut self.checks {
             let members = self.raft.node().membership();
             let now = (clock, self.raft.current_tick());
-            // A sleeping replica with a full disk gets no entries, so further digest reports would bring nothing.
+            // A sleeping replica with a full disk gets no entries, so further digest reports would
+            // bring nothing.
             let only_sleeps = self.raft.is_asleep() && !own.is_verifying;
             let is_absent = |id| {
                 hosts.is_replica_lost(id)
@@ -229,7 +254,8 @@ impl RunningGroup {
         }
     }
 
-    /// Passes the results or the state up to the index `last` to the consistency checks, for the comparison with other replicas.
+    /// Passes the results or the state up to the index `last` to the consistency checks, for the
+    /// comparison with other replicas.
     pub(crate) fn add_to_checks(&mut self, kind: CheckKind, items: Option<Items>, last: u64) {
         if let Some(checks) = &mut self.checks {
             self.is_checking |= items.as_ref().is_some_and(|it| !it.list.is_empty());
@@ -237,8 +263,9 @@ impl RunningGroup {
         }
     }
 
-    /// Begins to compare the states of all replicas. `is_known` says whether all members know the command. The caller gets an error at
-    /// once if the replica cannot compare now. A removed replica drops the caller.
+    /// Begins to compare the states of all replicas. `is_known` says whether all members know the
+    /// command. The caller gets an error at once if the replica cannot compare now. A removed
+    /// replica drops the caller.
     pub(crate) fn verify(
         &mut self,
         is_known: bool,
@@ -279,8 +306,8 @@ impl RunningGroup {
         self.keep_checksums();
     }
 
-    /// Makes the checks keep the checksums that waiting calls of `verify` can need. While a call does not know its index, they keep all,
-    /// because other replicas can send theirs earlier.
+    /// Makes the checks keep the checksums that waiting calls of `verify` can need. While a call
+    /// does not know its index, they keep all, because other replicas can send theirs earlier.
     fn keep_checksums(&mut self) {
         let first = self.verifying.iter().map(|it| it.index.unwrap_or(0)).min();
         self.checks
@@ -288,11 +315,12 @@ impl RunningGroup {
             .for_each(|it| it.keep_checksums(first));
     }
 
-    /// Returns the result of `verify` at this index, or `None` while the comparison continues. A replica that is paused or hangs does not
-    /// wait, and reports the missing replicas as unknown.
+    /// Returns the result of `verify` at this index, or `None` while the comparison continues. A
+    /// replica that is paused or hangs does not wait, and reports the missing replicas as unknown.
     fn verification(&self, index: u64) -> Option<Verification> {
         let node = self.raft.node();
-        let at_once = (self.is_paused() || self.is_encoding_hanging()).then_some(StateComparison::Unknown);
+        let at_once =
+            (self.is_paused() || self.is_encoding_hanging()).then_some(StateComparison::Unknown);
         let checks = self.checks.as_ref()?;
         let mut found = Verification::at(index);
         let name = |id| self.raft.name(id).unwrap_or_default();
@@ -322,7 +350,9 @@ impl RunningGroup {
         Some(found)
     }
 
-    /// Stops sending the calls with an idempotency key whose callers have given up. They retry them on another host. If this one sent them after a long outage, the group would have forgotten their keys, and would apply them again.
+    /// Stops sending the calls with an idempotency key whose callers have given up. They retry them
+    /// on another host. If this one sent them after a long outage, the group would have forgotten
+    /// their keys, and would apply them again.
     pub(super) fn drop_abandoned_calls(&mut self) {
         let Some(checks) = self.checks.as_ref().filter(|it| it.is_service()) else {
             return;
@@ -377,8 +407,9 @@ impl RunningGroup {
 
     /// Adds a command of the leader itself, unless an earlier one is unfinished.
     ///
-    /// Overdue timers fire in growing batches: a replica ignores the commands that find no due timer. But a timer may never be removed. So
-    /// after `max_equal` ones with the same time, and for those that are not overdue, the same command comes at most once in a tick.
+    /// Overdue timers fire in growing batches: a replica ignores the commands that find no due
+    /// timer. But a timer may never be removed. So after `max_equal` ones with the same time, and
+    /// for those that are not overdue, the same command comes at most once in a tick.
     fn propose_leader_command(&mut self, due: InternalCommand, max_equal: u64) {
         let tick = self.raft.current_tick();
         let last = self.leader_command.as_deref();
@@ -392,7 +423,11 @@ impl RunningGroup {
         if self.is_paused() || self.raft.is_disk_full() || last.is_some_and(is_early) {
             return;
         }
-        let in_row = if is_fast { last.map_or(0, |last| last.in_row) } else { 0 };
+        let in_row = if is_fast {
+            last.map_or(0, |last| last.in_row)
+        } else {
+            0
+        };
         let count = (1 + in_row / 2).min(MAX_TIMERS);
         let number = (0..count)
             .filter_map(|_| self.propose(OwnCommand::Write(&due.command)))
@@ -406,8 +441,8 @@ impl RunningGroup {
         }));
     }
 
-    /// Processes the results of the leader's own commands and of `verify`. The result of `verify` is the index at which the states are
-    /// compared.
+    /// Processes the results of the leader's own commands and of `verify`. The result of `verify`
+    /// is the index at which the states are compared.
     pub(crate) fn take_internal_results(&mut self, results: &[WriteResult]) {
         let result = |number| results.iter().find(|it| it.number == number);
         if let Some(leader_command) = &mut self.leader_command {
@@ -433,17 +468,19 @@ impl RunningGroup {
                 reason: reason.clone(),
                 group_name: None,
             }),
-            (Some(Pause::Diverged) | None, span) => span.map(|DivergedRange { first, last }| Problem::Diverged {
-                group,
-                first,
-                last,
-                group_name: None,
-            }),
+            (Some(Pause::Diverged) | None, span) => {
+                span.map(|DivergedRange { first, last }| Problem::Diverged {
+                    group,
+                    first,
+                    last,
+                    group_name: None,
+                })
+            }
         }
     }
 
-    /// Returns the pause or the divergence of this replica, the members that differ from it, and a faulty timer. Other members are not
-    /// blamed if this replica has diverged itself.
+    /// Returns the pause or the divergence of this replica, the members that differ from it, and a
+    /// faulty timer. Other members are not blamed if this replica has diverged itself.
     pub(super) fn problems_of_checks(&self) -> Vec<Problem> {
         let group = self.id().0;
         let mut problems = Vec::from_iter(self.worst_problem());

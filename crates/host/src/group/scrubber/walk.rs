@@ -1,10 +1,10 @@
 //! The job that reads the stored files one after the other, and decides whether they are damaged.
 //!
-//! It reads what a start or another host would need: the small files, the log, and each snapshot to which the log refers. A start ignores a
-//! damaged provisional snapshot, so these are not read.
+//! It reads what a start or another host would need: the small files, the log, and each snapshot to
+//! which the log refers. A start ignores a damaged provisional snapshot, so these are not read.
 //!
-//! The small files are `end`, with the extent of the log, and `groups`, with a long list of groups. `step_bytes` is the usual work of one
-//! job.
+//! The small files are `end`, with the extent of the log, and `groups`, with a long list of groups.
+//! `step_bytes` is the usual work of one job.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -56,7 +56,8 @@ pub(super) enum Stop {
     Limit,
     /// It has read the last file.
     End,
-    /// The disk has returned an error, so the next job retries the read. Contains the error if other files cannot be read either.
+    /// The disk has returned an error, so the next job retries the read. Contains the error if
+    /// other files cannot be read either.
     Error(Option<String>),
 }
 
@@ -94,16 +95,16 @@ impl ScrubWalk {
         }
     }
 
-    /// Checks about `max_bytes` from the current position on. Stops early at the end of a pass, or at a read error that has to be
-    /// retried.
+    /// Checks about `max_bytes` from the current position on. Stops early at the end of a pass, or
+    /// at a read error that has to be retried.
     pub(super) fn step(&mut self, max_bytes: u64) -> ScrubReport {
         let mut report = ScrubReport::default();
         while report.cost_bytes < max_bytes && matches!(report.stop, Stop::Limit) {
             let mut read_bytes = 0;
             let result = self.read(max_bytes - report.cost_bytes, &mut read_bytes);
             report.read_bytes += read_bytes;
-            // Small files and groups without a snapshot have a minimum cost. So a usual job visits at most `SCRUB_FILES` or
-            // `SCRUB_GROUPS` of them.
+            // Small files and groups without a snapshot have a minimum cost. So a usual job visits
+            // at most `SCRUB_FILES` or `SCRUB_GROUPS` of them.
             report.cost_bytes += if matches!(self.position, Position::After(_)) {
                 self.step_bytes.div_ceil(SCRUB_GROUPS)
             } else {
@@ -126,7 +127,8 @@ impl ScrubWalk {
         report
     }
 
-    /// Reads and checks the next part of the current file, and counts it in `read_bytes`. Returns whether the file has ended.
+    /// Reads and checks the next part of the current file, and counts it in `read_bytes`. Returns
+    /// whether the file has ended.
     fn read(&mut self, max_bytes: u64, read_bytes: &mut u64) -> io::Result<bool> {
         match &mut self.position {
             Position::End => self.writer.log().check_end_file().map(|()| true),
@@ -161,8 +163,9 @@ impl ScrubWalk {
         }
     }
 
-    /// Decides whether to retry a failed read in the next job. Returns `None` if the file counts as damaged instead. A bad sector causes
-    /// the same error as a disk that fails for a while, so an attempt counts only if other files can be read.
+    /// Decides whether to retry a failed read in the next job. Returns `None` if the file counts as
+    /// damaged instead. A bad sector causes the same error as a disk that fails for a while, so an
+    /// attempt counts only if other files can be read.
     fn retry(&mut self, error: &io::Error) -> Option<Stop> {
         if is_permanent(error) || error.kind() == io::ErrorKind::UnexpectedEof {
             return None;
@@ -180,8 +183,9 @@ impl ScrubWalk {
         (self.failures < SCRUB_ATTEMPTS).then_some(Stop::Error(None))
     }
 
-    /// Returns the current file and its damage, unless the host no longer needs the file, or has replaced it at once. For the two small
-    /// files, this call itself writes the replacement from memory.
+    /// Returns the current file and its damage, unless the host no longer needs the file, or has
+    /// replaced it at once. For the two small files, this call itself writes the replacement from
+    /// memory.
     fn confirm(&self, error: &io::Error) -> Option<(StoredFile, String)> {
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         let (subject, is_needed) = match self.position {
@@ -211,7 +215,8 @@ impl ScrubWalk {
         is_needed.then(|| (subject, describe(subject, error)))
     }
 
-    /// Moves to the next file. Returns false if the pass is complete, and the position is at the first file again.
+    /// Moves to the next file. Returns false if the pass is complete, and the position is at the
+    /// first file again.
     fn advance(&mut self) -> bool {
         let log_after = |id| {
             let check = self.writer.log().check_after(id);

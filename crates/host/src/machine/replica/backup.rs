@@ -2,7 +2,8 @@
 //!
 //! The first one is a snapshot. The second one comes from the backup of a cluster or from a
 //! [history](crate::machine::history), and continues a snapshot with entries. It consists of
-//! [`MAGIC`], the size of the snapshot (8 bytes, possibly 0), the snapshot, and messages of Raft, each after its size (8 bytes).
+//! [`MAGIC`], the size of the snapshot (8 bytes, possibly 0), the snapshot, and messages of Raft,
+//! each after its size (8 bytes).
 
 use std::io::{self, Read};
 
@@ -33,7 +34,8 @@ impl ReplicaBackup {
             .into()
     }
 
-    /// Encodes entries as a Raft message. Its sender, receiver and term are placeholders, which `decode_entries` ignores.
+    /// Encodes entries as a Raft message. Its sender, receiver and term are placeholders, which
+    /// `decode_entries` ignores.
     pub(crate) fn encode_entries(entries: AppendEntries) -> Bytes {
         let any_node = NodeId::new(1).expect("it is not 0");
         let message = Message {
@@ -67,8 +69,8 @@ fn read_word(from: &mut dyn Read) -> io::Result<Option<[u8; 8]>> {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Replaces the state with the data of a backup. The members of the Raft group stay the same, because a backup does not
-    /// contain them.
+    /// Replaces the state with the data of a backup. The members of the Raft group stay the same,
+    /// because a backup does not contain them.
     ///
     /// # Errors
     ///
@@ -93,7 +95,8 @@ impl<M: Machine> Replica<M> {
         Ok((magic == MAGIC, io::Cursor::new(magic).chain(from)))
     }
 
-    /// Restores a backup of the second format: installs its snapshot, if it has one, and applies the entries after it.
+    /// Restores a backup of the second format: installs its snapshot, if it has one, and applies
+    /// the entries after it.
     pub(super) fn load_with_entries(&mut self, from: &mut dyn Read) -> Result<(), ReplicaError> {
         let _magic = read_word(from)?;
         let size = read_word(from)?

@@ -13,8 +13,8 @@ use crate::machine::results::Requests;
 use crate::membership::{Members, Plan};
 
 impl<M: Machine> Replica<M> {
-    /// Prepares the data from a backup for a new cluster. Removes the members and the list of groups of the old cluster. Keeps
-    /// the state machine and the results of writes.
+    /// Prepares the data from a backup for a new cluster. Removes the members and the list of
+    /// groups of the old cluster. Keeps the state machine and the results of writes.
     pub fn forget_cluster(&mut self) {
         self.state.members = Arc::default();
         self.state.groups = GroupList::default();
@@ -22,13 +22,15 @@ impl<M: Machine> Replica<M> {
         self.machine.leave_cluster();
     }
 
-    /// Prepares the data from a backup for another group. A host counts the writes of each group from 0, so they would look like duplicates.
+    /// Prepares the data from a backup for another group. A host counts the writes of each group
+    /// from 0, so they would look like duplicates.
     pub(crate) fn forget_results(&mut self) {
         self.state.requests = Requests::default();
         self.machine.leave_cluster();
     }
 
-    /// Adds a group to the list of a new cluster. [`continue_in`](Self::continue_in) gives it its first voters.
+    /// Adds a group to the list of a new cluster. [`continue_in`](Self::continue_in) gives it its
+    /// first voters.
     pub(crate) fn list_group(&mut self, group: GroupId) {
         self.state.create_group(group);
     }
@@ -39,7 +41,8 @@ impl<M: Machine> Replica<M> {
         members.known.extend(plan.members.clone());
         let names = plan.members.values().map(|member| member.name.clone());
         members.wanted.extend(names);
-        // The first members are voters, even if the old cluster had them as learners or was removing them.
+        // The first members are voters, even if the old cluster had them as learners or was
+        // removing them.
         if let Some(roles) = self.state.roles.as_mut().map(Arc::make_mut) {
             for member in plan.members.values() {
                 roles.learners.remove(&member.name);
@@ -55,15 +58,15 @@ impl<M: Machine> Replica<M> {
         self.continue_with(replicas);
     }
 
-    /// Returns whether the group has to begin with the state that its state machine already contains. Call this only while the
-    /// log of the group is empty.
+    /// Returns whether the group has to begin with the state that its state machine already
+    /// contains. Call this only while the log of the group is empty.
     ///
     /// The result depends on the position that the state machine has stored on its own disk:
     ///
-    /// * No position: the result is `has_state`. The caller sets `has_state` to true if the state machine already contains the
-    ///   initial state of the group.
-    /// * The first position of the group: the result is true. The host crashed after it stored this position, but before it wrote
-    ///   the log. So it has to repeat both steps.
+    /// * No position: the result is `has_state`. The caller sets `has_state` to true if the state
+    ///   machine already contains the initial state of the group.
+    /// * The first position of the group: the result is true. The host crashed after it stored this
+    ///   position, but before it wrote the log. So it has to repeat both steps.
     /// * Any other position: the result is false.
     ///
     /// # Errors
@@ -76,8 +79,9 @@ impl<M: Machine> Replica<M> {
         Ok(position.last_included == self.last_applied())
     }
 
-    /// Makes a state machine with its own disk store its first position. The group then begins with the state that the state
-    /// machine already contains. Does nothing for a state machine in memory.
+    /// Makes a state machine with its own disk store its first position. The group then begins with
+    /// the state that the state machine already contains. Does nothing for a state machine in
+    /// memory.
     ///
     /// # Errors
     ///
@@ -95,11 +99,13 @@ impl<M: Machine> Replica<M> {
         self.state.members = Arc::new(members);
     }
 
-    /// Changes the members of the Raft group to `replicas`, and increases the log position of this state by one.
+    /// Changes the members of the Raft group to `replicas`, and increases the log position of this
+    /// state by one.
     ///
-    /// The increase matters for a state machine with its own disk, because this disk may still contain the old members. Suppose
-    /// that the caller stores this state in a snapshot. At the next start, the host compares the position of the snapshot with
-    /// the position on that disk. It restores the snapshot, and with it the new members, only if the snapshot has the higher
+    /// The increase matters for a state machine with its own disk, because this disk may still
+    /// contain the old members. Suppose that the caller stores this state in a snapshot. At the
+    /// next start, the host compares the position of the snapshot with the position on that disk.
+    /// It restores the snapshot, and with it the new members, only if the snapshot has the higher
     /// position.
     pub fn continue_with(&mut self, replicas: ConfState) {
         self.state.replicas = replicas;

@@ -13,12 +13,14 @@ use crate::machine::{Machine, Period};
 use crate::membership::{Directed, Roles, Split};
 
 impl<M: Machine> Replica<M> {
-    /// Returns the learners, the draining members and the enabled features of the cluster. Only the first group can have them.
+    /// Returns the learners, the draining members and the enabled features of the cluster. Only the
+    /// first group can have them.
     pub(crate) fn roles(&self) -> Option<Arc<Roles>> {
         self.state.roles.clone()
     }
 
-    /// Returns the part of the state that placement has set through directives, such as the target replicas and the last split.
+    /// Returns the part of the state that placement has set through directives, such as the target
+    /// replicas and the last split.
     pub(crate) fn directed(&self) -> Option<Arc<Directed>> {
         self.state.directed.clone()
     }
@@ -33,13 +35,15 @@ impl<M: Machine> Replica<M> {
         Period::new(self.state.last_applied.term, self.split())
     }
 
-    /// Returns false while the state machine lacks commands of the applied entries, because its disk has failed.
+    /// Returns false while the state machine lacks commands of the applied entries, because its
+    /// disk has failed.
     pub(crate) fn is_settled(&self) -> bool {
         self.pending.is_empty()
     }
 
-    /// Makes a copy of another group the initial state of this one, with `replicas` as its members. For a split, `child` is the id of
-    /// this group. The copy must then come from the time in which the parent was frozen for this split.
+    /// Makes a copy of another group the initial state of this one, with `replicas` as its members.
+    /// For a split, `child` is the id of this group. The copy must then come from the time in which
+    /// the parent was frozen for this split.
     pub(crate) fn begin_with_copy(
         &mut self,
         mut from: impl Read,
@@ -48,7 +52,8 @@ impl<M: Machine> Replica<M> {
     ) -> Result<(), ReplicaError> {
         let (has_entries, mut from) = Self::detect_backup(&mut from)?;
         if has_entries {
-            // This backup is a snapshot with entries. After they are applied, only the state machine keeps its data.
+            // This backup is a snapshot with entries. After they are applied, only the state
+            // machine keeps its data.
             self.load_with_entries(&mut from)?;
             self.machine.leave_cluster();
             let last_applied = LogId::new(1, self.state.last_applied.index.0 + 1);
@@ -72,13 +77,15 @@ impl<M: Machine> Replica<M> {
             let split = split.ok_or_else(|| {
                 std::io::Error::other("the parent has continued before it was copied")
             })?;
-            // Each replica of the child begins at the index of the freeze, even if it has copied the parent at a later entry.
+            // Each replica of the child begins at the index of the freeze, even if it has copied
+            // the parent at a later entry.
             index = split.index;
             state.directed_mut().split = Some(split);
         }
         state.last_applied = LogId::new(1, index);
         self.install(state, &mut from, M::load)?;
-        // A backup can come from another cluster. So a service drops the fields that earlier releases do not know.
+        // A backup can come from another cluster. So a service drops the fields that earlier
+        // releases do not know.
         if child.is_none() {
             self.machine.leave_cluster();
         }

@@ -1,7 +1,8 @@
 //! The position that a state machine on a disk stores with each transaction.
 //!
-//! It contains the last applied entry and all replicated data of the host, including the list of groups. A long list is in the file
-//! `groups` instead. The position then contains only the length and the checksum of a prefix of that file.
+//! It contains the last applied entry and all replicated data of the host, including the list of
+//! groups. A long list is in the file `groups` instead. The position then contains only the length
+//! and the checksum of a prefix of that file.
 
 use std::io;
 use std::sync::Arc;
@@ -16,13 +17,15 @@ use crate::machine::group_file::GroupFile;
 use crate::machine::state::ReplicatedState;
 
 impl<M: Machine> Replica<M> {
-    /// Returns whether the position on the disk of the state machine lacks applied entries. Only commands update this position.
-    /// So without [`store_position`](Self::store_position), other entries at the end of the log could never be removed.
+    /// Returns whether the position on the disk of the state machine lacks applied entries. Only
+    /// commands update this position. So without [`store_position`](Self::store_position), other
+    /// entries at the end of the log could never be removed.
     pub(crate) fn is_position_old(&self) -> bool {
         M::HAS_DISK && self.pending.is_empty() && self.stored < self.state.last_applied
     }
 
-    /// Makes a state machine with its own disk store the current position, in a transaction without commands.
+    /// Makes a state machine with its own disk store the current position, in a transaction without
+    /// commands.
     pub(crate) fn store_position(&mut self) -> Result<(), ReplicaError> {
         self.shorten_position();
         let position = self.state.position();
@@ -32,8 +35,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Lets a replica that was just opened keep its list of groups in this file. If the stored position already refers to the file,
-    /// loads that part of it.
+    /// Lets a replica that was just opened keep its list of groups in this file. If the stored
+    /// position already refers to the file, loads that part of it.
     pub(crate) fn use_group_file(&mut self, file: Arc<GroupFile>) -> Result<(), ReplicaError> {
         if let Some(prefix) = self.state.groups.file_prefix() {
             file.resume(prefix).map_err(ReplicaError::GroupFile)?;
@@ -42,7 +45,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Moves the changes of a long list of groups into their file. If that fails, the next position contains the whole list.
+    /// Moves the changes of a long list of groups into their file. If that fails, the next position
+    /// contains the whole list.
     pub(super) fn shorten_position(&mut self) {
         if let Err(error) = self.file_groups() {
             tracing::debug!(%error, "the file `groups` cannot be written");
@@ -66,8 +70,8 @@ impl<M: Machine> Replica<M> {
         Ok(prefix.is_some())
     }
 
-    /// Writes the changes in the list of groups to the file `groups`. Begins this file when the list has become too long for a
-    /// position.
+    /// Writes the changes in the list of groups to the file `groups`. Begins this file when the
+    /// list has become too long for a position.
     fn file_groups(&mut self) -> io::Result<()> {
         let Some(file) = &self.group_file else {
             return Ok(());
@@ -77,7 +81,8 @@ impl<M: Machine> Replica<M> {
             if self.refers_to_file().map_err(io::Error::other)? {
                 return Ok(());
             }
-            // The stored position has its own list. But a crash could bring back an earlier one, which refers to the old file.
+            // The stored position has its own list. But a crash could bring back an earlier one,
+            // which refers to the old file.
             self.machine.make_durable()?;
             self.state.groups.begin_file(file)?;
         }

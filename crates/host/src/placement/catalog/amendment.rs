@@ -10,18 +10,21 @@ use crate::membership::{HostId, RESERVED};
 use crate::placement::MoveReason;
 use crate::placement::record::{Continuation, Description, InitialSource, Record, hosts_of};
 
-/// A recovered catalog skips this number of ids, and of epochs of each group, because the lost hosts may have issued them.
+/// A recovered catalog skips this number of ids, and of epochs of each group, because the lost
+/// hosts may have issued them.
 const GAP: u64 = 1 << 22;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Amendment {
-    /// Only if the catalog itself is recovered: the groups that still have a majority. They may have begun moves that it has lost.
+    /// Only if the catalog itself is recovered: the groups that still have a majority. They may
+    /// have begun moves that it has lost.
     pub(crate) unaffected: Option<Vec<GroupId>>,
     pub(crate) groups: Vec<Continuation>,
     pub(crate) orphans: Vec<Orphan>,
 }
 
-/// The child of a split that neither the catalog nor any remaining host has. Its parent has not dropped its data yet.
+/// The child of a split that neither the catalog nor any remaining host has. Its parent has not
+/// dropped its data yet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Orphan {
     pub(crate) id: GroupId,
@@ -37,7 +40,8 @@ fn substitute_name(id: GroupId) -> String {
 }
 
 impl Catalog {
-    /// Records the result of an unsafe recovery. A duplicate, and an amendment of an earlier recovery, change no group.
+    /// Records the result of an unsafe recovery. A duplicate, and an amendment of an earlier
+    /// recovery, change no group.
     pub(super) fn amend(&mut self, mut amendment: Amendment) {
         amendment.orphans.retain(|it| !self.has_issued(it.id));
         for orphan in amendment.orphans {
@@ -65,7 +69,8 @@ impl Catalog {
         }
     }
 
-    /// Creates a record for the lost child of a split, under a substitute name and with one replica on the host of its parent.
+    /// Creates a record for the lost child of a split, under a substitute name and with one replica
+    /// on the host of its parent.
     fn add_orphan(
         &mut self,
         Orphan {
@@ -98,8 +103,9 @@ impl Catalog {
         Some(())
     }
 
-    /// Stores the replicas with which a recovered group continues, and creates its record if the catalog has lost it. Returns `None` if
-    /// nothing is stored, for example because the group is deleted or already has this recovery.
+    /// Stores the replicas with which a recovered group continues, and creates its record if the
+    /// catalog has lost it. Returns `None` if nothing is stored, for example because the group is
+    /// deleted or already has this recovery.
     fn continue_group(&mut self, mut group: Continuation) -> Option<()> {
         let id = group.id;
         let mut record = match (self.records.get(&id), group.description.take()) {
@@ -116,8 +122,13 @@ impl Catalog {
                 Record::new(description, &hosts_of(group.target.get(..1)?), false)?
             }
         };
-        // The parent has no copy left, so the split cannot end. The child continues alone, with all data.
-        let lost_parent = if group.has_lost_parent { record.parent() } else { None };
+        // The parent has no copy left, so the split cannot end. The child continues alone, with all
+        // data.
+        let lost_parent = if group.has_lost_parent {
+            record.parent()
+        } else {
+            None
+        };
         if let Some(parent) = lost_parent {
             let mut alone = Record::clone(self.get(parent)?);
             alone.child = None;

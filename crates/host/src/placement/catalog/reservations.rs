@@ -1,7 +1,9 @@
-//! The state of unfinished restores: the names that the catalog has reserved for the groups of a backup.
+//! The state of unfinished restores: the names that the catalog has reserved for the groups of a
+//! backup.
 //!
-//! Invariant: a group whose name is reserved has the origin of that reservation. It has served no caller, and has run no timer and no
-//! effect. So it can be deleted and restored again without a loss. The reservation ends when a majority of the replicas has the data.
+//! Invariant: a group whose name is reserved has the origin of that reservation. It has served no
+//! caller, and has run no timer and no effect. So it can be deleted and restored again without a
+//! loss. The reservation ends when a majority of the replicas has the data.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +29,8 @@ pub(crate) struct Reservation {
     pub(crate) purpose: ReservationPurpose,
     /// The number of voters with which the group counts as restored.
     least_voters: usize,
-    /// The exception to the invariant: a recovery may have brought back a reservation that had ended. No restore deletes such a group.
+    /// The exception to the invariant: a recovery may have brought back a reservation that had
+    /// ended. No restore deletes such a group.
     pub(crate) is_kept: bool,
 }
 
@@ -53,7 +56,8 @@ impl Catalog {
         Some((id, self.get(id)?))
     }
 
-    /// Returns whether a group comes from a backup, and its restore has not completed, so that its name is still reserved.
+    /// Returns whether a group comes from a backup, and its restore has not completed, so that its
+    /// name is still reserved.
     pub(crate) fn is_restore_unfinished(&self, record: &Record) -> bool {
         record.description.origin.is_some() && self.reserved.contains_key(&record.description.name)
     }
@@ -79,7 +83,8 @@ impl Catalog {
         needed.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Sets or ends the reservation of a name. Lists the name and its group as changed, so that the copy of the engine follows.
+    /// Sets or ends the reservation of a name. Lists the name and its group as changed, so that the
+    /// copy of the engine follows.
     pub(in crate::placement) fn set_reservation(
         &mut self,
         name: String,
@@ -105,15 +110,17 @@ impl Catalog {
         Some(())
     }
 
-    /// Returns whether a new group may take its name. A group from a backup needs its reservation. `RestoreOrigin::INERT` names no backup,
-    /// so such a group needs an unreserved name, like an ordinary one.
+    /// Returns whether a new group may take its name. A group from a backup needs its reservation.
+    /// `RestoreOrigin::INERT` names no backup, so such a group needs an unreserved name, like an
+    /// ordinary one.
     pub(super) fn may_take_name(&self, description: &Description) -> bool {
         let reserved = self.reserved.get(&description.name).map(|it| it.origin);
         !self.names.contains_key(&description.name)
             && reserved == description.origin.filter(|it| *it != RestoreOrigin::INERT)
     }
 
-    /// Replaces the reservation of a group by the result of `change`, where `None` ends it. Returns `None` if nothing has changed.
+    /// Replaces the reservation of a group by the result of `change`, where `None` ends it. Returns
+    /// `None` if nothing has changed.
     fn change_reservation(
         &mut self,
         id: GroupId,
@@ -129,8 +136,9 @@ impl Catalog {
         Some(())
     }
 
-    /// Stores how many voters need the data of a newly created group before its restore counts as complete. That is a majority of the
-    /// replicas in the policy, but at most the voters of the current target.
+    /// Stores how many voters need the data of a newly created group before its restore counts as
+    /// complete. That is a majority of the replicas in the policy, but at most the voters of the
+    /// current target.
     pub(super) fn set_least_voters(&mut self, id: GroupId) {
         self.change_reservation(id, |reservation, record| {
             planted!(RestoreUnfinished => return None);
@@ -146,13 +154,15 @@ impl Catalog {
     /// Ends the reservation of a group that has its data on enough voters.
     pub(super) fn end_reservation_if_restored(&mut self, id: GroupId) {
         self.change_reservation(id, |reservation, record| {
-            let is_complete = record.is_restored() && record.voters.len() >= reservation.least_voters;
+            let is_complete =
+                record.is_restored() && record.voters.len() >= reservation.least_voters;
             if is_complete { None } else { Some(reservation) }
         });
     }
 
-    /// Marks the reservation of a recovered group as kept, so that no restore deletes the group. If the recovery has lost the record, the
-    /// origin of the group is unknown, and the reservation ends.
+    /// Marks the reservation of a recovered group as kept, so that no restore deletes the group. If
+    /// the recovery has lost the record, the origin of the group is unknown, and the reservation
+    /// ends.
     pub(super) fn protect_from_restores(&mut self, id: GroupId) {
         self.change_reservation(id, |it, record| {
             (record.description.origin == Some(it.origin)).then_some(Reservation {
@@ -163,7 +173,8 @@ impl Catalog {
         });
     }
 
-    /// Ends all reservations, and deletes their groups, except the kept ones. Returns the number of the reservations.
+    /// Ends all reservations, and deletes their groups, except the kept ones. Returns the number of
+    /// the reservations.
     pub(super) fn abandon(&mut self) -> u64 {
         let all = self.reserved.clone();
         for (name, reservation) in &all {

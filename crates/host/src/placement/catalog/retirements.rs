@@ -1,4 +1,5 @@
-//! The state that outlasts a deletion or the recovery of one group, until the dropped replicas have stopped.
+//! The state that outlasts a deletion or the recovery of one group, until the dropped replicas have
+//! stopped.
 //!
 //! Invariant: no group takes a name that has a retirement. The command that drops the replicas also
 //! begins the retirement, so no other command can come between them, and no caller has to stay.
@@ -20,7 +21,8 @@ pub(crate) struct Retirement {
 }
 
 impl Catalog {
-    /// Returns whether a command would let a new group serve calls that dropped replicas may still serve too.
+    /// Returns whether a command would let a new group serve calls that dropped replicas may still
+    /// serve too.
     pub(in crate::placement) fn awaits_retirement(&self, change: &CatalogChange) -> bool {
         let is_retiring = |name: &String| self.retirements.contains_key(name);
         // The child of a split takes over keys of its parent.
@@ -83,8 +85,8 @@ impl Catalog {
         Some(result)
     }
 
-    /// Records the recovery of single groups. The lost hosts are not fenced, so any member can still
-    /// route calls to them.
+    /// Records the recovery of single groups. The lost hosts are not fenced, so any member can
+    /// still route calls to them.
     pub(super) fn amend_and_retire(&mut self, amendment: Amendment) {
         let mut recovered = Vec::from_iter(amendment.groups.iter().map(|it| (it.id, it.term)));
         let is_new = |id, term| self.get(id).is_some_and(|it| it.recovery_term() < term);

@@ -24,7 +24,8 @@ fn plan(view: ClusterView, max_moves: usize, is_stable: bool) -> Vec<CatalogChan
     .0
 }
 
-/// Returns a cluster with one host for each letter, which is its zone. All groups are on the hosts 1 to 3.
+/// Returns a cluster with one host for each letter, which is its zone. All groups are on the hosts
+/// 1 to 3.
 fn cluster(zones: &str, groups: usize) -> ClusterView {
     let mut view = ClusterView::default();
     let names = (1..=zones.len() as u64)

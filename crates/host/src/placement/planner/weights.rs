@@ -1,7 +1,8 @@
 //! The moves that follow from measurements: away from nearly full hosts, by size, and by load.
 //!
-//! A move by size or by load lowers the sum of the squares of the hosts' totals. So these moves end while the weights stay. Each one also
-//! needs a margin, so that a small change of a weight does not take it back.
+//! A move by size or by load lowers the sum of the squares of the hosts' totals. So these moves end
+//! while the weights stay. Each one also needs a margin, so that a small change of a weight does
+//! not take it back.
 
 use std::cmp::Reverse;
 
@@ -14,20 +15,22 @@ use crate::placement::record::{Record, hosts_of};
 use crate::small::sort_by_key;
 use crate::tuning::{LEADERS_PER_MOVE, LOAD_MARGIN, SIZE_MARGIN};
 
-/// Returns whether a replica of `bytes` should move between two hosts that store `from` and `to` bytes. They must differ by the margin,
-/// and by a third more than the replica.
+/// Returns whether a replica of `bytes` should move between two hosts that store `from` and `to`
+/// bytes. They must differ by the margin, and by a third more than the replica.
 fn evens_sizes(from: i64, to: i64, bytes: i64) -> bool {
     from - to > (bytes + bytes / 3).max(from / SIZE_MARGIN)
 }
 
-/// Returns whether a leader with `calls` should move between two hosts that serve `from` and `to` calls in a second. Loads vary more than
-/// sizes. So the receiver has to stay below the giver's present load by the margin, and by half of the moved load.
+/// Returns whether a leader with `calls` should move between two hosts that serve `from` and `to`
+/// calls in a second. Loads vary more than sizes. So the receiver has to stay below the giver's
+/// present load by the margin, and by half of the moved load.
 fn evens_loads(from: i64, to: i64, calls: i64) -> bool {
     from - (to + calls) > (calls / 2).max(from / LOAD_MARGIN)
 }
 
 impl Planner {
-    /// Returns the hosts of a healthy group after each possible exchange for size or for space, with the host that leaves.
+    /// Returns the hosts of a healthy group after each possible exchange for size or for space,
+    /// with the host that leaves.
     fn exchanges(
         &self,
         id: GroupId,
@@ -56,8 +59,8 @@ impl Planner {
         hosts.iter().filter_map(exchange).collect()
     }
 
-    /// Takes one replica at a time from a nearly full host, because only its next measurement shows whether that is enough. Returns the
-    /// new hosts of the group, or `None` if it does not move.
+    /// Takes one replica at a time from a nearly full host, because only its next measurement shows
+    /// whether that is enough. Returns the new hosts of the group, or `None` if it does not move.
     pub(super) fn make_space(&self, id: GroupId, record: &Record) -> Option<Vec<HostId>> {
         let may_give = |host| self.view.needs_space(host) && !self.moves.contains_key(&host);
         if !hosts_of(&record.voters).into_iter().any(may_give) || !self.is_healthy(id, record) {
@@ -68,8 +71,8 @@ impl Planner {
         Some(hosts)
     }
 
-    /// Returns the hosts of a group after a move that evens out the stored bytes. Until the imbalance has lasted, it only notes the
-    /// imbalance, and returns `None`.
+    /// Returns the hosts of a group after a move that evens out the stored bytes. Until the
+    /// imbalance has lasted, it only notes the imbalance, and returns `None`.
     pub(super) fn even_sizes(&mut self, id: GroupId, record: &Record) -> Option<Vec<HostId>> {
         if record.weight.bytes == 0 || !self.is_healthy(id, record) {
             return None;
@@ -80,7 +83,8 @@ impl Planner {
         self.scope.lasting.sizes.then_some(hosts)
     }
 
-    /// Moves the leaders of busy groups, and begins with the busiest one. Until the imbalance has lasted, it only notes the imbalance.
+    /// Moves the leaders of busy groups, and begins with the busiest one. Until the imbalance has
+    /// lasted, it only notes the imbalance.
     pub(super) fn even_loads(&mut self, records: &mut Records) {
         sort_by_key(records, |(id, record)| (Reverse(record.weight.calls), *id));
         let mut allowed = self.max_moves.saturating_mul(LEADERS_PER_MOVE);
@@ -100,7 +104,8 @@ impl Planner {
         });
     }
 
-    /// Returns the voter that should lead a busy group instead, if this clearly evens out the calls of the two hosts.
+    /// Returns the voter that should lead a busy group instead, if this clearly evens out the calls
+    /// of the two hosts.
     fn less_busy_leader(&self, id: GroupId, record: &Record) -> Option<HostId> {
         let view = &self.view;
         let choice = self.choice(id, record);

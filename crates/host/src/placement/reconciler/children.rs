@@ -1,12 +1,16 @@
-//! A host keeps the whole state of a parent until it has the child of its split, because the hosts with the other copies can get lost.
+//! A host keeps the whole state of a parent until it has the child of its split, because the hosts
+//! with the other copies can get lost.
 //!
-//! The other half leaves a replica in two ways: through the command of the split, and through a snapshot from after it. Both wait for the
-//! child. They wait only for a limited time while the group has a leader, because the child may never work on this host.
+//! The other half leaves a replica in two ways: through the command of the split, and through a
+//! snapshot from after it. Both wait for the child. They wait only for a limited time while the
+//! group has a leader, because the child may never work on this host.
 //!
-//! A child can have split again, and then have left this host. The catalog does not record such descent, but descendants have higher ids.
-//! So a host that has missed a split waits for all later groups that it should have had from their beginning. Unlike a child, such
-//! a group cannot be copied from the parent. If the other hosts get lost meanwhile, the parent sets its whole state aside, and continues.
-//! It does the same if its child is deleted while no other replica of the parent runs.
+//! A child can have split again, and then have left this host. The catalog does not record such
+//! descent, but descendants have higher ids. So a host that has missed a split waits for all later
+//! groups that it should have had from their beginning. Unlike a child, such a group cannot be
+//! copied from the parent. If the other hosts get lost meanwhile, the parent sets its whole state
+//! aside, and continues. It does the same if its child is deleted while no other replica of the
+//! parent runs.
 
 use super::{Reconciler, ReconcilerContext, ReplicaStage};
 use crate::clock::Tick;
@@ -33,20 +37,23 @@ fn unfinished_recovery(group: &RunningGroup, storage: &Storage) -> Option<u64> {
     recovery.filter(|&it| it > applied.map_or(0, |it| it.0))
 }
 
-/// Returns whether other hosts probably have the data of a group: it has a leader, and no recovery is in progress.
+/// Returns whether other hosts probably have the data of a group: it has a leader, and no recovery
+/// is in progress.
 fn has_other_copies(group: &RunningGroup, storage: &Storage) -> bool {
     group.leader().is_some() && unfinished_recovery(group, storage).is_none()
 }
 
-/// Returns whether this replica may be the last copy: a recovery is in progress, or it has no leader. The second case counts only two
-/// election timeouts after the opening, because a restarted replica needs time to hear its leader.
+/// Returns whether this replica may be the last copy: a recovery is in progress, or it has no
+/// leader. The second case counts only two election timeouts after the opening, because a restarted
+/// replica needs time to hear its leader.
 fn is_alone(group: &RunningGroup, storage: &Storage) -> bool {
     unfinished_recovery(group, storage).is_some()
         || !has_other_copies(group, storage) && group.age() > 2 * ELECTION_TICKS
 }
 
-/// Returns whether a frozen parent may give its state to the child. After a rollback, the copy of a newer program could be unreadable. So
-/// this program leaves the copy to the other hosts, unless the split has succeeded and they may be lost.
+/// Returns whether a frozen parent may give its state to the child. After a rollback, the copy of a
+/// newer program could be unreadable. So this program leaves the copy to the other hosts, unless
+/// the split has succeeded and they may be lost.
 pub(super) fn may_copy(parent: &RunningGroup, storage: &Storage) -> bool {
     parent
         .service()
@@ -55,8 +62,9 @@ pub(super) fn may_copy(parent: &RunningGroup, storage: &Storage) -> bool {
 }
 
 impl Reconciler {
-    /// Returns whether this host still lacks the first data of a group whose id is above `known`, and can get it. A child of `parent` after
-    /// `last_child` does not count, because it waits for the parent.
+    /// Returns whether this host still lacks the first data of a group whose id is above `known`,
+    /// and can get it. A child of `parent` after `last_child` does not count, because it waits for
+    /// the parent.
     fn lacks_descendant(
         &self,
         parent: GroupId,
@@ -75,8 +83,9 @@ impl Reconciler {
         })
     }
 
-    /// Decides whether a parent that is frozen for a split may apply its command, which drops the data of the child. If this host still
-    /// needs that data, it offers the state to the child first. If the state may be the last copy, it is set aside first.
+    /// Decides whether a parent that is frozen for a split may apply its command, which drops the
+    /// data of the child. If this host still needs that data, it offers the state to the child
+    /// first. If the state may be the last copy, it is set aside first.
     pub(super) fn copy_for_child(
         &mut self,
         id: GroupId,
@@ -106,7 +115,8 @@ impl Reconciler {
         let lacks_descendant = || self.lacks_descendant(id, child, child, local.catalog, storage);
         let is_kept_elsewhere = !is_deleted || is_command_waiting && has_copies;
         let may_be_last_copy = || is_alone || !has_copies && lacks_descendant();
-        // A recovery can commit a freeze of the split that the child has never seen. The command of the split rules this out.
+        // A recovery can commit a freeze of the split that the child has never seen. The command of
+        // the split rules this out.
         let is_state_final = || is_command_waiting || storage.recovery_freeze(id).is_none();
         if storage.has_entries(child) || !is_wanted && is_kept_elsewhere && !lacks_descendant() {
             local.groups.release_child(id, child);
@@ -118,7 +128,8 @@ impl Reconciler {
         }
     }
 
-    /// Lets a child begin with the state of its parent. If it runs without any data, it is opened again.
+    /// Lets a child begin with the state of its parent. If it runs without any data, it is opened
+    /// again.
     fn offer_state(&mut self, child: GroupId, parent: GroupId, local: &mut ReconcilerContext<'_>) {
         let Some(incarnation) = self.incarnations.get_mut(&child) else {
             return;
@@ -133,8 +144,9 @@ impl Reconciler {
         }
     }
 
-    /// Allows the commands of splits that have waited too long, or whose child has failed here, if other hosts have the data. The timeout
-    /// begins again while a snapshot of the child or of a later group is `arriving`. This also works without the catalog.
+    /// Allows the commands of splits that have waited too long, or whose child has failed here, if
+    /// other hosts have the data. The timeout begins again while a snapshot of the child or of a
+    /// later group is `arriving`. This also works without the catalog.
     pub(super) fn limit_waiting_parents(
         &mut self,
         groups: &mut Groups,
@@ -158,8 +170,9 @@ impl Reconciler {
         });
     }
 
-    /// Returns whether the transfer of a snapshot to this host may begin. The sender retries a refused one. A snapshot from after a split
-    /// lacks the data of the child, so it is refused for a limited time, until this host has that child.
+    /// Returns whether the transfer of a snapshot to this host may begin. The sender retries a
+    /// refused one. A snapshot from after a split lacks the data of the child, so it is refused for
+    /// a limited time, until this host has that child.
     pub(crate) fn accepts_snapshot(
         &mut self,
         snapshot: &Announcement,
@@ -179,8 +192,9 @@ impl Reconciler {
             .map_or(GroupId::NONE, |it| it.last_child())
             .max(own.unwrap_or(RESERVED.start));
         let begins_here = |it: &Record| it.begins_on(storage.me());
-        // The snapshot waits if it follows a split that this replica has missed, and the catalog or a descendant is still missing here.
-        // An empty replica waits only if it is a founder, because its own parent has waited for it.
+        // The snapshot waits if it follows a split that this replica has missed, and the catalog or
+        // a descendant is still missing here. An empty replica waits only if it is a founder,
+        // because its own parent has waited for it.
         let waits = snapshot.last_child > known
             && (storage.has_entries(id) || catalog.record(id).is_some_and(begins_here))
             && (!catalog.view.catalog.has_issued(snapshot.last_child)

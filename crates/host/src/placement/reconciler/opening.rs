@@ -48,7 +48,8 @@ pub(super) struct PendingOpen {
     restorer: Option<Sender<String>>,
 }
 
-/// Describes an error without the advice for a whole host, because the cluster replaces a single replica by itself.
+/// Describes an error without the advice for a whole host, because the cluster replaces a single
+/// replica by itself.
 fn cause(error: &OpenError) -> String {
     if let OpenError::State(ReplicaError::Disk(error) | ReplicaError::Io(error))
     | OpenError::Directory { error, .. } = error
@@ -62,15 +63,18 @@ fn cause(error: &OpenError) -> String {
 }
 
 impl Reconciler {
-    /// Keeps a backup for the group that the catalog creates with this token. `restorer` receives the reason if it cannot be restored.
+    /// Keeps a backup for the group that the catalog creates with this token. `restorer` receives
+    /// the reason if it cannot be restored.
     pub(crate) fn keep_backup(
         &mut self,
         token: BackupToken,
         backup: Backup,
         restorer: Sender<String>,
     ) {
-        self.backups.retain(|_, waiting| !waiting.restorer.is_closed());
-        self.backups.insert(token, WaitingBackup { backup, restorer });
+        self.backups
+            .retain(|_, waiting| !waiting.restorer.is_closed());
+        self.backups
+            .insert(token, WaitingBackup { backup, restorer });
     }
 
     /// Begins to open a replica, unless it has to wait for its first state.
@@ -102,7 +106,8 @@ impl Reconciler {
             FounderStart::Wait => return,
         };
         let (replica, open) = (kind.instance)(group.clone());
-        // The last attempt may have found data of the state machine that belongs to no replica. It is then removed before the opening.
+        // The last attempt may have found data of the state machine that belongs to no replica. It
+        // is then removed before the opening.
         let leftovers = GroupInfo {
             replica: 0,
             ..group
@@ -133,7 +138,8 @@ impl Reconciler {
         local.life_cycle.open(request, local.groups, local.storage);
     }
 
-    /// Chooses the first state of a founding replica that has no entries. Proposes to delete a group that can never get it.
+    /// Chooses the first state of a founding replica that has no entries. Proposes to delete a
+    /// group that can never get it.
     fn founder_start(
         &mut self,
         id: GroupId,
@@ -141,11 +147,11 @@ impl Reconciler {
         attempt: &mut PendingOpen,
         local: &mut ReconcilerContext<'_>,
     ) -> FounderStart {
-    let offered = if record.begins_on(local.storage.me()) {
-        self.incarnations[&id].parent
-    } else {
-        None
-    };
+        let offered = if record.begins_on(local.storage.me()) {
+            self.incarnations[&id].parent
+        } else {
+            None
+        };
         let parent = record.parent().or(offered);
         let parent = parent.and_then(|it| local.groups.get(it));
         let split = parent.and_then(|it| it.split().filter(|it| it.child == id));
@@ -156,14 +162,15 @@ impl Reconciler {
             let replica = Arc::clone(&parent.applier.replica);
             let parent = parent.id();
             attempt.parent = Some(parent);
-            // The state machine of the parent must stay until the copy has ended. `poll_opening` releases it.
+            // The state machine of the parent must stay until the copy has ended. `poll_opening`
+            // releases it.
             local.groups.pin(parent);
             return FounderStart::Copy(Box::new(move || {
                 let (_, content) = replica
                     .local_copy()
                     .map_err(|it| OpenError::State(it.into()))?;
                 Ok(content as Box<dyn Read>)
-                }));
+            }));
         }
         match record.initial_source.as_deref() {
             Some(InitialSource::Backup(token)) => {
@@ -175,10 +182,12 @@ impl Reconciler {
                 attempt.restorer = Some(restorer);
                 FounderStart::Copy(backup)
             }
-            // If the group has a first state, a majority has it. So no replica without it can be elected.
+            // If the group has a first state, a majority has it. So no replica without it can be
+            // elected.
             None | Some(InitialSource::Split(None, _)) => FounderStart::Empty,
             Some(InitialSource::Split(Some(_), _)) => {
-                // A parent that must not be copied waits for this replica, with a command that is committed already.
+                // A parent that must not be copied waits for this replica, with a command that is
+                // committed already.
                 let is_awaited =
                     stage == Some(SplitStage::Frozen) && parent.is_some_and(|it| it.awaits_child());
                 situation("a frozen parent waits for its child", is_awaited);
@@ -189,21 +198,23 @@ impl Reconciler {
                 }
             }
             Some(InitialSource::LostSplit) => {
-                // This child has only the data that it once copied. If its parent has ended the split after all, the child is deleted.
-                // A recovery can miss that, because it cannot see what a closed state machine has applied.
+                // This child has only the data that it once copied. If its parent has ended the
+                // split after all, the child is deleted. A recovery can miss that, because it
+                // cannot see what a closed state machine has applied.
                 let is_over = |it: Split| it.child == id && it.stage != SplitStage::Frozen;
                 let has_parent_continued =
                     local.groups.all().filter_map(|it| it.split()).any(is_over);
                 if has_parent_continued && record.recovery_term() == 0 {
                     local.catalog.propose_for(id, GroupChange::Delete);
-                    }
-                    FounderStart::Wait
+                }
+                FounderStart::Wait
             }
         }
     }
 
-    /// Checks whether the opening of a replica has ended, and makes it running or closed. If an empty replica finds data of another
-    /// directory, that is no failure: the next attempt removes this data first.
+    /// Checks whether the opening of a replica has ended, and makes it running or closed. If an
+    /// empty replica finds data of another directory, that is no failure: the next attempt removes
+    /// this data first.
     pub(super) fn poll_opening(&mut self, id: GroupId, local: &mut ReconcilerContext<'_>) {
         let Some(incarnation) = self.incarnations.get_mut(&id) else {
             return;
@@ -229,7 +240,8 @@ impl Reconciler {
         };
         incarnation.lacks_state =
             matches!(&error, Some(OpenError::State(it)) if it.is_lost_state());
-        // The data names this cluster and this group. It is from a lost directory, or from an interrupted copy.
+        // The data names this cluster and this group. It is from a lost directory, or from an
+        // interrupted copy.
         let is_other = matches!(
             error,
             Some(OpenError::State(ReplicaError::OtherDirectory(_)))

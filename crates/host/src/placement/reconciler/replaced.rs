@@ -1,5 +1,6 @@
-//! The replicas that a recovery has replaced. Their old majority can have acknowledged writes until it has learned of this. So such a
-//! replica is set aside at once, and is not destroyed before this has succeeded.
+//! The replicas that a recovery has replaced. Their old majority can have acknowledged writes until
+//! it has learned of this. So such a replica is set aside at once, and is not destroyed before this
+//! has succeeded.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -16,8 +17,8 @@ use crate::storage::read_on_disk;
 use crate::tuning::MAX_GROUP_PROBLEMS;
 
 impl Reconciler {
-    /// Starts a job that saves a replica to a file, if it may have writes that a recovery has dropped. Returns `None` if there is nothing
-    /// to save, or if the next attempt is not due.
+    /// Starts a job that saves a replica to a file, if it may have writes that a recovery has
+    /// dropped. Returns `None` if there is nothing to save, or if the next attempt is not due.
     pub(super) fn begin_setting_aside(
         &mut self,
         id: GroupId,
@@ -37,7 +38,8 @@ impl Reconciler {
             log.term(log.last_index()).map_or(0, |it| it.0),
             log.last_index().0,
         );
-        // `kept` is the last entry that the recovered group is known to have. Without later entries, there is nothing to save.
+        // `kept` is the last entry that the recovered group is known to have. Without later
+        // entries, there is nothing to save.
         let replica = Replaced {
             kept: local
                 .catalog
@@ -75,8 +77,9 @@ impl Reconciler {
         Some(())
     }
 
-    /// Takes the result of that job, reports the file in a notice, and returns the replica to its earlier stage. Returns `None` if the
-    /// replica is not being set aside, so that the result belongs to another job.
+    /// Takes the result of that job, reports the file in a notice, and returns the replica to its
+    /// earlier stage. Returns `None` if the replica is not being set aside, so that the result
+    /// belongs to another job.
     pub(super) fn end_setting_aside(
         &mut self,
         id: GroupId,
@@ -84,7 +87,11 @@ impl Reconciler {
         now: Tick,
     ) -> Option<()> {
         let incarnation = self.incarnations.get_mut(&id)?;
-        let ReplicaStage::SettingAside { file, is_removal_pending } = &incarnation.stage else {
+        let ReplicaStage::SettingAside {
+            file,
+            is_removal_pending,
+        } = &incarnation.stage
+        else {
             return None;
         };
         if let Some(file) = file.get().cloned() {

@@ -1,6 +1,6 @@
 //! What a running replica does for the moves of its group, and what it reports about its health.
 
-use super::{Probation,Reconciler, ReconcilerContext, ReplicaStage};
+use super::{Probation, Reconciler, ReconcilerContext, ReplicaStage};
 use crate::group::{GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{RESERVED, ReplicaId, recovery_term_of};
@@ -10,14 +10,16 @@ use crate::placement::record::Record;
 use crate::placement::relay::{Relay, RpcId};
 use crate::tuning::{HANGING_TICKS, LOADING_TICKS, STABLE_RUN_TICKS};
 
-/// Returns the timeout in ticks after which a replica counts as broken, if its opening or its removal shows no progress.
+/// Returns the timeout in ticks after which a replica counts as broken, if its opening or its
+/// removal shows no progress.
 fn stall_timeout_ticks(local: &ReconcilerContext<'_>) -> u64 {
     LOADING_TICKS.saturating_add(local.groups.settings.repair_ticks())
 }
 
 impl Reconciler {
-    /// Passes the decisions of the catalog to a running replica: the version of its kind, its target voters, its leader, and its split.
-    /// Reports a reached target or an unrecorded recovery back. Returns whether the next tick has to review the group again.
+    /// Passes the decisions of the catalog to a running replica: the version of its kind, its
+    /// target voters, its leader, and its split. Reports a reached target or an unrecorded recovery
+    /// back. Returns whether the next tick has to review the group again.
     pub(super) fn drive_replica(
         &mut self,
         id: GroupId,
@@ -31,11 +33,14 @@ impl Reconciler {
         let Some(group) = local.groups.get_mut(id) else {
             return true;
         };
-        // For an adopted group, the catalog may lack the last recovery. A replica that has missed the end of this recovery would then wait for it forever.
+        // For an adopted group, the catalog may lack the last recovery. A replica that has missed
+        // the end of this recovery would then wait for it forever.
         let recovery_term = recovery_term_of(group.term().0);
         let is_unrecorded = !RESERVED.contains(&id) && recovery_term > record.recovery_term();
         if is_unrecorded && group.is_current() {
-            local.catalog.propose_for(id, GroupChange::Recovered(recovery_term));
+            local
+                .catalog
+                .propose_for(id, GroupChange::Recovered(recovery_term));
         }
 
         let own = group.replica_id();
@@ -61,7 +66,8 @@ impl Reconciler {
             || record.child.is_some()
     }
 
-    /// Reports a replica that has not worked for as long as a lost host, or that works again. Returns whether it has to be watched.
+    /// Reports a replica that has not worked for as long as a lost host, or that works again.
+    /// Returns whether it has to be watched.
     pub(super) fn report_health(
         &mut self,
         id: GroupId,
@@ -74,7 +80,11 @@ impl Reconciler {
         let works =
             group.is_some_and(|it| !it.is_broken() && it.is_current() && it.applied >= it.handed);
         // A replica that fails soon after each opening would otherwise never be replaced.
-        let ended = if works { self.failures.remove(&id) } else { None };
+        let ended = if works {
+            self.failures.remove(&id)
+        } else {
+            None
+        };
         if let Some(failure) = ended.filter(|it| it.error.is_some()) {
             let probation = Probation {
                 failed_since: failure.since,
@@ -92,7 +102,8 @@ impl Reconciler {
         let has_lasted = since.is_some_and(|it| now - it >= local.groups.settings.repair_ticks());
         let hangs = local.life_cycle.stalled_ticks(id, now) > stall_timeout_ticks(local);
         let is_broken = hangs || has_lasted && group.is_none_or(RunningGroup::is_broken);
-        // A disk that hangs stops all replicas. The others judge the host, and keep its voters unless they have a spare one.
+        // A disk that hangs stops all replicas. The others judge the host, and keep its voters
+        // unless they have a spare one.
         let is_broken = is_broken && !local.storage.is_hanging();
         if is_reported && works || !is_reported && is_broken && record.replicas.contains(&replica) {
             local
@@ -102,7 +113,8 @@ impl Reconciler {
         since.is_some() || is_reported || is_on_probation
     }
 
-    /// Reports a new replica that cannot begin, because the last one on this host does not end. Returns whether it has to be watched.
+    /// Reports a new replica that cannot begin, because the last one on this host does not end.
+    /// Returns whether it has to be watched.
     pub(super) fn report_blocked(
         &mut self,
         id: GroupId,
@@ -127,12 +139,15 @@ impl Reconciler {
         let since = *old.blocks_since.get_or_insert(now);
         let hangs = || local.life_cycle.hanging_ends(now).any(|it| it == id);
         if now - since > stall_timeout_ticks(local) || hangs() {
-            local.catalog.propose_for(id, GroupChange::Broken(new, true));
+            local
+                .catalog
+                .propose_for(id, GroupChange::Broken(new, true));
         }
         true
     }
 
-    /// Returns the message that names the replica of a group if it has failed, or makes no progress. For the catalog, it names all such ones.
+    /// Returns the message that names the replica of a group if it has failed, or makes no
+    /// progress. For the catalog, it names all such ones.
     pub(crate) fn stalled(
         &self,
         of: GroupId,

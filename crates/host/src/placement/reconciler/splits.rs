@@ -2,12 +2,15 @@
 //!
 //! The steps of a split, after the catalog has reserved the child on the hosts of the parent:
 //!
-//! 1. The parent freezes. Its state then stays the same, so each host can copy it into its replica of the child, which is frozen too.
-//! 2. When the child has committed an entry, a majority has the copy. The parent applies its command, and continues.
+//! 1. The parent freezes. Its state then stays the same, so each host can copy it into its replica
+//!    of the child, which is frozen too.
+//! 2. When the child has committed an entry, a majority has the copy. The parent applies its
+//!    command, and continues.
 //! 3. The child applies its command, and continues.
 //!
-//! Each leader sees the other group on its own host, and has the commands in its copy of the catalog. So no step needs a leader of the
-//! catalog. Only the log of the parent decides between step 2 and an abort. Until then, the child serves no call.
+//! Each leader sees the other group on its own host, and has the commands in its copy of the
+//! catalog. So no step needs a leader of the catalog. Only the log of the parent decides between
+//! step 2 and an abort. Until then, the child serves no call.
 //!
 //! The command of the parent usually drops data. `children` decides when a host may apply it.
 
@@ -19,8 +22,8 @@ use crate::placement::catalog::GroupChange;
 use crate::placement::record::{InitialSource, Record, hosts_of};
 use crate::tuning::{LOADING_TICKS, SPLIT_TICKS};
 
-/// Lets a new group begin to serve, when it has its first state from a backup or from its parent. Runs on its leader. A frozen child
-/// first completes its split, and then the catalog is informed.
+/// Lets a new group begin to serve, when it has its first state from a backup or from its parent.
+/// Runs on its leader. A frozen child first completes its split, and then the catalog is informed.
 fn begin_group(
     id: GroupId,
     record: &Record,
@@ -46,8 +49,11 @@ fn begin_group(
                 group.direct(&Directive::Abort(id));
             }
         }
-        // Without a reserved name, only the source in the record keeps callers from writing to a single copy.
-        (Some(InitialSource::Backup(_)), _) if !record.is_durable() && !local.catalog.catalog().is_restore_unfinished(record) => {
+        // Without a reserved name, only the source in the record keeps callers from writing to a
+        // single copy.
+        (Some(InitialSource::Backup(_)), _)
+            if !record.is_durable() && !local.catalog.catalog().is_restore_unfinished(record) =>
+        {
             planted!(RestoreServesEarly => local.catalog.propose_for(id, GroupChange::Began));
         }
         (Some(InitialSource::Backup(_)), _)
@@ -59,14 +65,16 @@ fn begin_group(
     }
 }
 
-/// Decides whether a parent freezes for this child, or gives the split up. Returns `None` if it has to wait.
+/// Decides whether a parent freezes for this child, or gives the split up. Returns `None` if it has
+/// to wait.
 fn first_directive(
     id: GroupId,
     record: &Record,
     child: GroupId,
     local: &mut ReconcilerContext<'_>,
 ) -> Option<Directive> {
-    // A service first asks its other replicas about their programs, to learn whether their states can be copied.
+    // A service first asks its other replicas about their programs, to learn whether their states
+    // can be copied.
     if !local.groups.request_versions(id) {
         return None;
     }
@@ -94,7 +102,8 @@ fn first_directive(
 }
 
 impl Reconciler {
-    /// Takes the next step of a split for a running replica. Each replica keeps the data for the child, and the leader drives the steps.
+    /// Takes the next step of a split for a running replica. Each replica keeps the data for the
+    /// child, and the leader drives the steps.
     pub(super) fn advance_split(
         &mut self,
         id: GroupId,
@@ -120,7 +129,8 @@ impl Reconciler {
         }
     }
 
-    /// Takes the next step on the leader of a parent: freezes it, completes or aborts the split, or reports the end to the catalog.
+    /// Takes the next step on the leader of a parent: freezes it, completes or aborts the split, or
+    /// reports the end to the catalog.
     fn split_group(
         &mut self,
         id: GroupId,
@@ -150,8 +160,9 @@ impl Reconciler {
         }
     }
 
-    /// Lets a frozen parent complete its split if the child has committed an entry of its own. Returns true if the parent should abort
-    /// instead, after `SPLIT_TICKS`. That timeout begins again while this host copies the state.
+    /// Lets a frozen parent complete its split if the child has committed an entry of its own.
+    /// Returns true if the parent should abort instead, after `SPLIT_TICKS`. That timeout begins
+    /// again while this host copies the state.
     fn continue_split(
         &mut self,
         id: GroupId,
@@ -163,7 +174,10 @@ impl Reconciler {
         let committed = local.groups.get(child).map(|it| it.committed().0);
         let has_begun = committed > Some(split.index);
         planted!(PlacedEarlyThaw => let has_begun = committed.is_some());
-        let source = local.catalog.record(child).and_then(|it| it.initial_source.as_deref());
+        let source = local
+            .catalog
+            .record(child)
+            .and_then(|it| it.initial_source.as_deref());
         if has_begun {
             if let Some(InitialSource::Split(_, [command, _])) = source {
                 if let Some(group) = local.groups.touch(id) {

@@ -1,16 +1,19 @@
-//! The versions of the kinds that are services: what this host reports to the catalog, and what its replicas may do.
+//! The versions of the kinds that are services: what this host reports to the catalog, and what its
+//! replicas may do.
 //!
-//! The version of a kind rises in two steps. Each host first reports its program. When it sees that all hosts have this version, and its
-//! replicas have read their data, it reports that it is ready. The catalog raises the version when all hosts are ready. So all of them
-//! have run the new program at one moment, even if a report of a stopped host was outdated.
+//! The version of a kind rises in two steps. Each host first reports its program. When it sees that
+//! all hosts have this version, and its replicas have read their data, it reports that it is ready.
+//! The catalog raises the version when all hosts are ready. So all of them have run the new program
+//! at one moment, even if a report of a stopped host was outdated.
 //!
-//! A host also reports the version that it pins, because it may lack a kind. No other host then gets ready for a higher one.
+//! A host also reports the version that it pins, because it may lack a kind. No other host then
+//! gets ready for a higher one.
 
 use super::{Reconciler, ReplicaStage};
 use crate::group::{Groups, GroupsView};
 use crate::log::GroupId;
 use crate::membership::HostId;
-use crate::placement::catalog::{Head,PIN_KEY, Program};
+use crate::placement::catalog::{Head, PIN_KEY, Program};
 use crate::placement::copy::CatalogCopy;
 use crate::service::KindVersion;
 use crate::small::SortedMap;
@@ -33,7 +36,8 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    /// Puts the version at which this host pins its services into its profile. `u32::MAX` means that it pins none.
+    /// Puts the version at which this host pins its services into its profile. `u32::MAX` means
+    /// that it pins none.
     fn set_pin(&mut self, version: u32) {
         if version == u32::MAX {
             self.programs.remove(PIN_KEY);
@@ -44,7 +48,8 @@ impl Versions {
     }
 }
 
-/// Returns the hosts that keep a kind at its `current` version: those with an older program, or else those that pin the version, or else those that are not ready.
+/// Returns the hosts that keep a kind at its `current` version: those with an older program, or
+/// else those that pin the version, or else those that are not ready.
 fn hosts_delaying_upgrade(head: &Head, kind: &str, current: u32) -> Vec<HostId> {
     let not_above_current = |version_of: fn(Program) -> u32| {
         let programs = head.programs_of(kind);
@@ -64,8 +69,9 @@ fn hosts_delaying_upgrade(head: &Head, kind: &str, current: u32) -> Vec<HostId> 
 }
 
 impl Reconciler {
-    /// Returns whether the program has read the data of all local replicas of a kind, and the highest version that they have stored. A
-    /// replica that does not run counts as read only if it is empty, or is being destroyed.
+    /// Returns whether the program has read the data of all local replicas of a kind, and the
+    /// highest version that they have stored. A replica that does not run counts as read only if it
+    /// is empty, or is being destroyed.
     fn replicas_of(&self, kind: &str, groups: &GroupsView, storage: &Storage) -> KindReplicas {
         let mut all = KindReplicas {
             have_read: true,
@@ -85,9 +91,15 @@ impl Reconciler {
         all
     }
 
-    /// Computes for each kind of services the version that its replicas may use, and the version for which this host reports that it is
-    /// ready. If the first one changes, the replicas of the kind are reviewed.
-    pub(crate) fn review_versions(&mut self, catalog: &mut CatalogCopy, groups: &GroupsView, storage: &Storage) {
+    /// Computes for each kind of services the version that its replicas may use, and the version
+    /// for which this host reports that it is ready. If the first one changes, the replicas of the
+    /// kind are reviewed.
+    pub(crate) fn review_versions(
+        &mut self,
+        catalog: &mut CatalogCopy,
+        groups: &GroupsView,
+        storage: &Storage,
+    ) {
         let now = groups.now();
         if now % PLAN_TICKS != 0 || !catalog.is_usable() {
             return;
@@ -107,11 +119,18 @@ impl Reconciler {
             }
             let replicas = self.versions.replicas.get(&name);
             let replicas = replicas.copied().unwrap_or_default();
-            let others = head.programs_of(&name).filter(|&(host, _)| host != storage.me());
+            let others = head
+                .programs_of(&name)
+                .filter(|&(host, _)| host != storage.me());
             let others = Vec::from_iter(others.filter_map(|(_, program)| Some(program?.version)));
             let possible = others.iter().copied().fold(own.min(lowest_pin), u32::min);
-            // Earlier releases have no versions of kinds, and a recovery can lose them. The replicas then show the version.
-            let allowed = if current > 1 { current } else { replicas.version.max(1) };
+            // Earlier releases have no versions of kinds, and a recovery can lose them. The
+            // replicas then show the version.
+            let allowed = if current > 1 {
+                current
+            } else {
+                replicas.version.max(1)
+            };
             let kind = KindVersion {
                 allowed,
                 may_rise_soon: possible > current,
@@ -128,12 +147,17 @@ impl Reconciler {
             let has_read = replicas.have_read;
             planted!(ServiceUnreadLog => let has_read = true);
             // A member that has not reported yet may pin the version.
-            let have_reported = head.programs_of(&name).all(|(_, program)| program.is_some());
+            let have_reported = head
+                .programs_of(&name)
+                .all(|(_, program)| program.is_some());
             let is_ready = has_read && have_reported && possible > current;
             // Version 1 needs no entry, which keeps the profile readable for earlier releases.
             if own > 1 {
                 let ready = if is_ready { possible } else { 1 };
-                let program = Program { version: own, ready };
+                let program = Program {
+                    version: own,
+                    ready,
+                };
                 self.versions.programs.insert(name, program);
             }
         }
@@ -154,23 +178,30 @@ impl Reconciler {
         }
     }
 
-    /// Returns a notice for each kind whose version is below the program of this host, with the members for which the upgrade waits.
+    /// Returns a notice for each kind whose version is below the program of this host, with the
+    /// members for which the upgrade waits.
     pub(crate) fn notices(&self, catalog: &CatalogCopy) -> impl Iterator<Item = Notice> {
         let head = &catalog.view.catalog.head;
-        self.versions.programs.iter().filter_map(move |(name, own)| {
-            let allowed = self.versions.kinds.get(name)?.allowed;
-            let current = head.version_of(name).max(allowed);
-            if own.version <= current {
-                return None;
-            }
-            let awaited = hosts_delaying_upgrade(head, name, current);
-            if awaited.is_empty() {
-                return None;
-            }
-            Some(Notice::VersionWaits {
-                of_kind: Some(name.clone()),
-                members: awaited.into_iter().map(|host| catalog.view.name(host)).collect(),
+        self.versions
+            .programs
+            .iter()
+            .filter_map(move |(name, own)| {
+                let allowed = self.versions.kinds.get(name)?.allowed;
+                let current = head.version_of(name).max(allowed);
+                if own.version <= current {
+                    return None;
+                }
+                let awaited = hosts_delaying_upgrade(head, name, current);
+                if awaited.is_empty() {
+                    return None;
+                }
+                Some(Notice::VersionWaits {
+                    of_kind: Some(name.clone()),
+                    members: awaited
+                        .into_iter()
+                        .map(|host| catalog.view.name(host))
+                        .collect(),
+                })
             })
-        })
     }
 }

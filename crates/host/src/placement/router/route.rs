@@ -1,9 +1,11 @@
 //! The unfinished calls of one host to one placed group.
 //!
-//! They wait outside of any replica, so they outlast moves. When the leader is in doubt, the route asks all replicas, and then sends
-//! everything again to the one that leads.
+//! They wait outside of any replica, so they outlast moves. When the leader is in doubt, the route
+//! asks all replicas, and then sends everything again to the one that leads.
 //!
-//! A read request whose answer will take long, such as a watch, becomes a long poll on the leader. Then the route needs no ticks. It renews its long polls rarely, so that the leader can drop those of a host that has stopped.
+//! A read request whose answer will take long, such as a watch, becomes a long poll on the leader.
+//! Then the route needs no ticks. It renews its long polls rarely, so that the leader can drop
+//! those of a host that has stopped.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +57,10 @@ struct OldestCall {
 
 impl OldestCall {
     const fn none(now: Tick) -> Self {
-        Self { number: None, since: now }
+        Self {
+            number: None,
+            since: now,
+        }
     }
 
     /// Restarts the waiting time if another call has become the oldest, or if none is left.
@@ -69,7 +74,8 @@ impl OldestCall {
 pub(super) struct Route {
     /// The replica that receives the calls. `None` during a search.
     pub(super) leader: Option<ReplicaId>,
-    /// The earliest tick for the next search for the leader, and the backoff between searches. An answer resets the backoff.
+    /// The earliest tick for the next search for the leader, and the backoff between searches. An
+    /// answer resets the backoff.
     next_search: Tick,
     search_backoff: u64,
     pub(super) writes: Writes<(Bytes, Caller)>,
@@ -84,7 +90,8 @@ pub(super) struct Route {
     /// The reads that the leader keeps open, and the tick since which it has had the oldest one.
     long_polls: BTreeMap<ReadNumber, PendingRead>,
     polled_since: Tick,
-    /// Whether a caller may have given up a long poll, and the numbers of such polls that the leader still has.
+    /// Whether a caller may have given up a long poll, and the numbers of such polls that the
+    /// leader still has.
     pub(super) has_abandoned_polls: bool,
     cancelled: Vec<ReadNumber>,
     /// These two decide how long the route has waited.
@@ -92,7 +99,8 @@ pub(super) struct Route {
     oldest_read: OldestCall,
     /// The tick from which the leader has had time for the calls.
     sent_at: Tick,
-    /// Whether the route gets ticks, and the tick at which it has last looked for callers that have given up.
+    /// Whether the route gets ticks, and the tick at which it has last looked for callers that have
+    /// given up.
     pub(super) is_active: bool,
     swept_at: Tick,
     /// The last tick with calls.
@@ -128,8 +136,9 @@ impl Route {
         }
     }
 
-    /// Marks the route as active, and restarts its waiting time if it has no calls. Call this before a new call.
-    /// Returns true if it was inactive, so that the router has to schedule it for ticks.
+    /// Marks the route as active, and restarts its waiting time if it has no calls. Call this
+    /// before a new call. Returns true if it was inactive, so that the router has to schedule it
+    /// for ticks.
     pub(super) fn resume(&mut self, now: Tick) -> bool {
         if self.is_empty() {
             self.restart_waiting_time(now);
@@ -143,7 +152,8 @@ impl Route {
         self.oldest_read = OldestCall::none(now);
     }
 
-    /// Postpones the timeout, because the leader may first serve the groups of the other active `routes`. Retries would only delay it.
+    /// Postpones the timeout, because the leader may first serve the groups of the other active
+    /// `routes`. Retries would only delay it.
     pub(super) fn queue_behind(&mut self, routes: usize, now: Tick) {
         self.sent_at = now + (routes as u64 / SLOWEST_RATE).min(MAX_ROUTE_TIMEOUT_TICKS);
     }
@@ -162,7 +172,8 @@ impl Route {
         self.reads.len()
     }
 
-    /// Returns whether `send` can have work: unfinished calls, long polls that may need a new leader, or cancellations.
+    /// Returns whether `send` can have work: unfinished calls, long polls that may need a new
+    /// leader, or cancellations.
     pub(super) fn may_send(&self) -> bool {
         !self.is_empty() || self.has_long_polls() || !self.cancelled.is_empty()
     }
@@ -171,8 +182,8 @@ impl Route {
         !self.long_polls.is_empty()
     }
 
-    /// Records that the leader keeps a request for a later answer, so that it is not retried. If its caller has given up, the next `send`
-    /// cancels it. Ignores the messages of other replicas.
+    /// Records that the leader keeps a request for a later answer, so that it is not retried. If
+    /// its caller has given up, the next `send` cancels it. Ignores the messages of other replicas.
     pub(super) fn begin_long_poll(&mut self, replica: ReplicaId, number: ReadNumber, now: Tick) {
         if self.leader != Some(replica) || self.long_polls.contains_key(&number) {
             return;
@@ -213,7 +224,8 @@ impl Route {
         now - self.oldest_write.since.min(self.oldest_read.since)
     }
 
-    /// Makes a replica the receiver of the calls. If it is a new one, all unfinished calls are sent again.
+    /// Makes a replica the receiver of the calls. If it is a new one, all unfinished calls are sent
+    /// again.
     pub(super) fn follow(&mut self, leader: ReplicaId, now: Tick) {
         if self.leader.replace(leader) != Some(leader) {
             self.requeue_long_polls(now);
@@ -232,7 +244,8 @@ impl Route {
             .map(|(_, caller)| caller)
     }
 
-    /// Ends the writes with these numbers, and adds their callers and results to `finished`. Ignores duplicates.
+    /// Ends the writes with these numbers, and adds their callers and results to `finished`.
+    /// Ignores duplicates.
     pub(super) fn finish(
         &mut self,
         results: impl Iterator<Item = (u64, Option<Bytes>)>,
@@ -246,7 +259,8 @@ impl Route {
         finished.extend(taken);
     }
 
-    /// Passes an answer to the caller of a long poll or another read request, and resets the backoff of the search. Ignores duplicates.
+    /// Passes an answer to the caller of a long poll or another read request, and resets the
+    /// backoff of the search. Ignores duplicates.
     pub(super) fn answer(&mut self, number: ReadNumber, answer: Result<Bytes, String>) {
         let long_poll = self.long_polls.remove(&number);
         if let Some(read) = long_poll.or_else(|| self.reads.remove(&number)) {
@@ -255,7 +269,8 @@ impl Route {
         }
     }
 
-    /// Ends all unfinished writes with this error. The route counts as failed until the next results arrive.
+    /// Ends all unfinished writes with this error. The route counts as failed until the next
+    /// results arrive.
     pub(super) fn fail_writes(&mut self, error: WriteError) {
         self.has_failed = true;
         for caller in self.writes.numbers().filter_map(|it| self.take(it)) {
@@ -272,20 +287,26 @@ impl Route {
         }
     }
 
-    /// Ends all calls, because the group no longer exists. The error of the writes shows whether any write has left this host.
+    /// Ends all calls, because the group no longer exists. The error of the writes shows whether
+    /// any write has left this host.
     pub(super) fn deleted(mut self) {
         self.fail_writes(if self.has_sent {
             WriteError::GroupDeleted
         } else {
             WriteError::NoSuchGroup
         });
-        for read in self.reads.into_values().chain(self.long_polls.into_values()) {
+        for read in self
+            .reads
+            .into_values()
+            .chain(self.long_polls.into_values())
+        {
             reply(read.caller, None);
         }
     }
 
-    /// Drops the calls whose callers have given up. Forgets a leader that does not answer in time, so that `send` searches again. With
-    /// `is_reliable`, the connection reports its losses, so writes get a longer timeout.
+    /// Drops the calls whose callers have given up. Forgets a leader that does not answer in time,
+    /// so that `send` searches again. With `is_reliable`, the connection reports its losses, so
+    /// writes get a longer timeout.
     pub(super) fn tick(&mut self, now: Tick, is_reliable: bool) {
         if std::mem::take(&mut self.has_abandoned_polls) {
             self.long_polls.retain(|&number, read| {
@@ -310,7 +331,8 @@ impl Route {
             }
         }
         self.oldest_write.update(self.writes.numbers().next(), now);
-        self.oldest_read.update(self.reads.keys().next().map(|number| number.0), now);
+        self.oldest_read
+            .update(self.reads.keys().next().map(|number| number.0), now);
         let delay = match self.writes.get(self.writes.numbers().start) {
             Some((command, _)) if is_reliable => reliable_delay_ticks(command.len()),
             Some(_) | None => 0,
@@ -325,9 +347,10 @@ impl Route {
         }
     }
 
-    /// Passes the messages that are due to `send`, each with the replica that receives it.
-    /// With a leader among `replicas`, these are the cancellations and the unsent calls that fit into `room`. Otherwise, after a backoff,
-    /// each replica gets an empty `Calls` message, which only the leader answers.
+    /// Passes the messages that are due to `send`, each with the replica that receives it. With a
+    /// leader among `replicas`, these are the cancellations and the unsent calls that fit into
+    /// `room`. Otherwise, after a backoff, each replica gets an empty `Calls` message, which only
+    /// the leader answers.
     pub(super) fn send(
         &mut self,
         replicas: &[ReplicaId],
@@ -355,7 +378,8 @@ impl Route {
             }
         } else if now >= self.next_search {
             self.search_backoff = (2 * self.search_backoff).clamp(1, MAX_SEARCH_PAUSE);
-            // `sent_at` is in the future if many other routes are active. The next search then waits longer too.
+            // `sent_at` is in the future if many other routes are active. The next search then
+            // waits longer too.
             self.next_search = now + self.search_backoff + self.sent_at.saturating_since(now) / 4;
             for &replica in replicas {
                 send(replica, Relay::Calls(replica, Vec::new(), Vec::new()));
@@ -363,7 +387,8 @@ impl Route {
         }
     }
 
-    /// Returns the id of a read request in messages: its number, and the start of this host that the ids of the writes contain too.
+    /// Returns the id of a read request in messages: its number, and the start of this host that
+    /// the ids of the writes contain too.
     fn rpc_id(&self, ReadNumber(number): ReadNumber) -> RpcId {
         RpcId {
             start: self.writes.id(number).origin.start,
@@ -371,8 +396,8 @@ impl Route {
         }
     }
 
-    /// Builds the next message with unsent writes and reads, and charges it to `room`. Returns `None` if nothing is left, or nothing
-    /// fits.
+    /// Builds the next message with unsent writes and reads, and charges it to `room`. Returns
+    /// `None` if nothing is left, or nothing fits.
     fn next_calls(&mut self, leader: ReplicaId, room: &mut SendLimits) -> Option<Relay> {
         let max_bytes = room.message_bytes.min(room.lane_bytes);
         let mut commands = Vec::new();
@@ -380,20 +405,27 @@ impl Route {
         let mut bytes = 0;
         let mut buffer = BytesMut::new();
         let oldest = self.writes.numbers().start;
-        // Each command carries `oldest`, so that the replicas can drop the earlier results. A guard makes it a fenced write or a
-        // transaction. Returning false leaves the write unsent.
+        // Each command carries `oldest`, so that the replicas can drop the earlier results. A guard
+        // makes it a fenced write or a transaction. Returning false leaves the write unsent.
         self.writes.send(|id, (command, caller)| {
             let has_room = bytes < max_bytes && room.spent < room.allowance;
             if has_room {
                 let guard = caller.guard.as_deref();
-                commands.push(LogCommand::write_in(guard, &mut buffer, id, oldest, command));
+                commands.push(LogCommand::write_in(
+                    guard,
+                    &mut buffer,
+                    id,
+                    oldest,
+                    command,
+                ));
                 bytes += command.len() as u64;
                 room.spent += commands.last().map_or(0, Bytes::len) as u64;
             }
             has_room
         });
         for (&number, PendingRead { request, .. }) in self.reads.range(self.first_unsent_read..) {
-            // An earlier release drops a whole message with a request that it does not know. So such requests get messages of their own.
+            // An earlier release drops a whole message with a request that it does not know. So
+            // such requests get messages of their own.
             let fits = match reads.first() {
                 Some((_, first)) => first.needs_watches() == request.needs_watches(),
                 None => commands.is_empty() || !request.needs_watches(),
@@ -438,9 +470,6 @@ mod tests {
                 route.leader.is_none()
             })
         };
-        assert_eq!(
-            [10, 6400, 1_000_000].map(timeout),
-            [50, 150, 450].map(Some)
-        );
+        assert_eq!([10, 6400, 1_000_000].map(timeout), [50, 150, 450].map(Some));
     }
 }

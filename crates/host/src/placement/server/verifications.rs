@@ -1,6 +1,7 @@
 //! The calls of `verify` that the leaders on this host carry out for any host.
 //!
-//! A verification compares the states of all replicas of a group. This can take long, so its request is a long poll.
+//! A verification compares the states of all replicas of a group. This can take long, so its
+//! request is a long poll.
 
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
@@ -20,7 +21,8 @@ type RunningVerification = Receiver<Result<Verification, WriteError>>;
 #[derive(Default)]
 pub(super) struct Verifications(SortedMap<(GroupId, ClientRpc), RunningVerification>);
 
-/// Encodes a result as MessagePack. The checksums and the failures follow as a value of their own, which earlier releases ignore.
+/// Encodes a result as MessagePack. The checksums and the failures follow as a value of their own,
+/// which earlier releases ignore.
 fn encode_verification(it: &Verification) -> Vec<u8> {
     let mut answer = encode(&(it.index, &it.same, &it.different, &it.unknown));
     if !it.checksums.is_empty() || !it.failures.is_empty() {
@@ -29,7 +31,8 @@ fn encode_verification(it: &Verification) -> Vec<u8> {
     answer
 }
 
-/// Reverses `encode_verification`. It finds the start of the optional second value by encoding the first one again.
+/// Reverses `encode_verification`. It finds the start of the optional second value by encoding the
+/// first one again.
 pub(crate) fn decode_verification(answer: &[u8]) -> Option<Verification> {
     let mut it = Verification::at(0);
     (it.index, it.same, it.different, it.unknown) = decode(answer)?;
@@ -70,33 +73,34 @@ impl Verifications {
     /// Sends the results of the comparisons that have ended.
     /// If the replica has dropped one or is paused, `Dropped` makes the calling host retry.
     pub(super) fn tick(&mut self, groups: &GroupsView, outbox: &mut RelayOutbox) {
-        self.0.retain(|&(id, ClientRpc { host, rpc_id }), verified| {
-            let Some(group) = groups.get(id) else {
-                return false;
-            };
-            let relay = match verified.try_recv() {
-                Err(TryRecvError::Empty) => return true,
-                // Another replica will lead.
-                Err(TryRecvError::Closed) | Ok(Err(WriteError::Paused)) => {
-                    Relay::Dropped(group.replica_id())
-                }
-                Ok(Err(error)) => Relay::Answer(rpc_id, Err(error.to_string())),
-                Ok(Ok(mut it)) => {
-                    // The result lists only the other replicas. The leader comes first in `same`, or in `unknown` if its own checksum has
-                    // failed.
-                    let own = group.name(group.replica());
-                    let names = if own.iter().any(|own| it.failures.contains_key(own)) {
-                        &mut it.unknown
-                    } else {
-                        &mut it.same
-                    };
-                    names.splice(..0, own);
-                    Relay::Answer(rpc_id, Ok(encode_verification(&it).into()))
-                }
-            };
-            outbox.push_back((host, id, relay));
-            false
-        });
+        self.0
+            .retain(|&(id, ClientRpc { host, rpc_id }), verified| {
+                let Some(group) = groups.get(id) else {
+                    return false;
+                };
+                let relay = match verified.try_recv() {
+                    Err(TryRecvError::Empty) => return true,
+                    // Another replica will lead.
+                    Err(TryRecvError::Closed) | Ok(Err(WriteError::Paused)) => {
+                        Relay::Dropped(group.replica_id())
+                    }
+                    Ok(Err(error)) => Relay::Answer(rpc_id, Err(error.to_string())),
+                    Ok(Ok(mut it)) => {
+                        // The result lists only the other replicas. The leader comes first in `same`,
+                        // or in `unknown` if its own checksum has failed.
+                        let own = group.name(group.replica());
+                        let names = if own.iter().any(|own| it.failures.contains_key(own)) {
+                            &mut it.unknown
+                        } else {
+                            &mut it.same
+                        };
+                        names.splice(..0, own);
+                        Relay::Answer(rpc_id, Ok(encode_verification(&it).into()))
+                    }
+                };
+                outbox.push_back((host, id, relay));
+                false
+            });
     }
 }
 

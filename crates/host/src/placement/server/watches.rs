@@ -1,7 +1,7 @@
 //! The watches that the leader of a placed group keeps open until their answers change.
 //!
-//! After each batch of commands, a job runs their queries again. A watcher asks again only when it wants the next answer, so nothing piles up for
-//! a slow one.
+//! After each batch of commands, a job runs their queries again. A watcher asks again only when it
+//! wants the next answer, so nothing piles up for a slow one.
 
 use bytes::Bytes;
 
@@ -24,7 +24,10 @@ pub(super) struct ClientRpc {
 impl ClientRpc {
     /// Returns the lowest value for a host, from which a search finds its requests.
     pub(super) fn first_of(host: HostId) -> Self {
-        Self { host, rpc_id: RpcId::default() }
+        Self {
+            host,
+            rpc_id: RpcId::default(),
+        }
     }
 }
 
@@ -63,14 +66,21 @@ pub(super) struct Watches {
     is_outdated: bool,
 }
 
-/// Returns whether a query has succeeded with the answer that the watcher already has, whose digest is `seen`.
+/// Returns whether a query has succeeded with the answer that the watcher already has, whose digest
+/// is `seen`.
 pub(super) fn is_unchanged(answer: &Option<Result<Bytes, String>>, seen: u64) -> bool {
     matches!(answer, Some(Ok(answer)) if digest_of(answer) == seen)
 }
 
 /// Returns the answers that have changed. Equal queries are answered once.
-pub(super) fn review(mut watches: Vec<WatchToReview>, kind: &Kind, replica: &dyn AnyReplica) -> Changes {
-    sort_by(&mut watches, |first, second| first.watched.query.cmp(&second.watched.query));
+pub(super) fn review(
+    mut watches: Vec<WatchToReview>,
+    kind: &Kind,
+    replica: &dyn AnyReplica,
+) -> Changes {
+    sort_by(&mut watches, |first, second| {
+        first.watched.query.cmp(&second.watched.query)
+    });
     let mut changes = Changes::new();
     for equal in watches.chunk_by(|first, second| first.watched.query == second.watched.query) {
         let answer = kind.answer(replica, &equal[0].watched.query);
@@ -81,7 +91,10 @@ pub(super) fn review(mut watches: Vec<WatchToReview>, kind: &Kind, replica: &dyn
         };
         for watch in equal {
             if Some(watch.watched.digest) != digest {
-                changes.push(ChangedAnswer { client: watch.client, answer: answer.clone() });
+                changes.push(ChangedAnswer {
+                    client: watch.client,
+                    answer: answer.clone(),
+                });
             }
         }
     }
@@ -91,7 +104,13 @@ pub(super) fn review(mut watches: Vec<WatchToReview>, kind: &Kind, replica: &dyn
 impl Watches {
     /// Keeps a watch until its answer changes, its caller gives up, or its host stops renewing it.
     pub(super) fn begin_long_poll(&mut self, client: ClientRpc, watched: WatchedQuery, now: Tick) {
-        self.long_polls.insert(client, OpenWatch { watched, renewed: now });
+        self.long_polls.insert(
+            client,
+            OpenWatch {
+                watched,
+                renewed: now,
+            },
+        );
     }
 
     /// Keeps a watch from expiring. Returns false if it is not open.
@@ -132,7 +151,8 @@ impl Watches {
 
     /// Returns the watches for a review, if one is due and none is running.
     pub(super) fn begin_review(&mut self) -> Option<Vec<WatchToReview>> {
-        // A change during a review stays noted, because the running job may have read the state before it.
+        // A change during a review stays noted, because the running job may have read the state
+        // before it.
         if self.is_reviewing || !self.is_outdated {
             return None;
         }
@@ -141,10 +161,13 @@ impl Watches {
             return None;
         }
         self.is_reviewing = true;
-        let watches = self.long_polls.iter().map(|(&client, watch)| WatchToReview {
-            client,
-            watched: watch.watched.clone(),
-        });
+        let watches = self
+            .long_polls
+            .iter()
+            .map(|(&client, watch)| WatchToReview {
+                client,
+                watched: watch.watched.clone(),
+            });
         Some(watches.collect())
     }
 
@@ -165,7 +188,16 @@ mod tests {
         start: 1,
         number: 1,
     };
-    const CLIENTS: [ClientRpc; 2] = [ClientRpc { host: HostId(1), rpc_id: RPC_ID }, ClientRpc { host: HostId(2), rpc_id: RPC_ID }];
+    const CLIENTS: [ClientRpc; 2] = [
+        ClientRpc {
+            host: HostId(1),
+            rpc_id: RPC_ID,
+        },
+        ClientRpc {
+            host: HostId(2),
+            rpc_id: RPC_ID,
+        },
+    ];
 
     #[test]
     fn a_change_during_a_review_causes_another_one() {
@@ -177,7 +209,10 @@ mod tests {
         watches.begin_long_poll(late, WatchedQuery::default(), Tick::START);
         watches.note_change();
         assert_eq!(watches.begin_review(), None);
-        watches.end_review(&vec![ChangedAnswer { client: early, answer: None }]);
+        watches.end_review(&vec![ChangedAnswer {
+            client: early,
+            answer: None,
+        }]);
         assert_eq!(watches.begin_review().unwrap()[0].client, late);
     }
 

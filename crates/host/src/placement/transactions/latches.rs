@@ -1,7 +1,8 @@
 //! The order of the transactions in one group.
 //!
-//! An owner joins the queues of all its keys in one step, so it waits only for earlier owners, and no cycle can form. An owner of the whole
-//! group waits for all earlier ones, and blocks all later ones.
+//! An owner joins the queues of all its keys in one step, so it waits only for earlier owners, and
+//! no cycle can form. An owner of the whole group waits for all earlier ones, and blocks all later
+//! ones.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -41,13 +42,15 @@ impl<O: Copy + Ord> Latches<O> {
         self.is_exclusive
     }
 
-    /// Queues an owner for these keys. It appears in `granted` as soon as it has all of them, which can be at once.
+    /// Queues an owner for these keys. It appears in `granted` as soon as it has all of them, which
+    /// can be at once.
     pub(super) fn request(&mut self, owner: O, keys: Keys) {
         self.blocked.push_back((owner, keys));
         self.admit();
     }
 
-    /// Moves the blocked owners into the queues of their keys, in order, until an owner of the whole group blocks the way.
+    /// Moves the blocked owners into the queues of their keys, in order, until an owner of the
+    /// whole group blocks the way.
     fn admit(&mut self) {
         while let Some((owner, keys)) = self.blocked.pop_front() {
             if self.is_exclusive || keys.hashes.is_none() && !self.claims.is_empty() {

@@ -32,7 +32,8 @@ pub(super) struct ReplicaChanges {
 }
 
 impl LocalReplicas<'_> {
-    /// Returns whether a host has joined since the recovery has collected the inventories. The fence would exclude it.
+    /// Returns whether a host has joined since the recovery has collected the inventories. The
+    /// fence would exclude it.
     fn has_member_unknown_to(&self, fence: &HostFence, hosts: &Liveness) -> bool {
         let members = self.groups.member_ids();
         let mut running = hosts.running();
@@ -40,8 +41,9 @@ impl LocalReplicas<'_> {
         running.any(|it| members.contains(&it) && !is_known(&it))
     }
 
-    /// Installs the fence of a recovery, so that this host refuses the lost hosts, and queues it for the log.
-    /// Fails with `Superseded` if another recovery has come first, or if a member has joined since the recovery has collected the inventories.
+    /// Installs the fence of a recovery, so that this host refuses the lost hosts, and queues it
+    /// for the log. Fails with `Superseded` if another recovery has come first, or if a member has
+    /// joined since the recovery has collected the inventories.
     pub(super) fn accept(
         &mut self,
         fence: HostFence,
@@ -59,8 +61,8 @@ impl LocalReplicas<'_> {
         Ok(())
     }
 
-    /// Returns whether a replica is gone, so that a step would only leave garbage.
-    /// It is gone if its data is being removed. So is a placed group without replica metadata on this host.
+    /// Returns whether a replica is gone, so that a step would only leave garbage. It is gone if
+    /// its data is being removed. So is a placed group without replica metadata on this host.
     fn is_gone(&self, id: GroupId) -> bool {
         // `RESERVED` contains the ids of the catalog and of the groups that it creates.
         let is_placed = id != CATALOG && self.life_cycle.has_placement() && RESERVED.contains(&id);
@@ -69,8 +71,9 @@ impl LocalReplicas<'_> {
 }
 
 impl ReplicaChanges {
-    /// Starts to track a request of a recovery to change local replicas; `advance` then carries out its `steps`.
-    /// Even a request without steps waits for one write of the log, which makes its fence durable. `now` starts the timeout.
+    /// Starts to track a request of a recovery to change local replicas; `advance` then carries out
+    /// its `steps`. Even a request without steps waits for one write of the log, which makes its
+    /// fence durable. `now` starts the timeout.
     pub(super) fn new(steps: Vec<RecoveryStep>, now: Tick) -> Self {
         Self {
             changes_logs: steps.iter().any(RecoveryStep::changes_log),
@@ -84,7 +87,8 @@ impl ReplicaChanges {
         }
     }
 
-    /// Returns whether the host must open no group during this request, because a step changes the entries of a log.
+    /// Returns whether the host must open no group during this request, because a step changes the
+    /// entries of a log.
     pub(super) const fn needs_closed_groups(&self) -> bool {
         self.changes_logs
     }
@@ -98,13 +102,15 @@ impl ReplicaChanges {
         self.is_waiting = false;
     }
 
-    /// Returns the value of a successful step. Keeps the first failure as the outcome of the whole request.
+    /// Returns the value of a successful step. Keeps the first failure as the outcome of the whole
+    /// request.
     fn keep_first_failure<T>(&mut self, result: Result<T, Failure>) -> Option<T> {
         result.map_err(|it| self.failure.get_or_insert(it)).ok()
     }
 
-    /// Continues the request as far as possible: checks the last write, starts a job for the closed replicas, or takes the pending steps.
-    /// Returns the outcome at the end, and `None` while it waits for the log, for that job, or for a replica that is opening.
+    /// Continues the request as far as possible: checks the last write, starts a job for the closed
+    /// replicas, or takes the pending steps. Returns the outcome at the end, and `None` while it
+    /// waits for the log, for that job, or for a replica that is opening.
     pub(super) fn advance(
         &mut self,
         number: RequestNumber,
@@ -114,10 +120,13 @@ impl ReplicaChanges {
         if self.is_waiting {
             return None;
         }
-        // A Raft node can ignore entries silently. So the log must now contain them, unless it was compacted or the replica is gone.
+        // A Raft node can ignore entries silently. So the log must now contain them, unless it was
+        // compacted or the replica is gone.
         for (id, last) in mem::take(&mut self.expected) {
             let log = host.storage.log(id);
-            if log.term(last.index) != Ok(last.term) && log.begins_after() < last && !host.is_gone(id)
+            if log.term(last.index) != Ok(last.term)
+                && log.begins_after() < last
+                && !host.is_gone(id)
             {
                 self.keep_first_failure::<()>(Err(failed(format_args!(
                     "group {id} has not stored its entries"
@@ -150,7 +159,8 @@ impl ReplicaChanges {
         }
     }
 
-    /// Returns the job that turns the steps in `closed` into batches for the log. It has to read the files of their replicas.
+    /// Returns the job that turns the steps in `closed` into batches for the log. It has to read
+    /// the files of their replicas.
     fn prepare_closed_replicas(
         &mut self,
         number: RequestNumber,
@@ -158,7 +168,8 @@ impl ReplicaChanges {
     ) -> TypedJob<AgentDone> {
         let disk = host.disk();
         let steps = mem::take(&mut self.closed).into_iter();
-        let steps = Vec::from_iter(steps.map(|step| (host.storage.recovery_freeze(step.id()), step)));
+        let steps =
+            Vec::from_iter(steps.map(|step| (host.storage.recovery_freeze(step.id()), step)));
         TypedJob::background(move || {
             let batches = steps.into_iter().map(|(freeze, step)| {
                 let batch = disk.change(&step, freeze);
@@ -170,10 +181,18 @@ impl ReplicaChanges {
     }
 
     /// Carries out one step, or queues it if it changes the entries of a replica that is not open.
-    fn take_step(&mut self, step: RecoveryStep, host: &mut LocalReplicas<'_>) -> Result<(), Failure> {
+    fn take_step(
+        &mut self,
+        step: RecoveryStep,
+        host: &mut LocalReplicas<'_>,
+    ) -> Result<(), Failure> {
         let id = step.id();
-        // `Forget` removes a group of which no host has data. Only a closed replica can be removed, and one with entries must stay.
-        let has_entries = host.groups.get(id).is_some_and(|group| group.last_entry() != LogId::ZERO);
+        // `Forget` removes a group of which no host has data. Only a closed replica can be removed,
+        // and one with entries must stay.
+        let has_entries = host
+            .groups
+            .get(id)
+            .is_some_and(|group| group.last_entry() != LogId::ZERO);
         if matches!(step.action, RecoveryAction::Forget) && !has_entries {
             host.life_cycle.close_at_once(id, host.groups);
         }
@@ -191,18 +210,27 @@ impl ReplicaChanges {
         Ok(())
     }
 
-    /// Applies a step to an open replica, or stores only the freeze of a closed one. The changes are durable after the next write of the log.
-    /// Fails with `Superseded` if another recovery has come first.
-    fn apply_step(&mut self, step: &RecoveryStep, host: &mut LocalReplicas<'_>) -> Result<(), Failure> {
+    /// Applies a step to an open replica, or stores only the freeze of a closed one. The changes
+    /// are durable after the next write of the log. Fails with `Superseded` if another recovery has
+    /// come first.
+    fn apply_step(
+        &mut self,
+        step: &RecoveryStep,
+        host: &mut LocalReplicas<'_>,
+    ) -> Result<(), Failure> {
         let id = step.id();
         let (term, last_entry) = match host.groups.get(id) {
             Some(group) => (group.term(), group.last_entry()),
-            // No step that appends entries gets here for a closed replica, so its last entry is not needed.
+            // No step that appends entries gets here for a closed replica, so its last entry is not
+            // needed.
             None => (host.storage.log(id).hard_state().current_term, LogId::ZERO),
         };
         let new_freeze = step.check(host.storage.recovery_freeze(id), term)?;
         // These two actions remove the log, which a running Raft node still needs.
-        if matches!(step.action, RecoveryAction::SetAside { .. } | RecoveryAction::Forget) {
+        if matches!(
+            step.action,
+            RecoveryAction::SetAside { .. } | RecoveryAction::Forget
+        ) {
             return Err(failed(format_args!("group {id} has opened meanwhile")));
         }
         self.needs_write = true;
@@ -214,19 +242,25 @@ impl ReplicaChanges {
             group.await_recovery(Term(step.term));
         }
         if let Some(append) = step.entries(last_entry)? {
-            self.expected.extend(append.entries.last_id().map(|last| (id, last)));
+            self.expected
+                .extend(append.entries.last_id().map(|last| (id, last)));
             host.groups.append_recovered(id, append);
         }
-        // `Continue` makes this replica the only voter, so no majority is left from which its state could differ.
-        let has_diverged = host.groups.get(id).is_some_and(|group| group.diverged.is_some());
+        // `Continue` makes this replica the only voter, so no majority is left from which its state
+        // could differ.
+        let has_diverged = host
+            .groups
+            .get(id)
+            .is_some_and(|group| group.diverged.is_some());
         if matches!(step.action, RecoveryAction::Continue(_)) && has_diverged {
             write_diverged(&mut host.storage.batch, id, None);
         }
         Ok(())
     }
 
-    /// Queues the batches that the job has prepared for closed replicas, except where another recovery has come first.
-    /// If a step has emptied this host's copy of the catalog, returns the index from which that copy is usable again.
+    /// Queues the batches that the job has prepared for closed replicas, except where another
+    /// recovery has come first. If a step has emptied this host's copy of the catalog, returns the
+    /// index from which that copy is usable again.
     pub(super) fn prepared(
         &mut self,
         number: RequestNumber,

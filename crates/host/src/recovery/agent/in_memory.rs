@@ -21,9 +21,9 @@ fn describe_open(group: &RunningGroup) -> OpenReplica {
     }
 }
 
-/// Returns what this host knows about the other hosts, as an inventory without replicas. `Agent::report_inventory` adds these.
-/// `nonce` is a random number, from which a recovery takes the id of its fence. `outdated` lists the members whose release cannot
-/// recover.
+/// Returns what this host knows about the other hosts, as an inventory without replicas.
+/// `Agent::report_inventory` adds these. `nonce` is a random number, from which a recovery takes
+/// the id of its fence. `outdated` lists the members whose release cannot recover.
 pub(crate) fn describe_cluster(
     nonce: u64,
     groups: &GroupsView,
@@ -51,7 +51,8 @@ pub(crate) fn describe_cluster(
 }
 
 impl LocalReplicas<'_> {
-    /// Collects the in-memory facts for the inventory, which a job then combines with the files. `only` limits them to one group.
+    /// Collects the in-memory facts for the inventory, which a job then combines with the files.
+    /// `only` limits them to one group.
     pub(super) fn in_memory(
         &self,
         mut inventory: Inventory,
@@ -78,8 +79,9 @@ impl LocalReplicas<'_> {
             without_state: self.reconciler.without_state().collect(),
             ..InMemoryState::default()
         };
-        // A full inventory lists each group that runs on all hosts with its first voters, even if it has no data here. For the first group,
-        // these are the founders of the cluster, encoded as 8 bytes each.
+        // A full inventory lists each group that runs on all hosts with its first voters, even if
+        // it has no data here. For the first group, these are the founders of the cluster, encoded
+        // as 8 bytes each.
         if only.is_none() {
             let voters = |id| {
                 (

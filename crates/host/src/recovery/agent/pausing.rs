@@ -1,5 +1,6 @@
-//! The log positions of the groups for a backup, and its pauses. A backup first delays new splits. Then it pauses all writes while it
-//! collects the commit indexes, so that these show one point in time.
+//! The log positions of the groups for a backup, and its pauses. A backup first delays new splits.
+//! Then it pauses all writes while it collects the commit indexes, so that these show one point in
+//! time.
 
 use std::time::Instant;
 
@@ -30,8 +31,9 @@ pub(crate) struct Pauses {
     splits_free_at: Tick,
 }
 
-/// Reports the term of a replica to a backup, and the commit index if it leads. `led` has the groups that this host led when the write
-/// pause began, with their terms. The same term now shows that the leader has not changed.
+/// Reports the term of a replica to a backup, and the commit index if it leads. `led` has the
+/// groups that this host led when the write pause began, with their terms. The same term now shows
+/// that the leader has not changed.
 fn position(group: &RunningGroup, led: Option<&SortedMap<GroupId, Term>>) -> ReplicaPosition {
     let term = group.term();
     let commit = group.committed();
@@ -69,8 +71,9 @@ pub(super) fn running_members(groups: &GroupsView, hosts: &Liveness) -> SortedMa
 }
 
 impl Pauses {
-    /// Serves the request of a backup: begins or ends a pause of writes or splits, as `pausing` demands.
-    /// Returns the positions of all local replicas for `No` and `End`, and an empty list otherwise.
+    /// Serves the request of a backup: begins or ends a pause of writes or splits, as `pausing`
+    /// demands. Returns the positions of all local replicas for `No` and `End`, and an empty list
+    /// otherwise.
     pub(super) fn answer(
         &mut self,
         pausing: PauseRequest,
@@ -83,11 +86,17 @@ impl Pauses {
             PauseRequest::Begin(session) => {
                 let led = groups.all().filter(|it| it.is_leader());
                 let led_terms = led.map(|it| (it.id(), it.term())).collect();
-                // Backups that follow each other must not add up their pauses.
-                // So a new pause ends with the earliest running one. `slowness` scales the limit with the configured timeouts.
-                let until = self.writes.values().map(|pause| pause.until).min().unwrap_or(
-                    groups.instant + MAX_WRITE_PAUSE.mul_f64(groups.settings.timeout_factor()),
-                );
+                // Backups that follow each other must not add up their pauses. So a new pause ends
+                // with the earliest running one. `slowness` scales the limit with the configured
+                // timeouts.
+                let until = self
+                    .writes
+                    .values()
+                    .map(|pause| pause.until)
+                    .min()
+                    .unwrap_or(
+                        groups.instant + MAX_WRITE_PAUSE.mul_f64(groups.settings.timeout_factor()),
+                    );
                 self.writes.insert(session, WritePause { until, led_terms });
                 Vec::new()
             }
@@ -98,7 +107,8 @@ impl Pauses {
             }
             PauseRequest::Splits(session, waits) => {
                 if waits {
-                    self.splits.insert(session, groups.now() + SPLIT_DELAY_TICKS);
+                    self.splits
+                        .insert(session, groups.now() + SPLIT_DELAY_TICKS);
                 } else {
                     self.splits.remove(&session);
                 }
@@ -107,18 +117,21 @@ impl Pauses {
         }
     }
 
-    /// Returns whether the leaders on this host must append no writes, because a backup is choosing its point in time.
+    /// Returns whether the leaders on this host must append no writes, because a backup is choosing
+    /// its point in time.
     pub(crate) fn stops_writes(&self) -> bool {
         planted!(CutUnpaused => return false);
         !self.writes.is_empty()
     }
 
-    /// Returns whether new splits must wait for a backup. The delay is limited, so that overlapping backups cannot block splits forever.
+    /// Returns whether new splits must wait for a backup. The delay is limited, so that overlapping
+    /// backups cannot block splits forever.
     pub(crate) fn delays_splits(&self, now: Tick) -> bool {
         !self.splits.is_empty() && now - self.splits_free_at <= BACKUP_SPLIT_TICKS
     }
 
-    /// Ends the expired pauses, so that a backup whose caller has disappeared blocks neither writes nor splits.
+    /// Ends the expired pauses, so that a backup whose caller has disappeared blocks neither writes
+    /// nor splits.
     pub(super) fn tick(&mut self, groups: &GroupsView) {
         let now = groups.now();
         self.writes.retain(|_, pause| pause.until > groups.instant);

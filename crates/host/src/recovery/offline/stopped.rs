@@ -1,4 +1,5 @@
-//! A host without an engine. It serves its own requests from its directory, and sends the others over the network.
+//! A host without an engine. It serves its own requests from its directory, and sends the others
+//! over the network.
 //!
 //! The network runs on the calling thread, and only until the awaited replies have arrived.
 
@@ -68,11 +69,12 @@ impl Conversation for PendingReplies<'_> {
         self.transport.handle(event);
     }
 
-    /// Advances the clock of the transport, collects the replies, and returns the next network action. Also notes if another host reports
-    /// this directory as outdated.
+    /// Advances the clock of the transport, collects the replies, and returns the next network
+    /// action. Also notes if another host reports this directory as outdated.
     fn poll(&mut self, now: Instant) -> Option<NetAction> {
         if self.clock.ticks(now) > 0 {
-            // The two closures return false, because a stopped host runs no group and accepts no snapshot.
+            // The two closures return false, because a stopped host runs no group and accepts no
+            // snapshot.
             self.transport.tick(self.clock.tick, &|_| false);
         }
         self.until.take_if(|it| *it <= now);
@@ -98,8 +100,8 @@ impl Conversation for PendingReplies<'_> {
 }
 
 impl<'n> StoppedHost<'n> {
-    /// Opens the directory of a stopped host for an offline recovery, and loads the state of the first group into `machine`.
-    /// Fails if the host has never started in a cluster.
+    /// Opens the directory of a stopped host for an offline recovery, and loads the state of the
+    /// first group into `machine`. Fails if the host has never started in a cluster.
     pub(super) fn open<M: Machine>(
         settings: Settings,
         files: AnyFiles,
@@ -203,7 +205,8 @@ impl<'n> StoppedHost<'n> {
         }
     }
 
-    /// Answers a request of the recovery to this host directly from its directory. An error of a write is also kept in `error`.
+    /// Answers a request of the recovery to this host directly from its directory. An error of a
+    /// write is also kept in `error`.
     fn serve(&mut self, request: RecoveryRequest) -> Outcome {
         let (fence, steps) = match request {
             RecoveryRequest::Inventory(only) => {
@@ -241,8 +244,8 @@ impl<'n> StoppedHost<'n> {
             .map_err(|it| failed(self.error.get_or_insert(it)))
     }
 
-    /// Runs the network until each link has an outcome and the time `until` has passed. Returns the outcomes by link.
-    /// After a network error, which is kept in `error`, some can be `None`.
+    /// Runs the network until each link has an outcome and the time `until` has passed. Returns the
+    /// outcomes by link. After a network error, which is kept in `error`, some can be `None`.
     fn converse(
         &mut self,
         links: impl Iterator<Item = Link>,
@@ -274,10 +277,11 @@ impl HostClient for StoppedHost<'_> {
         self.disk.me
     }
 
-    /// Serves the requests to this host directly, sends the others, and blocks until all have ended. After an error of this host, each
-    /// further request fails with `Silence`.
+    /// Serves the requests to this host directly, sends the others, and blocks until all have
+    /// ended. After an error of this host, each further request fails with `Silence`.
     async fn ask(&mut self, requests: Vec<AddressedRequest>) -> Vec<Outcome> {
-        // `Ok` has the link on which a reply will arrive, and `Err` an outcome that is already known.
+        // `Ok` has the link on which a reply will arrive, and `Err` an outcome that is already
+        // known.
         let mut asked = Vec::new();
         for AddressedRequest {
             to,
@@ -287,7 +291,9 @@ impl HostClient for StoppedHost<'_> {
         {
             asked.push(match to.non_zero() {
                 _ if self.error.is_some() => Err(Err(Failure::Silence)),
-                Some(node) if to != self.disk.me => Ok(self.transport.ask(node, member, &encode(&request))),
+                Some(node) if to != self.disk.me => {
+                    Ok(self.transport.ask(node, member, &encode(&request)))
+                }
                 Some(_) | None => Err(self.serve(request)),
             });
         }
@@ -314,7 +320,8 @@ impl HostClient for StoppedHost<'_> {
         self.converse([].into_iter(), Some(until));
     }
 
-    /// Is never needed, because an offline recovery always recovers the catalog too, and appends the changes directly to its log.
+    /// Is never needed, because an offline recovery always recovers the catalog too, and appends
+    /// the changes directly to its log.
     async fn amend(&mut self, _: Amendment) -> Result<(), RecoveryError> {
         Err(RecoveryError::Stopped)
     }

@@ -1,4 +1,5 @@
-//! Checks the certificate of this host as another host would. Otherwise open connections would hide a wrong one until the next restart.
+//! Checks the certificate of this host as another host would. Otherwise open connections would hide
+//! a wrong one until the next restart.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -34,12 +35,14 @@ impl OwnCertificate {
         verify_server_name(&ParsedCertificate::try_from(&self.chain[0])?, name)
     }
 
-    /// Returns whether the certificate is issued for this name. Checks neither its signature nor its expiry.
+    /// Returns whether the certificate is issued for this name. Checks neither its signature nor
+    /// its expiry.
     pub(super) fn covers(&self, name: &ServerName<'_>) -> bool {
         self.verify_name(name).is_ok()
     }
 
-    /// Returns why a host with the same authority would refuse the certificate. It must be valid for one of the `names`, if there are any.
+    /// Returns why a host with the same authority would refuse the certificate. It must be valid
+    /// for one of the `names`, if there are any.
     pub(super) fn verify(&self, names: &[ServerName<'_>], now: UnixTime) -> Result<(), Error> {
         self.verify_as_client(now.as_secs())?;
         verify_server_cert_signed_by_trust_anchor(

@@ -1,7 +1,8 @@
 //! Reads certificates and keys from PEM files, as editors, templates and `cat` leave them.
 //!
-//! The host reads its own TLS files with these functions. Use them for other listeners of your program. A file can have UTF-8 or
-//! UTF-16, byte-order marks, any line breaks, indentation and comments. No error quotes a file, or a key in place of a path.
+//! The host reads its own TLS files with these functions. Use them for other listeners of your
+//! program. A file can have UTF-8 or UTF-16, byte-order marks, any line breaks, indentation and
+//! comments. No error quotes a file, or a key in place of a path.
 
 use std::fs::File;
 use std::io::Read;
@@ -17,7 +18,8 @@ use crate::error::TlsError;
 pub use crate::error::is_key;
 
 const MAX_FILE_BYTES: u64 = 4 << 20;
-/// An expiry is near when less than this time and less than this part of the lifetime remain. Tools usually renew at a third.
+/// An expiry is near when less than this time and less than this part of the lifetime remain. Tools
+/// usually renew at a third.
 const WARNING_TIME: Duration = Duration::from_secs(14 * 24 * 3600);
 const WARNING_PART: u32 = 6;
 
@@ -34,12 +36,14 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Tl
 ///
 /// # Errors
 ///
-/// If the file cannot be read, has more than 4 MiB, is damaged, or contains no key without a password.
+/// If the file cannot be read, has more than 4 MiB, is damaged, or contains no key without a
+/// password.
 pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     key(&read(path)?).map_err(|it| TlsError::new(path, it))
 }
 
-/// Returns the last second in which a certificate is valid, or `None` if it is no X.509 certificate.
+/// Returns the last second in which a certificate is valid, or `None` if it is no X.509
+/// certificate.
 #[must_use]
 pub fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
     lifetime(certificate).map(|(_, last)| UNIX_EPOCH + last)
@@ -52,7 +56,8 @@ pub fn is_valid_at(certificate: &CertificateDer<'_>, time: SystemTime) -> bool {
         .is_none_or(|(first, last)| (UNIX_EPOCH + first..=UNIX_EPOCH + last).contains(&time))
 }
 
-/// Returns whether a certificate has expired, or has less than 14 days and less than a sixth of its lifetime left.
+/// Returns whether a certificate has expired, or has less than 14 days and less than a sixth of its
+/// lifetime left.
 #[must_use]
 pub fn needs_renewal(certificate: &CertificateDer<'_>, now: SystemTime) -> bool {
     lifetime(certificate).is_some_and(|(first, last)| {
@@ -82,7 +87,8 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     .map_err(|it| TlsError::new(path, it))
 }
 
-/// Decodes UTF-8 or UTF-16. It recognizes UTF-16 by a byte-order mark, or by a zero byte in the first character.
+/// Decodes UTF-8 or UTF-16. It recognizes UTF-16 by a byte-order mark, or by a zero byte in the
+/// first character.
 fn text_of(bytes: &[u8]) -> String {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks_exact(2).map(|it| unit([it[0], it[1]]));
@@ -95,20 +101,24 @@ fn text_of(bytes: &[u8]) -> String {
     }
 }
 
-/// Returns the text in UTF-8, with each marker at the beginning of a line of its own, and without indentation.
+/// Returns the text in UTF-8, with each marker at the beginning of a line of its own, and without
+/// indentation.
 fn tidy(bytes: &[u8]) -> String {
     let text = text_of(bytes).replace("-----BEGIN ", "\n-----BEGIN ");
     let lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim);
     lines.flat_map(|it| [it, "\n"]).collect()
 }
 
-/// Explains why a PEM file has no usable `wanted` item. The text of `error` can quote a private key, so the result does not contain it.
+/// Explains why a PEM file has no usable `wanted` item. The text of `error` can quote a private
+/// key, so the result does not contain it.
 fn describe(error: &Error, wanted: &str) -> String {
-    if matches!(error, Error::NoItemsFound) { format!(
-            "the file contains no {wanted} in the PEM format, whose first line begins with `-----BEGIN`")
-            } else {
-            format!("the {wanted} is cut or damaged. Copy the file again, with its line breaks")
-            }
+    if matches!(error, Error::NoItemsFound) {
+        format!(
+            "the file contains no {wanted} in the PEM format, whose first line begins with `-----BEGIN`"
+        )
+    } else {
+        format!("the {wanted} is cut or damaged. Copy the file again, with its line breaks")
+    }
 }
 
 /// Returns at least one certificate.

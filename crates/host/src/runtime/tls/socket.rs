@@ -7,7 +7,8 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// A socket that never raises `SIGPIPE`, which can end the process. rustls writes vectors, and only a plain write suppresses the signal.
+/// A socket that never raises `SIGPIPE`, which can end the process. rustls writes vectors, and only
+/// a plain write suppresses the signal.
 pub(super) struct NoSigpipe(pub(super) TcpStream);
 
 impl AsyncRead for NoSigpipe {

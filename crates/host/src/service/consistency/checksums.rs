@@ -1,7 +1,9 @@
-//! The checksums of the data that state machines [choose](crate::DiskStateMachine::data_to_verify) for `verify`.
+//! The checksums of the data that state machines [choose](crate::DiskStateMachine::data_to_verify)
+//! for `verify`.
 //!
-//! Each replica sends its checksum once to all others, and only those with a waiting call keep it. The stream of states skips the index,
-//! because another program would compare the checksum with that of its snapshot. So the reports also show that no checksum will follow.
+//! Each replica sends its checksum once to all others, and only those with a waiting call keep it.
+//! The stream of states skips the index, because another program would compare the checksum with
+//! that of its snapshot. So the reports also show that no checksum will follow.
 
 use std::sync::Arc;
 
@@ -48,30 +50,31 @@ pub(super) struct ChecksumRuns {
 }
 
 impl Checks {
-    /// Keeps the checksums from the index `first` on, also those that arrive later. `None` means that no call of `verify` waits, and
-    /// drops all.
+    /// Keeps the checksums from the index `first` on, also those that arrive later. `None` means
+    /// that no call of `verify` waits, and drops all.
     pub(crate) fn keep_checksums(&mut self, first: Option<u64>) {
         if let Some(first) = first {
             let runs = self.checksums.get_or_insert_default();
             runs.found.retain(|&(index, _), _| index >= first);
             return;
         }
-        // A running job still needs its record, because `end_checksum` advances the stream of states.
+        // A running job still needs its record, because `end_checksum` advances the stream of
+        // states.
         self.checksums.take_if(|runs| runs.running.is_empty());
         if let Some(runs) = &mut self.checksums {
             runs.found.clear();
         }
     }
 
-    /// Records that a job computes the checksum of this replica for the `verify` at this index. `monitor` shows the progress of that
-    /// job.
+    /// Records that a job computes the checksum of this replica for the `verify` at this index.
+    /// `monitor` shows the progress of that job.
     pub(crate) fn begin_checksum(&mut self, index: u64, monitor: Arc<EncodingMonitor>) {
         let runs = self.checksums.get_or_insert_default();
         runs.running.insert(index, monitor);
     }
 
-    /// Stores the result of the own job for `index`, and sends it to the other members. Returns the index and the progress of the latest
-    /// job that still runs.
+    /// Stores the result of the own job for `index`, and sends it to the other members. Returns the
+    /// index and the progress of the latest job that still runs.
     pub(crate) fn end_checksum(
         &mut self,
         index: u64,
@@ -94,7 +97,8 @@ impl Checks {
         let runs = self.checksums.as_mut()?;
         runs.running.remove(&index);
         runs.ended = runs.ended.max(index);
-        // Peers conclude from a skipped index that no checksum will follow. So the stream must stay before the first running job.
+        // Peers conclude from a skipped index that no checksum will follow. So the stream must stay
+        // before the first running job.
         let last = match runs.running.keys().next() {
             Some(first_running) => runs.ended.min(first_running - 1),
             None => runs.ended,
@@ -104,27 +108,31 @@ impl Checks {
         Some((index, Arc::clone(monitor)))
     }
 
-    /// Stores the checksum of the replica `of`. Drops it if no call of `verify` waits and no job runs.
+    /// Stores the checksum of the replica `of`. Drops it if no call of `verify` waits and no job
+    /// runs.
     pub(super) fn add_checksum(&mut self, of: NodeId, index: u64, checksum: HashResult) {
         if let Some(runs) = &mut self.checksums {
             runs.found.insert((index, of), checksum);
         }
     }
 
-    /// Records the members whose hosts are absent, so that `verify` does not wait for their checksums.
+    /// Records the members whose hosts are absent, so that `verify` does not wait for their
+    /// checksums.
     pub(super) fn note_lost(&mut self, members: &Membership, is_lost: &dyn Fn(NodeId) -> bool) {
         if let Some(runs) = &mut self.checksums {
             runs.lost = Vec::from_iter(members.members().into_iter().filter(|&id| is_lost(id)));
         }
     }
 
-    /// Returns the checksum of the replica `of` for the `verify` at this index, if it has arrived and is still kept.
+    /// Returns the checksum of the replica `of` for the `verify` at this index, if it has arrived
+    /// and is still kept.
     pub(super) fn checksum(&self, of: NodeId, index: u64) -> Option<&HashResult> {
         self.checksums.as_ref()?.found.get(&(index, of))
     }
 
-    /// Returns the number that callers see for a replica: its CRC-32, unless equal ones hide a difference at this index. Then all numbers
-    /// come from the second hashes, and a replica of an earlier release has none.
+    /// Returns the number that callers see for a replica: its CRC-32, unless equal ones hide a
+    /// difference at this index. Then all numbers come from the second hashes, and a replica of an
+    /// earlier release has none.
     pub(crate) fn shown_checksum(&self, of: NodeId, index: u64) -> Option<Result<u32, String>> {
         match self.checksum(of, index)? {
             Ok(hashes) if self.has_crc_collision(index) => Some(Ok(hashes.second? as u32)),
@@ -133,7 +141,8 @@ impl Checks {
         }
     }
 
-    /// Returns whether two replicas have the same CRC-32 at this index, although their second hashes differ.
+    /// Returns whether two replicas have the same CRC-32 at this index, although their second
+    /// hashes differ.
     fn has_crc_collision(&self, index: u64) -> bool {
         let Some(runs) = &self.checksums else {
             return false;
@@ -152,8 +161,9 @@ impl Checks {
         runs.is_some_and(|runs| runs.running.contains_key(&index))
     }
 
-    /// Compares the checksum `own` of this replica with that of the peer `id`. Returns `None` while the checksum of the peer can still
-    /// arrive. The result is `Unknown` if either replica cannot read its data, or if the peer will send no checksum.
+    /// Compares the checksum `own` of this replica with that of the peer `id`. Returns `None` while
+    /// the checksum of the peer can still arrive. The result is `Unknown` if either replica cannot
+    /// read its data, or if the peer will send no checksum.
     pub(super) fn compare_checksum(
         &self,
         own: &HashResult,
@@ -166,8 +176,8 @@ impl Checks {
             (Ok(_), Some(Ok(_))) => Some(StateComparison::Different),
             (_, Some(_)) => Some(StateComparison::Unknown),
             (_, None) => {
-                // A recent report whose states reach the index shows that no checksum will follow. `is_away` covers a silent or paused
-                // peer.
+                // A recent report whose states reach the index shows that no checksum will follow.
+                // `is_away` covers a silent or paused peer.
                 let has_passed = self
                     .fresh(id, tick)
                     .is_some_and(|report| report.last_state >= index);

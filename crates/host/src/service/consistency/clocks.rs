@@ -1,9 +1,12 @@
-//! What a host knows about the clocks of the others. All its services share this, so an idle one needs no messages.
+//! What a host knows about the clocks of the others. All its services share this, so an idle one
+//! needs no messages.
 //!
-//! A clock arrives with each keepalive. Earlier releases send it only in the reports of their services.
+//! A clock arrives with each keepalive. Earlier releases send it only in the reports of their
+//! services.
 //!
-//! The time of a group never goes back, so a clock that is ahead does lasting harm. The voters of a group can be a small part of the
-//! cluster. So their time is also limited by the clocks of all members that this host hears.
+//! The time of a group never goes back, so a clock that is ahead does lasting harm. The voters of a
+//! group can be a small part of the cluster. So their time is also limited by the clocks of all
+//! members that this host hears.
 
 use std::time::{Duration, Instant};
 
@@ -48,7 +51,8 @@ pub(crate) struct Clocks {
     others: LiteMap<HostId, ClockReading>,
     /// The other members of the cluster, including the learners.
     members: Vec<HostId>,
-    /// The latest time that most of the heard members, including this one, had reached at the last tick. `None` if it hears no other.
+    /// The latest time that most of the heard members, including this one, had reached at the last
+    /// tick. `None` if it hears no other.
     common: Option<ClockReading>,
     ticks: u64,
     /// In milliseconds.
@@ -88,13 +92,14 @@ impl Clocks {
 
     /// Returns the last clock reading of the host of a replica.
     fn reading_of(&self, replica: ReplicaId) -> Option<&ClockReading> {
-        // The id of a replica contains that of its host. In a cluster that was founded with larger ids, the whole id names the host.
+        // The id of a replica contains that of its host. In a cluster that was founded with larger
+        // ids, the whole id names the host.
         let host = known_host(replica, |it| self.others.contains_key(it));
         self.others.get(&host)
     }
 
-    /// Returns by how many seconds the clock of a host is ahead of the own one, or `None` without a recent reading. The network delay
-    /// lowers the result.
+    /// Returns by how many seconds the clock of a host is ahead of the own one, or `None` without a
+    /// recent reading. The network delay lowers the result.
     pub(crate) fn offset_seconds(&self, host: HostId, now: ClockSample) -> Option<f64> {
         Some((self.reading_of(host.member())?.at(now.instant) as f64 - now.clock as f64) / 1000.0)
     }
@@ -118,8 +123,9 @@ impl Clocks {
         voters.filter_map(|&id| clock(id)).filter(is_reached).max()
     }
 
-    /// Returns the time for the commands of the leader `me`. `None` if it knows too few clocks. This is the time of the voters, but at
-    /// most `max_offset` ahead of the time that most hosts of the cluster have reached.
+    /// Returns the time for the commands of the leader `me`. `None` if it knows too few clocks.
+    /// This is the time of the voters, but at most `max_offset` ahead of the time that most hosts
+    /// of the cluster have reached.
     pub(super) fn time(&self, members: &Membership, me: NodeId, now: ClockSample) -> Option<u64> {
         let time = self.time_of_voters(members, me, now)?;
         planted!(ServiceGroupClocks => return Some(time));
@@ -127,12 +133,15 @@ impl Clocks {
             // The other members may run, although they were not heard yet.
             self.reached_by(|_| self.members.len().div_ceil(2) + 1, now)?
         } else {
-            self.common.as_ref().map_or(time, |common| common.at(now.instant))
+            self.common
+                .as_ref()
+                .map_or(time, |common| common.at(now.instant))
         };
         Some(time.min(reached.saturating_add(self.max_offset)))
     }
 
-    /// Returns the latest time that some members have reached. `needed` computes their number from that of the known clocks.
+    /// Returns the latest time that some members have reached. `needed` computes their number from
+    /// that of the known clocks.
     fn reached_by(&self, needed: impl Fn(usize) -> usize, now: ClockSample) -> Option<u64> {
         let heard = self.members.iter().filter_map(|it| self.others.get(it));
         let mut clocks = Vec::from_iter(heard.map(|it| it.at(now.instant)).chain([now.clock]));
@@ -140,8 +149,8 @@ impl Clocks {
         clocks.iter().copied().nth_back(needed(clocks.len()) - 1)
     }
 
-    /// Returns the own clock, limited to within `max_offset` of the latest time that a majority of the voters has reached. Returns
-    /// `None` if the clocks of a majority are unknown.
+    /// Returns the own clock, limited to within `max_offset` of the latest time that a majority of
+    /// the voters has reached. Returns `None` if the clocks of a majority are unknown.
     fn time_of_voters(&self, members: &Membership, me: NodeId, now: ClockSample) -> Option<u64> {
         let is_close =
             |it: &ClockReading| it.at(now.instant).abs_diff(now.clock) <= self.max_offset;
@@ -156,7 +165,8 @@ impl Clocks {
         ))
     }
 
-    /// Replaces the list of the other members. `cluster` contains the membership of the first group, and the id of this host.
+    /// Replaces the list of the other members. `cluster` contains the membership of the first
+    /// group, and the id of this host.
     pub(crate) fn set_members(&mut self, cluster: Option<(&Membership, NodeId)>) {
         self.members.clear();
         if let Some((members, me)) = cluster {
@@ -170,8 +180,8 @@ impl Clocks {
         }
     }
 
-    /// Drops old readings. Then computes the time that most members have reached, whether the own clock is wrong, and the horizon for
-    /// timers. `cluster` is as in `set_members`.
+    /// Drops old readings. Then computes the time that most members have reached, whether the own
+    /// clock is wrong, and the horizon for timers. `cluster` is as in `set_members`.
     pub(crate) fn tick(&mut self, cluster: Option<(&Membership, NodeId)>, now: ClockSample) {
         for (_, reading) in self.others.iter_mut() {
             reading.age_ticks += 1;
@@ -193,7 +203,11 @@ impl Clocks {
         });
         let time = cluster.and_then(|(members, me)| self.time(members, me, now));
         let is_own_corrected = time.is_some_and(|time| time != now.clock);
-        self.wrong_ticks = if is_own_corrected { self.wrong_ticks + 1 } else { 0 };
+        self.wrong_ticks = if is_own_corrected {
+            self.wrong_ticks + 1
+        } else {
+            0
+        };
         // A majority that is ahead of this host has at least two other hosts.
         let mut others = Vec::from_iter(self.others.values().map(|it| it.at(now.instant)));
         others.sort_unstable();
@@ -203,13 +217,15 @@ impl Clocks {
         });
     }
 
-    /// Returns whether the clock of this host has been too far from those of a majority for more than `FRESH_REPORT_TICKS`.
+    /// Returns whether the clock of this host has been too far from those of a majority for more
+    /// than `FRESH_REPORT_TICKS`.
     pub(crate) const fn is_own_wrong(&self) -> bool {
         self.wrong_ticks > FRESH_REPORT_TICKS
     }
 
-    /// Returns by how many milliseconds the time of a group is ahead, unless correct clocks can explain this. Returns `None` while the
-    /// own clock differs from those of a majority, because it is then no reference.
+    /// Returns by how many milliseconds the time of a group is ahead, unless correct clocks can
+    /// explain this. Returns `None` while the own clock differs from those of a majority, because
+    /// it is then no reference.
     pub(crate) fn lead_of(&self, time: u64) -> Option<u64> {
         let tolerance = self
             .max_offset

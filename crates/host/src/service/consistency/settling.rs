@@ -1,9 +1,13 @@
-//! The short way to compare the results of a group that has fallen asleep again, usually after a single write.
+//! The short way to compare the results of a group that has fallen asleep again, usually after a
+//! single write.
 //!
-//! Each follower sends its leader a digest of all results that it keeps. If the leader has the same one from all of them, it tells them so,
-//! and all replicas drop these results. In any other case nothing happens, until the regular reports begin, in which each replica exchanges digests with each other one.
+//! Each follower sends its leader a digest of all results that it keeps. If the leader has the same
+//! one from all of them, it tells them so, and all replicas drop these results. In any other case
+//! nothing happens, until the regular reports begin, in which each replica exchanges digests with
+//! each other one.
 //!
-//! These notes cost as much as the messages of the write. So the leader on a busy host asks for a pause, in which a few results gather.
+//! These notes cost as much as the messages of the write. So the leader on a busy host asks for a
+//! pause, in which a few results gather.
 
 use almadia::{Membership, NodeId};
 
@@ -31,15 +35,16 @@ pub(super) struct Settling {
 }
 
 impl Checks {
-    /// Delays the regular reports, so that a single digest per follower can do the comparison. Does nothing if reports have already
-    /// begun. Call this before new results are added.
+    /// Delays the regular reports, so that a single digest per follower can do the comparison. Does
+    /// nothing if reports have already begun. Call this before new results are added.
     pub(crate) fn begin_settling(&mut self, tick: Tick) {
         if self.peers.is_empty() && self.is_done() {
             self.settling.until = tick.max(self.settling.pause_end) + SETTLING_TICKS;
         }
     }
 
-    /// Ends the pause between two digests if the gathered results need too much memory. Call this after new results were added.
+    /// Ends the pause between two digests if the gathered results need too much memory. Call this
+    /// after new results were added.
     pub(super) fn limit_pause(&mut self, tick: Tick) {
         if tick < self.settling.pause_end && self.streams[RESULTS].size_bytes() > GATHERED_BYTES {
             self.settling.pause_end = Tick::START;
@@ -52,20 +57,21 @@ impl Checks {
         tick < self.settling.until
     }
 
-    /// Returns the tick at which the gathered results have to be offered. Returns `None` without a pause, or if the regular reports no
-    /// longer wait.
+    /// Returns the tick at which the gathered results have to be offered. Returns `None` without a
+    /// pause, or if the regular reports no longer wait.
     pub(crate) fn pause_end(&self, tick: Tick) -> Option<Tick> {
         let end = self.settling.pause_end;
         (end > Tick::START && self.is_settling(tick)).then_some(end)
     }
 
-    /// Returns whether several results have gathered in the current pause. Further ones are then likely.
+    /// Returns whether several results have gathered in the current pause. Further ones are then
+    /// likely.
     pub(crate) fn is_gathering(&self, tick: Tick) -> bool {
         tick < self.settling.pause_end && self.streams[RESULTS].len() > 1
     }
 
-    /// Sends the digest of a follower that has applied its whole log. Sends nothing during a pause, without kept results, or if the
-    /// regular reports no longer wait.
+    /// Sends the digest of a follower that has applied its whole log. Sends nothing during a pause,
+    /// without kept results, or if the regular reports no longer wait.
     pub(crate) fn offer_results(&mut self, leader: NodeId, tick: Tick) {
         if tick < self.settling.pause_end {
             return;
@@ -79,9 +85,9 @@ impl Checks {
         }
     }
 
-    /// Handles the digest of a follower on the leader. When all other members have sent the leader's own digest, drops these results
-    /// and confirms this to them. Ignores a different digest, which the regular reports examine later. `is_busy` asks the followers for
-    /// a pause.
+    /// Handles the digest of a follower on the leader. When all other members have sent the
+    /// leader's own digest, drops these results and confirms this to them. Ignores a different
+    /// digest, which the regular reports examine later. `is_busy` asks the followers for a pause.
     pub(super) fn receive_digest(
         &mut self,
         from: NodeId,
@@ -93,7 +99,9 @@ impl Checks {
         let me = self.me;
         let all = members.incoming().iter().chain(members.learners());
         let others = all.copied().filter(move |&it| it != me);
-        let is_equal = stream.offer_of_all().is_some_and(|own| own.agrees_with(offer));
+        let is_equal = stream
+            .offer_of_all()
+            .is_some_and(|own| own.agrees_with(offer));
         planted!(ServiceDigestIgnored => let is_equal = true);
         // `others` lacks the outgoing voters of a joint membership.
         if !is_equal || members.is_joint() {
@@ -117,7 +125,8 @@ impl Checks {
         }
     }
 
-    /// Drops the results up to `last`, because all members have the same ones. If `pauses`, delays the next digest by `PAUSE_TICKS`.
+    /// Drops the results up to `last`, because all members have the same ones. If `pauses`, delays
+    /// the next digest by `PAUSE_TICKS`.
     pub(super) fn settle(&mut self, last: u64, pauses: bool, tick: Tick) {
         self.streams[RESULTS].settle(last);
         if pauses && self.is_settling(tick) {

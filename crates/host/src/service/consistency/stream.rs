@@ -1,7 +1,8 @@
 //! The comparison of one kind of [`CheckKind`](crate::machine::CheckKind) with each other replica.
 //!
-//! A replica keeps its recent results or states as [`Items`], and offers each peer the digest of those that the peer has not compared yet. If the peer has
-//! another digest for this range, it asks for the items themselves. Only items that also differ as decoded values count.
+//! A replica keeps its recent results or states as [`Items`], and offers each peer the digest of
+//! those that the peer has not compared yet. If the peer has another digest for this range, it asks
+//! for the items themselves. Only items that also differ as decoded values count.
 
 use std::collections::VecDeque;
 
@@ -34,7 +35,8 @@ impl Span {
 
 struct HashedItem {
     index: u64,
-    /// The sum of the hashes of all items up to this one. The digest of a span is the difference of two sums.
+    /// The sum of the hashes of all items up to this one. The digest of a span is the difference of
+    /// two sums.
     sum: Hashes,
 }
 
@@ -45,7 +47,8 @@ pub(super) struct ComparisonState {
     pub(super) done: u64,
     /// The last index that was compared.
     pub(super) compared: u64,
-    /// The span that ends with the first difference, and begins after the last comparison before it.
+    /// The span that ends with the first difference, and begins after the last comparison before
+    /// it.
     pub(super) differs: Option<Span>,
 }
 
@@ -62,7 +65,10 @@ impl SpanDigest {
     /// Compares the digests that both offers have.
     pub(super) fn agrees_with(self, other: Self) -> bool {
         (self.span, self.digest) == (other.span, other.digest)
-            && self.second.zip(other.second).is_none_or(|(own, other)| own == other)
+            && self
+                .second
+                .zip(other.second)
+                .is_none_or(|(own, other)| own == other)
     }
 }
 
@@ -70,7 +76,8 @@ fn difference(later: Hashes, earlier: Hashes) -> Hashes {
     [0, 1].map(|at| later[at].wrapping_sub(earlier[at]))
 }
 
-/// A request for the items in a span. The first `offset` bytes of the first item have arrived already.
+/// A request for the items in a span. The first `offset` bytes of the first item have arrived
+/// already.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct ItemRequest {
     span: Span,
@@ -81,7 +88,8 @@ pub(super) struct ItemRequest {
 pub(super) struct ItemResponse {
     #[serde(rename = "question")]
     request: ItemRequest,
-    /// The part of the span that this response covers. `None` if it only contains a chunk of a large item.
+    /// The part of the span that this response covers. `None` if it only contains a chunk of a
+    /// large item.
     last: Option<u64>,
     items: Vec<(u64, Bytes)>,
     /// The second hash of each item whose content is not kept. They travel after the note.
@@ -122,8 +130,8 @@ struct ItemFetch {
 }
 
 impl PeerComparison {
-    /// Returns the request for the items that the peer still has to send. Returns `None` if no digest has differed, or while a job
-    /// decodes the last response.
+    /// Returns the request for the items that the peer still has to send. Returns `None` if no
+    /// digest has differed, or while a job decodes the last response.
     fn request(&self) -> Option<ItemRequest> {
         let fetch = self.fetch.as_ref().filter(|it| it.asks_at.is_some())?;
         let span = Span {
@@ -147,14 +155,15 @@ pub(super) struct ItemStream {
     base: Hashes,
     /// The last index that was compared with all peers, before this replica has forgotten them.
     agreed: u64,
-    /// The oldest items are dropped beyond this size in bytes, except for the last one, and after this number of ticks.
+    /// The oldest items are dropped beyond this size in bytes, except for the last one, and after
+    /// this number of ticks.
     limits: &'static (usize, u64),
     peers: LiteMap<NodeId, PeerComparison>,
 }
 
 impl ItemStream {
-    /// Creates a stream that begins after the index `start`. `limits` contains the maximum size of the kept items in bytes, and their
-    /// maximum age in ticks.
+    /// Creates a stream that begins after the index `start`. `limits` contains the maximum size of
+    /// the kept items in bytes, and their maximum age in ticks.
     pub(super) fn new(start: u64, limits: &'static (usize, u64)) -> Self {
         Self {
             items: LazyBox::default(),
@@ -168,8 +177,8 @@ impl ItemStream {
         }
     }
 
-    /// Adds all items up to the index `last`. Then drops the oldest ones while the size limit is exceeded. Ignores the call if the stream
-    /// has already reached `last`.
+    /// Adds all items up to the index `last`. Then drops the oldest ones while the size limit is
+    /// exceeded. Ignores the call if the stream has already reached `last`.
     pub(super) fn extend(&mut self, items: Items, last: u64, tick: Tick) {
         if last <= self.span.last {
             return;
@@ -215,7 +224,8 @@ impl ItemStream {
         assert!(are_inside, "a digest does not cover the span that it names");
     }
 
-    /// Records that this replica lacks the items up to an index, for example because it has restored a snapshot.
+    /// Records that this replica lacks the items up to an index, for example because it has
+    /// restored a snapshot.
     pub(super) fn skip(&mut self, last: u64) {
         if last > self.span.last {
             self.drop_first(self.items.len());
@@ -276,7 +286,8 @@ impl ItemStream {
         previous.map_or(self.base, |at| self.items[at].sum)
     }
 
-    /// Returns the content of the item at this position. Its hash stands for a content that is not kept.
+    /// Returns the content of the item at this position. Its hash stands for a content that is not
+    /// kept.
     fn content(&self, at: usize) -> Bytes {
         let content = self.contents.as_ref().and_then(|it| it.get(at));
         content.unwrap_or_else(|| Bytes::copy_from_slice(&self.hashes(at)[0].to_le_bytes()))
@@ -303,9 +314,13 @@ impl ItemStream {
         }
     }
 
-    /// Returns how far this replica has compared its items with those of a peer, and the first difference.
+    /// Returns how far this replica has compared its items with those of a peer, and the first
+    /// difference.
     pub(super) fn comparison(&self, of: NodeId) -> ComparisonState {
-        self.peers.get(&of).map(|it| it.comparison).unwrap_or_default()
+        self.peers
+            .get(&of)
+            .map(|it| it.comparison)
+            .unwrap_or_default()
     }
 
     /// Returns the digests of the kept items that a peer has not compared yet.
@@ -349,15 +364,16 @@ impl ItemStream {
         self.items.is_empty() && self.peers.values().all(is_done)
     }
 
-    /// Drops the comparisons with all peers. Keeps only the index up to which all of them were compared.
+    /// Drops the comparisons with all peers. Keeps only the index up to which all of them were
+    /// compared.
     pub(super) fn forget_all(&mut self) {
         let compared = self.peers.values().map(|it| it.comparison.compared).min();
         self.agreed = self.agreed.max(compared.unwrap_or(0));
         self.peers = LiteMap::new();
     }
 
-    /// Stores the digest from the report of a peer, which `advance` compares later. The peer is done with the items of this replica up
-    /// to the index `acknowledged`.
+    /// Stores the digest from the report of a peer, which `advance` compares later. The peer is
+    /// done with the items of this replica up to the index `acknowledged`.
     pub(super) fn offered(&mut self, from: NodeId, offer: SpanDigest, acknowledged: u64) {
         let peer = grow_map(&mut self.peers, from).entry(from).or_default();
         peer.acknowledged = acknowledged;
@@ -372,8 +388,9 @@ impl ItemStream {
         }
     }
 
-    /// Compares the waiting digest of a peer with the own one, as soon as this replica has reached the end of its span. If they differ,
-    /// returns a request for the items of the peer. Returns the request again every `FETCH_RETRY_TICKS` until it is answered.
+    /// Compares the waiting digest of a peer with the own one, as soon as this replica has reached
+    /// the end of its span. If they differ, returns a request for the items of the peer. Returns
+    /// the request again every `FETCH_RETRY_TICKS` until it is answered.
     pub(super) fn advance(&mut self, with: NodeId, tick: Tick) -> Option<ItemRequest> {
         let Span {
             after: start,
@@ -409,8 +426,9 @@ impl ItemStream {
         peer.request()
     }
 
-    /// Returns the first items that a request asks for, with about `max_bytes` bytes. A first item that is too large is sent in chunks.
-    /// The response has no items if this replica lacks a part of the span.
+    /// Returns the first items that a request asks for, with about `max_bytes` bytes. A first item
+    /// that is too large is sent in chunks. The response has no items if this replica lacks a part
+    /// of the span.
     pub(super) fn respond(&self, request: ItemRequest, max_bytes: usize) -> ItemResponse {
         let Span { after, last } = request.span;
         let mut response = ItemResponse {
@@ -450,8 +468,9 @@ impl ItemStream {
         response
     }
 
-    /// Compares the items in the response of a peer with the own ones. Collects the chunks of a large item, and ignores an outdated
-    /// response. Returns the items whose bytes differ. The caller has to decode them, and then call `checked`.
+    /// Compares the items in the response of a peer with the own ones. Collects the chunks of a
+    /// large item, and ignores an outdated response. Returns the items whose bytes differ. The
+    /// caller has to decode them, and then call `checked`.
     pub(super) fn receive_response(
         &mut self,
         from: NodeId,
@@ -497,8 +516,8 @@ impl ItemStream {
         Some(DifferingItems { last, pairs })
     }
 
-    /// Records the first index at which the decoded items differ, among those up to `last`. The flag is false if an item was not
-    /// comparable.
+    /// Records the first index at which the decoded items differ, among those up to `last`. The
+    /// flag is false if an item was not comparable.
     pub(super) fn checked(
         &mut self,
         with: NodeId,
@@ -508,7 +527,9 @@ impl ItemStream {
     ) {
         let is_checked =
             |it: &&mut PeerComparison| it.fetch.as_ref().is_some_and(|it| it.asks_at.is_none());
-        if let Some(PeerComparison { comparison, .. }) = self.peers.get_mut(&with).filter(is_checked) {
+        if let Some(PeerComparison { comparison, .. }) =
+            self.peers.get_mut(&with).filter(is_checked)
+        {
             // A peer that was started again repeats earlier items.
             let agreed = Some(self.agreed).filter(|&it| Some(it) < difference);
             let after = comparison.compared.max(agreed.unwrap_or(0));
@@ -517,11 +538,14 @@ impl ItemStream {
         }
     }
 
-    /// Marks the items up to `last` as done for a peer, and as compared if `is_compared`. Stops requesting items after a difference or
-    /// at the end of the span. Otherwise the next request is due at once.
+    /// Marks the items up to `last` as done for a peer, and as compared if `is_compared`. Stops
+    /// requesting items after a difference or at the end of the span. Otherwise the next request is
+    /// due at once.
     fn conclude(&mut self, with: NodeId, last: u64, is_compared: bool, tick: Tick) {
         if let Some(peer) = self.peers.get_mut(&with) {
-            let PeerComparison { comparison, fetch, .. } = peer;
+            let PeerComparison {
+                comparison, fetch, ..
+            } = peer;
             comparison.done = comparison.done.max(last);
             if is_compared {
                 comparison.compared = last;

@@ -27,8 +27,8 @@ pub(super) struct Overdue {
 }
 
 impl Checks {
-    /// Returns the time, the version and the next timer of the service, as `set_schedule` has last stored them. Before that, all are
-    /// empty.
+    /// Returns the time, the version and the next timer of the service, as `set_schedule` has last
+    /// stored them. Before that, all are empty.
     pub(crate) fn schedule(&self) -> &ServiceSchedule {
         static EMPTY: ServiceSchedule = ServiceSchedule {
             time: 0,
@@ -40,8 +40,8 @@ impl Checks {
         self.service.as_ref().map_or(&EMPTY, |it| &it.schedule)
     }
 
-    /// Stores the time, the version and the next timer of a service after applied commands. Tracks how long the same timer stays due,
-    /// so that `timer_fault` can report it.
+    /// Stores the time, the version and the next timer of a service after applied commands. Tracks
+    /// how long the same timer stays due, so that `timer_fault` can report it.
     pub(crate) fn set_schedule(&mut self, schedule: ServiceSchedule, tick: Tick) {
         if !self.is_service() {
             return;
@@ -49,7 +49,10 @@ impl Checks {
         let time = schedule.timer.as_ref().map(|&(time, _)| time);
         let due = time.filter(|&time| time <= schedule.time);
         let service = self.service.get_or_insert_default();
-        let same_timer = service.overdue.as_ref().filter(|overdue| Some(overdue.time) == due);
+        let same_timer = service
+            .overdue
+            .as_ref()
+            .filter(|overdue| Some(overdue.time) == due);
         let first = same_timer.map_or(tick, |overdue| overdue.first);
         service.overdue = due.map(|time| {
             Box::new(Overdue {
@@ -84,8 +87,8 @@ impl Checks {
         self.schedule().timer.as_ref()
     }
 
-    /// Returns what is wrong with the next timer: its command cannot be encoded, or it has stayed due for more than `OVERDUE_TICKS`
-    /// despite applied commands.
+    /// Returns what is wrong with the next timer: its command cannot be encoded, or it has stayed
+    /// due for more than `OVERDUE_TICKS` despite applied commands.
     pub(crate) fn timer_fault(&self) -> Option<String> {
         let service = self
             .service
@@ -100,21 +103,23 @@ impl Checks {
         }
     }
 
-    /// Returns the time of the next timer in milliseconds since 1970, or `None` if there is none or timers are suspended. Returns 0 if
-    /// the timer is already due or its command cannot be encoded, so that the host handles it at once.
+    /// Returns the time of the next timer in milliseconds since 1970, or `None` if there is none or
+    /// timers are suspended. Returns 0 if the timer is already due or its command cannot be
+    /// encoded, so that the host handles it at once.
     pub(crate) fn timer_time(&self) -> Option<u64> {
         let (time, command) = self.active_timer()?;
         let needs_attention = command.is_err() || *time <= self.schedule().time;
         Some(if needs_attention { 0 } else { *time })
     }
 
-    /// Returns whether the last call of `next_timestamp` has failed, because keepalives have not brought the clocks of a majority.
+    /// Returns whether the last call of `next_timestamp` has failed, because keepalives have not
+    /// brought the clocks of a majority.
     pub(super) fn lacks_clocks(&self) -> bool {
         self.service.as_ref().is_some_and(|it| it.lacks_clocks)
     }
 
-    /// Returns whether a leader has work even without a caller. It may still wait for the clocks of a majority, have to store the
-    /// initial state, or be able to raise the version.
+    /// Returns whether a leader has work even without a caller. It may still wait for the clocks of
+    /// a majority, have to store the initial state, or be able to raise the version.
     pub(crate) fn has_leader_work(&self) -> bool {
         self.lacks_clocks() || self.first_state().is_some() || self.may_rise()
     }
@@ -126,9 +131,10 @@ impl Checks {
         }
     }
 
-    /// Returns the timestamp for the next entries of this leader, or `None` if they have to wait for the clocks or the reports of others.
-    /// Records whether clocks are missing, so that the reports ask for them. Pass `own` only while the program has a higher version than
-    /// the group, which may then rise.
+    /// Returns the timestamp for the next entries of this leader, or `None` if they have to wait
+    /// for the clocks or the reports of others. Records whether clocks are missing, so that the
+    /// reports ask for them. Pass `own` only while the program has a higher version than the group,
+    /// which may then rise.
     pub(crate) fn next_timestamp(
         &mut self,
         members: &Membership,
@@ -149,8 +155,8 @@ impl Checks {
         })
     }
 
-    /// Returns the encoded initial state of the service, until the log contains it. It has to precede any command. A simulated host of an
-    /// earlier release stores none.
+    /// Returns the encoded initial state of the service, until the log contains it. It has to
+    /// precede any command. A simulated host of an earlier release stores none.
     pub(crate) fn first_state(&self) -> Option<&Bytes> {
         if !self.knows_versions() {
             return None;
@@ -158,8 +164,9 @@ impl Checks {
         self.schedule().first_state.as_ref()
     }
 
-    /// Returns the command that a leader with this timestamp has to append: a timer that is due, or one that only carries the timestamp. The
-    /// latter has no effect of its own, and is needed to raise the version or to store the initial state.
+    /// Returns the command that a leader with this timestamp has to append: a timer that is due, or
+    /// one that only carries the timestamp. The latter has no effect of its own, and is needed to
+    /// raise the version or to store the initial state.
     pub(crate) fn due_command(&self, timestamp: Timestamp) -> Option<InternalCommand> {
         let schedule = self.schedule();
         let (command, overdue) = match self.active_timer() {

@@ -1,8 +1,10 @@
 //! When the version of a group rises.
 //!
-//! A group on all hosts asks all its members. A placed group follows its kind, about which the catalog asks all hosts.
+//! A group on all hosts asks all its members. A placed group follows its kind, about which the
+//! catalog asks all hosts.
 //!
-//! The version of the group decides which commands are allowed. Until it rises, the program on each host can be rolled back.
+//! The version of the group decides which commands are allowed. Until it rises, the program on each
+//! host can be rolled back.
 
 use almadia::{Membership, NodeId};
 
@@ -54,8 +56,9 @@ impl Checks {
         self.schedule().version < self.version()
     }
 
-    /// Returns whether the program with this version can still be rolled back, because neither the group nor its kind has reached that
-    /// version. The older program may be unable to read its snapshots.
+    /// Returns whether the program with this version can still be rolled back, because neither the
+    /// group nor its kind has reached that version. The older program may be unable to read its
+    /// snapshots.
     fn can_roll_back(&self, program: u32) -> bool {
         planted!(ServiceSplitOnTrial => return false);
         let allowed = self.kind().map_or(0, |kind| kind.allowed);
@@ -67,8 +70,9 @@ impl Checks {
         self.can_roll_back(self.version())
     }
 
-    /// Returns whether the program of this replica, or of a peer with a recent report, can still be rolled back. Returns false before
-    /// the first command, because such a group may only be waiting for its first version.
+    /// Returns whether the program of this replica, or of a peer with a recent report, can still be
+    /// rolled back. Returns false before the first command, because such a group may only be
+    /// waiting for its first version.
     pub(crate) fn can_any_program_roll_back(&self, tick: Tick) -> bool {
         let peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
         let mut programs = peers.map(|it| it.version).chain([self.version()]);
@@ -82,8 +86,8 @@ impl Checks {
         needs <= self.schedule().version
     }
 
-    /// Returns the highest version to which this replica lets the group rise. This is 0 until the program has read all stored data of
-    /// the replica, which `has_read` reports.
+    /// Returns the highest version to which this replica lets the group rise. This is 0 until the
+    /// program has read all stored data of the replica, which `has_read` reports.
     pub(super) fn allows(&self, has_read: bool) -> u32 {
         planted!(ServiceUnreadLog => let has_read = true);
         if has_read {
@@ -93,8 +97,8 @@ impl Checks {
         }
     }
 
-    /// Stores what the catalog knows about the versions of this kind of placed group. Returns true if this has changed and the version
-    /// of the group may now rise, so that a leader has to act.
+    /// Stores what the catalog knows about the versions of this kind of placed group. Returns true
+    /// if this has changed and the version of the group may now rise, so that a leader has to act.
     pub(crate) fn set_kind(&mut self, kind: KindVersion, tick: Tick) -> bool {
         // An earlier release does not know the versions of kinds.
         if !self.is_service() || !self.knows_versions() {
@@ -118,16 +122,17 @@ impl Checks {
                 .is_none_or(|it| it.allowed > self.schedule().version)
     }
 
-    /// Returns whether this replica has to notice each change of another program. A placed one learns of this through its kind. It has to
-    /// while its program is newer than the group, or while its state lacks fields that another version has written.
+    /// Returns whether this replica has to notice each change of another program. A placed one
+    /// learns of this through its kind. It has to while its program is newer than the group, or
+    /// while its state lacks fields that another version has written.
     pub(super) fn follows_programs(&self) -> bool {
         self.kind().is_none()
             && (self.is_ahead() || self.losses().is_some_and(|it| it.summary().is_incomplete()))
     }
 
-    /// Asks the other replicas for their reports. Returns whether those on running hosts have answered, or have had time to do so. This
-    /// only records the request, unless a recent one exists: `tick` sends it. A host counts as running if it has recently sent
-    /// its clock.
+    /// Asks the other replicas for their reports. Returns whether those on running hosts have
+    /// answered, or have had time to do so. This only records the request, unless a recent one
+    /// exists: `tick` sends it. A host counts as running if it has recently sent its clock.
     pub(crate) fn request_versions(
         &mut self,
         members: &Membership,
@@ -141,7 +146,8 @@ impl Checks {
         tick - since >= ELECTION_TICKS || !members.members().into_iter().any(is_awaited)
     }
 
-    /// Returns the tick at which `request_versions` has begun to ask, while responses can still count.
+    /// Returns the tick at which `request_versions` has begun to ask, while responses can still
+    /// count.
     pub(super) fn running_version_request(&self, tick: Tick) -> Option<Tick> {
         let since = self.service.as_ref()?.version_request;
         since.filter(|it| tick - it < ELECTION_TICKS)
@@ -164,9 +170,10 @@ impl Checks {
         self.service.as_ref()?.kind
     }
 
-    /// Returns the highest version to which the group may rise now, and whether that may be higher in a moment. A placed group is limited
-    /// by its kind, and by the programs of this replica and of peers with recent reports. Another group needs a recent report of each
-    /// member, or the version is 0.
+    /// Returns the highest version to which the group may rise now, and whether that may be higher
+    /// in a moment. A placed group is limited by its kind, and by the programs of this replica and
+    /// of peers with recent reports. Another group needs a recent report of each member, or the
+    /// version is 0.
     fn allowed(&self, members: &Membership, own: LeaderProgress, tick: Tick) -> (u32, bool) {
         let others = members.members().into_iter().filter(|&it| it != self.me);
         let peers = Vec::from_iter(others.map(|id| self.fresh(id, tick)));
@@ -189,9 +196,9 @@ impl Checks {
         (lowest, false)
     }
 
-    /// Returns the version for the next timestamp. `None` if the first commands of a group should wait for the version of its programs.
-    /// A higher version is used only after the other replicas have confirmed it again, and the leader has applied all entries from
-    /// before.
+    /// Returns the version for the next timestamp. `None` if the first commands of a group should
+    /// wait for the version of its programs. A higher version is used only after the other replicas
+    /// have confirmed it again, and the leader has applied all entries from before.
     pub(super) fn next_version(
         &mut self,
         members: &Membership,
@@ -217,7 +224,8 @@ impl Checks {
                 last_entry,
             })
         });
-        // A host can have rolled back after its last report. And the last entries can be from an old program.
+        // A host can have rolled back after its last report. And the last entries can be from an
+        // old program.
         let has_confirmed = |id: NodeId| {
             id == self.me || self.peers.get(&id).is_some_and(|it| it.tick > upgrade.tick)
         };
@@ -229,8 +237,8 @@ impl Checks {
         Some(if is_safe { version } else { current })
     }
 
-    /// Returns the members for which the version of a group on all hosts waits. These allow no higher version, or have sent no recent
-    /// report. The list is empty for a placed group.
+    /// Returns the members for which the version of a group on all hosts waits. These allow no
+    /// higher version, or have sent no recent report. The list is empty for a placed group.
     pub(crate) fn awaited(&self, members: &Membership, has_read: bool, tick: Tick) -> Vec<NodeId> {
         let allows = |id| {
             if id == self.me {
@@ -244,8 +252,8 @@ impl Checks {
         awaited
     }
 
-    /// Notes whether any member of a group on all hosts may run a newer program than this one. A member without a recent report counts as
-    /// newer. `is_upgrade_undone` uses the recorded tick.
+    /// Notes whether any member of a group on all hosts may run a newer program than this one. A
+    /// member without a recent report counts as newer. `is_upgrade_undone` uses the recorded tick.
     pub(super) fn note_newer_programs(&mut self, others: &[NodeId], tick: Tick) {
         let of = |&id: &NodeId| self.fresh(id, tick).map_or(u32::MAX, |it| it.version);
         if self.kind().is_none() && others.iter().map(of).max() > Some(self.version()) {
@@ -253,7 +261,8 @@ impl Checks {
         }
     }
 
-    /// Returns whether an upgrade counts as rolled back, because no host has run a newer program for `ROLLBACK_TICKS`.
+    /// Returns whether an upgrade counts as rolled back, because no host has run a newer program
+    /// for `ROLLBACK_TICKS`.
     pub(crate) fn is_upgrade_undone(&self, tick: Tick) -> bool {
         let is_long_ago = |it: &ServiceTracker| tick - it.newer_seen > ROLLBACK_TICKS;
         self.kind().is_none_or(|it| it.newest <= self.version())

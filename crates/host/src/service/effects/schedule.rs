@@ -1,7 +1,8 @@
 //! When each pending effect gets its next attempt.
 //!
-//! The groups take turns, and each can use only a part of the room. So one group whose receiver hangs does not stop the others. An effect
-//! that is still pending after an attempt waits for a backoff, which doubles each time. Then it goes to the end of the queue of its group.
+//! The groups take turns, and each can use only a part of the room. So one group whose receiver
+//! hangs does not stop the others. An effect that is still pending after an attempt waits for a
+//! backoff, which doubles each time. Then it goes to the end of the queue of its group.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -9,7 +10,8 @@ use std::time::{Duration, Instant};
 use super::EffectId;
 use crate::log::GroupId;
 
-/// The number of effects of a group that a leader looks at. It grows by this step while effects fail, so that these block no others.
+/// The number of effects of a group that a leader looks at. It grows by this step while effects
+/// fail, so that these block no others.
 const WINDOW: usize = 256;
 pub(crate) const MAX_WINDOW: usize = 64 * WINDOW;
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
@@ -65,7 +67,8 @@ impl EffectQueue {
     }
 }
 
-/// Keeps a `T` for each group with effects. This is the source from which the caller lists the effects of the group.
+/// Keeps a `T` for each group with effects. This is the source from which the caller lists the
+/// effects of the group.
 pub(crate) struct EffectSchedule<T> {
     limits: EffectLimits,
     groups: BTreeMap<GroupId, GroupEffects<T>>,
@@ -91,15 +94,15 @@ impl<T> EffectSchedule<T> {
         !self.backoffs.is_empty()
     }
 
-    /// Returns how many pending effects of a group to list. The number grows with the retried effects, so that these do not block later
-    /// ones.
+    /// Returns how many pending effects of a group to list. The number grows with the retried
+    /// effects, so that these do not block later ones.
     pub(crate) fn window(&self, id: GroupId) -> usize {
         let retried = self.groups.get(&id).map_or(0, |it| it.retried);
         MAX_WINDOW.min((retried + WINDOW / 2).next_multiple_of(WINDOW))
     }
 
-    /// Returns the source of a group whose effects should be listed again, because its last list was full and its window has grown
-    /// since.
+    /// Returns the source of a group whose effects should be listed again, because its last list
+    /// was full and its window has grown since.
     pub(crate) fn source_to_list_again(&self, id: GroupId) -> Option<&T> {
         let group = self.groups.get(&id)?;
         (group.filled? < self.window(id)).then_some(&group.source)
@@ -121,8 +124,9 @@ impl<T> EffectSchedule<T> {
         }
     }
 
-    /// Replaces the effects of a group by `pending`, which the caller has listed with the limit `window`. Queues new effects, and drops
-    /// those that are gone. A running attempt of a removed effect only becomes obsolete.
+    /// Replaces the effects of a group by `pending`, which the caller has listed with the limit
+    /// `window`. Queues new effects, and drops those that are gone. A running attempt of a removed
+    /// effect only becomes obsolete.
     pub(crate) fn found(
         &mut self,
         id: GroupId,
@@ -142,25 +146,27 @@ impl<T> EffectSchedule<T> {
             has_turn: false,
         });
         group.source = source;
-        group.effects.retain(|effect, EffectProgress { stage, .. }| {
-            let is_pending = pending.contains(effect);
-            match *stage {
-                EffectStage::Running | EffectStage::Obsolete if is_pending => {
-                    *stage = EffectStage::Running
+        group
+            .effects
+            .retain(|effect, EffectProgress { stage, .. }| {
+                let is_pending = pending.contains(effect);
+                match *stage {
+                    EffectStage::Running | EffectStage::Obsolete if is_pending => {
+                        *stage = EffectStage::Running
+                    }
+                    EffectStage::Running | EffectStage::Obsolete => *stage = EffectStage::Obsolete,
+                    EffectStage::Due(_) | EffectStage::BackingOff(_) if is_pending => {}
+                    EffectStage::Due(place) => {
+                        let was_queued = group.due.waiting.remove(&place).is_some();
+                        return !was_queued;
+                    }
+                    EffectStage::BackingOff(end) => {
+                        let was_queued = self.backoffs.remove(&(end, id, *effect));
+                        return !was_queued;
+                    }
                 }
-                EffectStage::Running | EffectStage::Obsolete => *stage = EffectStage::Obsolete,
-                EffectStage::Due(_) | EffectStage::BackingOff(_) if is_pending => {}
-                EffectStage::Due(place) => {
-                    let was_queued = group.due.waiting.remove(&place).is_some();
-                    return !was_queued;
-                }
-                EffectStage::BackingOff(end) => {
-                    let was_queued = self.backoffs.remove(&(end, id, *effect));
-                    return !was_queued;
-                }
-            }
-            true
-        });
+                true
+            });
         for &effect in pending {
             let entry = group.effects.entry(effect);
             entry.or_insert_with(|| EffectProgress {
@@ -168,13 +174,18 @@ impl<T> EffectSchedule<T> {
                 attempts: 0,
             });
         }
-        group.retried = group.effects.values().filter(|effect| effect.attempts > 1).count();
+        group.retried = group
+            .effects
+            .values()
+            .filter(|effect| effect.attempts > 1)
+            .count();
         group.filled = (pending.len() >= window).then_some(window);
         self.review(id);
     }
 
-    /// Starts the next attempt, and returns the source of its group, the effect and the number of the attempt. First queues the effects
-    /// whose backoff has ended. Returns `None` if no effect is due, or the concurrency limits allow none.
+    /// Starts the next attempt, and returns the source of its group, the effect and the number of
+    /// the attempt. First queues the effects whose backoff has ended. Returns `None` if no effect
+    /// is due, or the concurrency limits allow none.
     pub(crate) fn begin(&mut self, now: Instant) -> Option<(&T, EffectId, u32)> {
         while self.backoffs.first().is_some_and(|&(end, ..)| end <= now) {
             let (_, id, effect) = self.backoffs.pop_first()?;
@@ -203,8 +214,9 @@ impl<T> EffectSchedule<T> {
         None
     }
 
-    /// Ends an attempt. The effect stays until [`found`](Self::found) lacks it, because even its command may not remove it.
-    /// It then waits for an exponential backoff. Returns `None` if the effect is unknown.
+    /// Ends an attempt. The effect stays until [`found`](Self::found) lacks it, because even its
+    /// command may not remove it. It then waits for an exponential backoff. Returns `None` if the
+    /// effect is unknown.
     pub(crate) fn end(&mut self, id: GroupId, effect: EffectId, now: Instant) -> Option<()> {
         let group = self.groups.get_mut(&id)?;
         let EffectProgress { stage, attempts } = group.effects.remove(&effect)?;
@@ -214,7 +226,9 @@ impl<T> EffectSchedule<T> {
             let backoff = FIRST_BACKOFF * (1 << (attempts - 1).min(20));
             let end = now + backoff.min(self.limits.max_pause);
             let stage = EffectStage::BackingOff(end);
-            group.effects.insert(effect, EffectProgress { stage, attempts });
+            group
+                .effects
+                .insert(effect, EffectProgress { stage, attempts });
             self.backoffs.insert((end, id, effect));
         }
         self.review(id);

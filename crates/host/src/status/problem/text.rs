@@ -41,8 +41,9 @@ pub(super) fn list(groups: &[u64], names: &BTreeMap<u64, String>) -> String {
     format!("[{}]", Vec::from_iter(groups.iter().map(label)).join(", "))
 }
 
-/// Formats `Problem::RestoreUnfinished`, with at most three names of the missing groups. `unix_millis` is the time of the backup, and
-/// `absent` names the members that cannot receive data.
+/// Formats `Problem::RestoreUnfinished`, with at most three names of the missing groups.
+/// `unix_millis` is the time of the backup, and `absent` names the members that cannot receive
+/// data.
 fn unfinished_restore(
     unix_millis: u64,
     count: usize,
@@ -142,8 +143,8 @@ impl Problem {
         }
     }
 
-    /// Fills in the names of the groups and hosts that a problem concerns. The module that has reported the problem knows only their ids
-    /// and addresses.
+    /// Fills in the names of the groups and hosts that a problem concerns. The module that has
+    /// reported the problem knows only their ids and addresses.
     pub(crate) fn add_names(
         &mut self,
         of_group: impl Fn(GroupId) -> Option<String>,
@@ -204,7 +205,13 @@ impl fmt::Display for Problem {
                 name,
                 have_all_failed,
                 ..
-            } => if *have_all_failed { write!(f, "all replicas of group {name:?} have failed") } else { write!(f, "group {name:?} has lost the majority of its replicas") },
+            } => {
+                if *have_all_failed {
+                    write!(f, "all replicas of group {name:?} have failed")
+                } else {
+                    write!(f, "group {name:?} has lost the majority of its replicas")
+                }
+            }
             Self::RestoreUnfinished {
                 count,
                 names,
@@ -212,7 +219,8 @@ impl fmt::Display for Problem {
                 absent_members,
             } => f.write_str(&unfinished_restore(
                 *backup_unix_millis,
-                *count, names,
+                *count,
+                names,
                 absent_members,
             )),
             Self::Isolated => f.write_str("this host hears no majority of the voters"),
@@ -305,7 +313,11 @@ impl fmt::Display for Problem {
                 address,
                 member,
                 error,
-            } => write!(f, "{} cannot be resolved: {error}", host_label(member, address)),
+            } => write!(
+                f,
+                "{} cannot be resolved: {error}",
+                host_label(member, address)
+            ),
             Self::Tls {
                 address,
                 member,

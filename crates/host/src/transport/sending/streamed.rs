@@ -1,6 +1,7 @@
 //! The transfers whose bytes come from a [stream](crate::transport::streams).
 //!
-//! A job first captures the state, which yields its position and a reader. After `SendError::NoStream`, the next attempt uses a file.
+//! A job first captures the state, which yields its position and a reader. After
+//! `SendError::NoStream`, the next attempt uses a file.
 
 use std::io;
 
@@ -19,7 +20,8 @@ fn no_stream(reason: &str) -> SendError {
 const HANGS: &str = "the reader of the state machine stands still";
 
 impl Sending {
-    /// Begins a transfer whose receiver has accepted the link. Fails it if the receiver does not support streams, or if the reader hangs.
+    /// Begins a transfer whose receiver has accepted the link. Fails it if the receiver does not
+    /// support streams, or if the reader hangs.
     pub(super) fn begin_stream(
         &mut self,
         id: StreamId,
@@ -27,7 +29,11 @@ impl Sending {
         connections: &mut Connections,
     ) {
         if !is_supported {
-            self.fail_stream(id, no_stream("the other host runs an earlier release"), connections);
+            self.fail_stream(
+                id,
+                no_stream("the other host runs an earlier release"),
+                connections,
+            );
         } else if self.streams.hangs(id) {
             // Each further job would take another thread.
             self.fail_stream(id, no_stream(HANGS), connections);
@@ -54,8 +60,8 @@ impl Sending {
         self.streams.close(id);
     }
 
-    /// Takes the captured state or the chunk that a job has produced, and sends it. Fails the transfer after an error, or if the state is
-    /// too old.
+    /// Takes the captured state or the chunk that a job has produced, and sends it. Fails the
+    /// transfer after an error, or if the state is too old.
     pub(in crate::transport) fn was_produced(
         &mut self,
         produced: Produced,
@@ -79,12 +85,15 @@ impl Sending {
         while !active.is_empty() {
             // All transfers get the same share.
             let has_allowance = self.allowance > 0;
-            active.retain(|&(link, id)| self.send_next(link, id, has_allowance, connections).is_some());
+            active.retain(|&(link, id)| {
+                self.send_next(link, id, has_allowance, connections)
+                    .is_some()
+            });
         }
     }
 
-    /// Sends the header of a stream once its state is captured, or else its next chunk. Returns `None` if no chunk can be sent now.
-    /// `has_allowance` says whether the rate limit allows one.
+    /// Sends the header of a stream once its state is captured, or else its next chunk. Returns
+    /// `None` if no chunk can be sent now. `has_allowance` says whether the rate limit allows one.
     fn send_next(
         &mut self,
         link: Link,
@@ -94,7 +103,8 @@ impl Sending {
     ) -> Option<()> {
         let transfer = self.transfers.get_mut(&link)?;
         if transfer.stage == SendStage::Capturing {
-            // Until the state is captured, `head` starts that job and returns `None`. The real position then replaces the placeholder.
+            // Until the state is captured, `head` starts that job and returns `None`. The real
+            // position then replaces the placeholder.
             let head = self.streams.head(id)?;
             let offer = &mut transfer.offer;
             offer.message.body = Body::InstallSnapshot(Box::new(head.snapshot.clone()));

@@ -13,8 +13,8 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{Admin, Reply, inputs};
+use crate::chunks;
 use crate::error::{Error, ErrorKind};
-use crate::pieces;
 use crate::server::access::Role;
 use crate::server::routes::{Outcome, Route, query};
 
@@ -124,7 +124,7 @@ async fn back_up(admin: Arc<Admin>, request: Parts) -> Outcome {
         partial: bool,
     }
     let Given { partial } = query(&request)?;
-    let mut pieces = Box::pin(pieces::of(move |out| {
+    let mut chunks = Box::pin(chunks::of(move |out| {
         let backup = admin.host.backup();
         let backup = if partial {
             backup.allow_partial()
@@ -136,8 +136,8 @@ async fn back_up(admin: Arc<Admin>, request: Parts) -> Outcome {
             .inspect_err(|error| tracing::warn!(%error, "a backup has failed"));
         written.map(drop).map_err(Error::from)
     }));
-    let first = pieces.next().await.transpose()?;
-    let all = stream::iter(first.map(Ok)).chain(pieces);
+    let first = chunks.next().await.transpose()?;
+    let all = stream::iter(first.map(Ok)).chain(chunks);
     Ok(([(CONTENT_TYPE, BYTES)], Body::from_stream(all)).into_response())
 }
 

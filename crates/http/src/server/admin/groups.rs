@@ -44,7 +44,7 @@ pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
                 "report",
                 "Returns where each placed group lives, and what moves",
             ),
-            |it, _, ()| async move { Reply::of(&it.hasty().placement().report().await?) },
+            |it, _, ()| async move { Reply::of(&it.with_request_timeout().placement().report().await?) },
         ),
         admin.route(
             (Method::GET, "/admin/groups/{name}"),
@@ -154,7 +154,7 @@ pub(super) fn changes(admin: &Arc<Admin>) -> Vec<Route> {
 }
 
 async fn describe(admin: Arc<Admin>, name: String) -> Replied {
-    let report = admin.hasty().placement().report().await?;
+    let report = admin.with_request_timeout().placement().report().await?;
     if report.restoring.contains(&name) && report.groups.iter().all(|it| it.name != name) {
         return Err(PlacementError::Restoring(name).into());
     }

@@ -55,7 +55,7 @@ pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
                 "Lists the groups of this host that have not caught up",
             ),
             |it, _, ()| async move {
-                match it.hasty().ready_all().await {
+                match it.with_request_timeout().ready_all().await {
                     Ok(()) => Reply::new(&json!({ "groups": [] }), "ready"),
                     Err(unready) => Reply::check(false, &unready, &unready),
                 }
@@ -69,7 +69,7 @@ pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
             ),
             |it, _, Members { members }| async move {
                 let check = it
-                    .hasty()
+                    .with_request_timeout()
                     .can_stop(members)
                     .await
                     .map_err(explain_stop_check)?;

@@ -22,7 +22,8 @@ impl Schemas {
         self.services.push([command, reply, question, answer]);
     }
 
-    /// A type can have another shape as a result, and another service can use the same name. Then the name gets a number.
+    /// A type can have another shape as a result, and another service can use the same name. Then
+    /// the name gets a number.
     fn add_pair<A: JsonSchema, B: JsonSchema>(&mut self, is_input: bool) -> [Value; 2] {
         let settings = SchemaSettings::openapi3();
         let mut generator = match is_input {

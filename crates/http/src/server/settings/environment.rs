@@ -31,7 +31,8 @@ fn set(mut table: &mut Table, (path, field): (&[&str], &str), value: Value) {
     table.insert(field.to_owned(), value);
 }
 
-/// A variable has no type. So this returns the first reading that its setting accepts: a text, a number, a flag or a list.
+/// A variable has no type. So this returns the first reading that its setting accepts: a text, a
+/// number, a flag or a list.
 fn value_of(place: (&[&str], &str), text: &str) -> Result<Value, String> {
     let list = text.split(',').map(|it| Value::from(it.trim()));
     let readings = [

@@ -13,7 +13,8 @@ use super::{Settings, failed};
 use crate::error::Error;
 use crate::files::failure;
 
-/// Returns when the processes have ended. Unlike Ctrl-C, SIGTERM reaches only their parent, and they ignore the SIGHUP of a closed terminal.
+/// Returns when the processes have ended. Unlike Ctrl-C, SIGTERM reaches only their parent, and
+/// they ignore the SIGHUP of a closed terminal.
 fn kill_at_signal(processes: &mut [Child]) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -6,7 +6,8 @@ use tracing_subscriber::prelude::*;
 
 use crate::LogWriter;
 
-/// Returns the levels in `RUST_LOG`, and the parts that are no levels. Other targets keep the default, so no mistake hides a problem.
+/// Returns the levels in `RUST_LOG`, and the parts that are no levels. Other targets keep the
+/// default, so no mistake hides a problem.
 fn levels(text: &str) -> (Targets, Vec<&str>) {
     let (mut all, mut wrong) = (Targets::new().with_default(Level::INFO), Vec::new());
     for part in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {

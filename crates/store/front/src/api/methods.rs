@@ -23,7 +23,8 @@ fn all<D: Database>() -> impl Iterator<Item = &'static str> {
     METHODS.into_iter().chain(D::METHODS.iter().copied())
 }
 
-/// Returns the name under which the metrics count a method. All unknown methods are counted as `none`.
+/// Returns the name under which the metrics count a method. All unknown methods are counted as
+/// `none`.
 pub(super) fn counted_as<D: Database>(method: &str) -> &'static str {
     all::<D>().find(|known| *known == method).unwrap_or("none")
 }
@@ -326,8 +327,8 @@ async fn scan<D: Database>(api: &Api<D>, scan: Scan) -> Result<Value, RpcError> 
     Ok(json!({ "pairs": pairs, "next": encoding.write_some(next)? }))
 }
 
-/// Returns a key and its value as JSON. If one of them is not text, both are in base64, and the result contains the
-/// name of this encoding.
+/// Returns a key and its value as JSON. If one of them is not text, both are in base64, and the
+/// result contains the name of this encoding.
 fn pair(encoding: Encoding, key: Vec<u8>, value: Vec<u8>) -> Value {
     let text = |bytes: &[u8]| std::str::from_utf8(bytes).ok().map(str::to_owned);
     match (encoding, text(&key), text(&value)) {

@@ -1,5 +1,5 @@
-//! The parameters of some methods for operators. These methods are the same in the current server and
-//! in the server of the first release.
+//! The parameters of some methods for operators. These methods are the same in the current server
+//! and in the server of the first release.
 
 use serde::Deserialize;
 

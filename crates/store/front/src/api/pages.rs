@@ -1,4 +1,5 @@
-//! The web pages of a node: the dashboard, its health and readiness, and the metrics for Prometheus.
+//! The web pages of a node: the dashboard, its health and readiness, and the metrics for
+//! Prometheus.
 
 use hyper::StatusCode;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
@@ -10,7 +11,8 @@ use crate::metrics;
 
 /// The dashboard, which becomes a single file with the script of the map.
 const DASHBOARD: &str = include_str!("dashboard.html");
-/// The security policy of the dashboard: it loads nothing, calls only this node, and must not appear in a frame.
+/// The security policy of the dashboard: it loads nothing, calls only this node, and must not
+/// appear in a frame.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 

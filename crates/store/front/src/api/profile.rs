@@ -7,8 +7,8 @@ use hyper::header::CONTENT_TYPE;
 
 use crate::http::{Response, respond};
 
-/// The number of samples per second. It is a prime number, so that the samples do not always coincide
-/// with periodic work.
+/// The number of samples per second. It is a prime number, so that the samples do not always
+/// coincide with periodic work.
 const FREQUENCY: i32 = 97;
 const MAX_SECONDS: u64 = 60;
 

@@ -1,7 +1,8 @@
 //! The answer to clients beyond the limit on connections.
 //!
-//! A client can read the answer only if its connection stays open until it has sent its request. So refused connections need files too,
-//! and their number is limited. At that limit, a silent one makes room for the next client.
+//! A client can read the answer only if its connection stays open until it has sent its request. So
+//! refused connections need files too, and their number is limited. At that limit, a silent one
+//! makes room for the next client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use crate::tls::{Socket, TlsAcceptor};
 
 /// A new connection has this time for its first byte, before it may have to make room.
 const GRACE: Duration = Duration::from_millis(100);
-/// A silent client receives the answer after this time. Some clients reject an answer that arrives before their request.
+/// A silent client receives the answer after this time. Some clients reject an answer that arrives
+/// before their request.
 const UNASKED: Duration = Duration::from_millis(500);
 
 const TOO_MANY: &[u8] =

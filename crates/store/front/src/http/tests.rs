@@ -1,4 +1,5 @@
-//! Large answers, clients that do not read them, requests of web pages, refused connections, and traces.
+//! Large answers, clients that do not read them, requests of web pages, refused connections, and
+//! traces.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,8 +65,9 @@ fn api() -> Api<Large> {
     }
 }
 
-/// Sends a call to a server, and returns the answer. The server writes the answer into a buffer that is larger than any
-/// answer. So the client receives the answer only if the server flushes this buffer.
+/// Sends a call to a server, and returns the answer. The server writes the answer into a buffer
+/// that is larger than any answer. So the client receives the answer only if the server flushes
+/// this buffer.
 async fn answer(call: &Value) -> Value {
     let api = api();
     let (mut client, server) = duplex(1 << 20);
@@ -206,7 +208,8 @@ async fn a_failed_call_is_an_error_in_the_trace_of_its_client() {
     let (sender, spans) = std::sync::mpsc::channel();
     let traces = SdkTracerProvider::builder().with_simple_exporter(Spans(sender));
     let layer = tracing_opentelemetry::layer().with_tracer(traces.build().tracer("test"));
-    // Other tests use the same spans at the same time, so a subscriber for only this thread could stay unnoticed.
+    // Other tests use the same spans at the same time, so a subscriber for only this thread could
+    // stay unnoticed.
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer)).unwrap();
     let (trace, parent) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
     let body = r#"{"jsonrpc": "2.0", "id": 1, "method": "unknown"}"#;

@@ -16,8 +16,9 @@ use crate::client::Client;
 const NOTICED: Duration = Duration::from_secs(10);
 
 impl Faults {
-    /// Makes a member continue with an empty directory, an old copy or a damaged log, depending on `kind`. All other members must
-    /// be running, because the member receives the missing data from them.
+    /// Makes a member continue with an empty directory, an old copy or a damaged log, depending on
+    /// `kind`. All other members must be running, because the member receives the missing data from
+    /// them.
     pub(super) async fn replace_directory(
         &mut self,
         kind: Kind,
@@ -74,8 +75,9 @@ impl Faults {
         Ok(self.processes.start(at)?)
     }
 
-    /// Changes a byte in the log of a node, and starts the node again. The node refuses to start if it still needs the data that
-    /// contain this byte. In this case, starts the node with an empty directory, and returns true. Otherwise, returns false.
+    /// Changes a byte in the log of a node, and starts the node again. The node refuses to start if
+    /// it still needs the data that contain this byte. In this case, starts the node with an empty
+    /// directory, and returns true. Otherwise, returns false.
     async fn damage_log(&mut self, at: usize, directory: &Path) -> Result<bool, CheckError> {
         let node = self.processes.nodes[at].id;
         self.last = format!("a byte in the log of node {node} was changed");
@@ -111,7 +113,8 @@ impl Faults {
     }
 
     pub(super) async fn stop_disk(&mut self, time: Duration) -> Result<(), CheckError> {
-        // The last fault may have restarted the node. Its start writes to the disk before it answers any request.
+        // The last fault may have restarted the node. Its start writes to the disk before it
+        // answers any request.
         if let Some(at) = self
             .disk
             .as_ref()
@@ -136,8 +139,9 @@ impl Faults {
         Ok(())
     }
 
-    /// Waits until a node reports that its disk does not finish a write. If this takes too long, returns the last report of the
-    /// node. Does not wait for the spare node, which writes nothing and so cannot notice the problem.
+    /// Waits until a node reports that its disk does not finish a write. If this takes too long,
+    /// returns the last report of the node. Does not wait for the spare node, which writes nothing
+    /// and so cannot notice the problem.
     async fn reports_hanging_disk(&self, at: usize) -> Result<(), String> {
         let mut client = Client::new(
             self.processes.nodes[at].client.clone(),

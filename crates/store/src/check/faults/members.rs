@@ -13,7 +13,8 @@ use crate::check::{CheckError, disks, read_all};
 use crate::region::KeyRange;
 
 impl Faults {
-    /// Replaces a member by the spare node. The old member becomes the spare node, with an empty directory.
+    /// Replaces a member by the spare node. The old member becomes the spare node, with an empty
+    /// directory.
     pub(super) async fn change_members(&mut self, kind: Kind) -> Result<(), CheckError> {
         let leaving = self.any_member();
         let [new, old] = [self.spare, leaving].map(|at| self.processes.nodes[at].id);
@@ -79,8 +80,9 @@ impl Faults {
         Ok(())
     }
 
-    /// Destroys the data of a majority of the nodes, and recovers the cluster with the data of the others. The lost members then join
-    /// the cluster again with empty directories. All replicas must be equal, and clients must not write while this method runs.
+    /// Destroys the data of a majority of the nodes, and recovers the cluster with the data of the
+    /// others. The lost members then join the cluster again with empty directories. All replicas
+    /// must be equal, and clients must not write while this method runs.
     ///
     /// Returns the ranges of keys that no remaining node had.
     pub(in crate::check) async fn lose_majority(&mut self) -> Result<Vec<KeyRange>, CheckError> {
@@ -132,7 +134,8 @@ impl Faults {
         Ok(without_replica)
     }
 
-    /// Runs `recover` on the first of the remaining nodes, starts it, and empties the directories of the others.
+    /// Runs `recover` on the first of the remaining nodes, starts it, and empties the directories
+    /// of the others.
     fn recover_offline(&mut self, left: &[usize], lost: &[u64]) -> Result<(), CheckError> {
         self.processes.kill(left[0]);
         let lost = Vec::from_iter(lost.iter().map(u64::to_string)).join(",");
@@ -154,9 +157,9 @@ impl Faults {
         Ok(self.processes.start(left[0])?)
     }
 
-    /// Adds the address of this node to the list of addresses that every node receives when it starts. At the beginning of the
-    /// check, the list contains only the first members of the cluster. Without this method, the address of a node that has joined
-    /// later would be missing.
+    /// Adds the address of this node to the list of addresses that every node receives when it
+    /// starts. At the beginning of the check, the list contains only the first members of the
+    /// cluster. Without this method, the address of a node that has joined later would be missing.
     fn tell_address_of(&mut self, at: usize) {
         let node = &self.processes.nodes[at];
         let own = node.peers.iter().find(|(id, _)| *id == node.id).cloned();

@@ -198,7 +198,8 @@ impl Table {
         }
     }
 
-    /// Returns whether a row is another header. This happens if files were joined. An export with the key `key` has an empty third field.
+    /// Returns whether a row is another header. This happens if files were joined. An export with
+    /// the key `key` has an empty third field.
     fn is_header(&self, fields: &[String]) -> bool {
         if !fields.iter().any(|it| name_of(it) == Some(1)) {
             return false;

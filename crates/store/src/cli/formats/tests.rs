@@ -13,7 +13,8 @@ fn read(format: Format, bytes: &[u8]) -> Result<Vec<(String, String)>, Failure> 
     rows.collect()
 }
 
-/// Returns the same text with the different encodings and line ends that programs use when they save a file.
+/// Returns the same text with the different encodings and line ends that programs use when they
+/// save a file.
 fn variants(text: &str) -> Vec<Vec<u8>> {
     let units = || text.encode_utf16();
     let little: Vec<u8> = units().flat_map(u16::to_le_bytes).collect();
@@ -129,7 +130,8 @@ fn errors_in_json_name_the_line() {
     }
 }
 
-/// Checks that all written rows can be read again, and that a spreadsheet program runs none of them as a formula.
+/// Checks that all written rows can be read again, and that a spreadsheet program runs none of them
+/// as a formula.
 #[test]
 fn what_is_written_is_read() {
     let rows: [(&[u8], &[u8]); 15] = [

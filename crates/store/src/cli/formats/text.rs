@@ -1,6 +1,7 @@
 //! The text of a file, in any encoding and with any line ends, as lines or as records of CSV.
 //!
-//! The library for CSV accepts quotes in wrong places, so one missing quote would swallow rows. This reader reports them.
+//! The library for CSV accepts quotes in wrong places, so one missing quote would swallow rows.
+//! This reader reports them.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
@@ -32,7 +33,8 @@ impl Text {
     pub(super) fn new(mut input: Box<dyn Read + Send>) -> io::Result<Self> {
         let mut start = Vec::new();
         input.by_ref().take(4).read_to_end(&mut start)?;
-        // Some programs save UTF-16 without a mark. The first character is always an ASCII character here.
+        // Some programs save UTF-16 without a mark. The first character is always an ASCII
+        // character here.
         let unmarked: Option<&'static Encoding> = match *start {
             [0, first, ..] if first != 0 => Some(UTF_16BE),
             [first, 0, ..] if first != 0 && first < 0x80 => Some(UTF_16LE),
@@ -54,7 +56,8 @@ impl Text {
         })
     }
 
-    /// Reads a line, which can end with LF, CR, or CR and LF. Returns `None` at the end of the file.
+    /// Reads a line, which can end with LF, CR, or CR and LF. Returns `None` at the end of the
+    /// file.
     pub(super) fn next_line(&mut self) -> Result<Option<Line>, Failure> {
         if self.reader.fill_buf()?.is_empty() {
             return Ok(None);
@@ -100,8 +103,9 @@ impl Text {
         }
     }
 
-    /// Returns the fields of the record that begins with the last line. A quoted text can continue in further lines. `padding` says whether
-    /// spaces at the beginning and at the end of a field are skipped. Spaces around a quoted text always are.
+    /// Returns the fields of the record that begins with the last line. A quoted text can continue
+    /// in further lines. `padding` says whether spaces at the beginning and at the end of a field
+    /// are skipped. Spaces around a quoted text always are.
     pub(super) fn record(
         &mut self,
         (mut line, mut end): Line,

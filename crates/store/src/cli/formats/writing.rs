@@ -36,8 +36,8 @@ fn is_formula(text: &str) -> bool {
     text.starts_with(['\t', '\r']) || has_sign && !bare.strip_prefix('-').is_some_and(is_number)
 }
 
-/// Returns whether a formula would begin inside the text, for a program that expects another delimiter. Such a program also misses the
-/// quotes around the text.
+/// Returns whether a formula would begin inside the text, for a program that expects another
+/// delimiter. Such a program also misses the quotes around the text.
 fn contains_formula(text: &str, delimiter: char) -> bool {
     let is_break = |it: char| it != delimiter && ",;\t\r\n".contains(it);
     text.split(is_break).skip(1).any(is_formula)

@@ -16,7 +16,8 @@ impl Changing<'_> {
         Ok(())
     }
 
-    /// Changes a record of the data or of a client. A placed region counts its size, and keeps the old value for its backups.
+    /// Changes a record of the data or of a client. A placed region counts its size, and keeps the
+    /// old value for its backups.
     pub(super) fn set(&mut self, key: impl Into<Key>, value: Option<Vec<u8>>) -> io::Result<()> {
         let key = key.into();
         if let Some(ledger) = &mut self.ledger {
@@ -90,7 +91,8 @@ impl Changing<'_> {
         Ok(())
     }
 
-    /// Splits the copy of the parent, and keeps the new part. The parent has made the same decision with the same data.
+    /// Splits the copy of the parent, and keeps the new part. The parent has made the same decision
+    /// with the same data.
     fn inherit(&mut self, parent: RegionId, at: Vec<u8>) -> io::Result<()> {
         let ledger: Option<Ledger> = record(self.layers, LEDGER, parent)?;
         if ledger.is_some() {

@@ -108,7 +108,8 @@ fn a_sign_from_before_an_election_does_not_replace_the_winner() {
     }
 }
 
-/// Its membership is outdated: it has become a voter, and the leader is a replica that it does not know.
+/// Its membership is outdated: it has become a voter, and the leader is a replica that it does not
+/// know.
 #[test]
 fn a_replica_that_cannot_campaign_keeps_asking_all_hosts() {
     let [me, former, leader] = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
@@ -172,11 +173,27 @@ fn a_lull_commits_only_the_log_of_its_leader() {
     groups[0].node.propose("", "").unwrap();
     settle(&mut groups);
     let (leader, sleep_point) = (groups[0].node.id(), groups[0].sleep_point().unwrap());
-    let (follower, term, last) = (&mut groups[1], sleep_point.term.next(), sleep_point.last.next());
-    for other in [SleepPoint { term, ..sleep_point }, SleepPoint { last, ..sleep_point }] {
+    let (follower, term, last) = (
+        &mut groups[1],
+        sleep_point.term.next(),
+        sleep_point.last.next(),
+    );
+    for other in [
+        SleepPoint {
+            term,
+            ..sleep_point
+        },
+        SleepPoint {
+            last,
+            ..sleep_point
+        },
+    ] {
         assert_eq!(follower.heartbeat_in(leader, other), None);
     }
-    assert_eq!(follower.heartbeat_in(NodeId::new(3).unwrap(), sleep_point), None);
+    assert_eq!(
+        follower.heartbeat_in(NodeId::new(3).unwrap(), sleep_point),
+        None
+    );
     let heartbeat = follower.heartbeat_in(leader, sleep_point).unwrap();
     follower.step(heartbeat).unwrap();
     follower.sleep_as_follower(leader, sleep_point);

@@ -158,8 +158,8 @@ fn a_nearly_full_host_gives_one_replica_at_a_time_and_gets_back_only_what_fits()
     }
 }
 
-/// Measures a random cluster for 300 periods. Each load and each size deviates by up to these parts from its own mean.
-/// Returns the numbers of moves in the first 100 periods, and in the others.
+/// Measures a random cluster for 300 periods. Each load and each size deviates by up to these parts
+/// from its own mean. Returns the numbers of moves in the first 100 periods, and in the others.
 fn moves_with_noise(seed: u64, load_noise: f64, size_noise: f64) -> [usize; 2] {
     let mut random = SmallRng::seed_from_u64(seed);
     let zones = ["aaaa", "aaaaaaa", "aabbcc", "aaabc", "aabb"][seed as usize % 5];
@@ -202,7 +202,8 @@ fn moves_stop_with_steady_and_with_randomly_varying_weights() {
     for (load_noise, size_noise) in [(0.0, 0.0), (0.2, 0.1), (0.5, 0.25), (1.0, 0.3)] {
         let runs = Vec::from_iter((0..20).map(|it| moves_with_noise(it, load_noise, size_noise)));
         let [early, late] = [0, 1].map(|at| runs.iter().map(|it| it[at]).sum::<usize>());
-        // With strong noise, a mean still crosses a margin now and then: at most once in 200 periods of a cluster.
+        // With strong noise, a mean still crosses a margin now and then: at most once in 200
+        // periods of a cluster.
         let allowed = if load_noise < 0.5 { 0 } else { runs.len() };
         assert!(early > 100 && late <= allowed, "{load_noise}: {runs:?}");
     }

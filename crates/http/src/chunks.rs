@@ -6,12 +6,12 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use tokio::sync::mpsc;
 
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// It waits for a slow receiver.
-struct Pieces<E>(mpsc::Sender<Result<Bytes, E>>);
+struct ChunkWriter<E>(mpsc::Sender<Result<Bytes, E>>);
 
-impl<E> Write for Pieces<E> {
+impl<E> Write for ChunkWriter<E> {
     fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(chunk)));
         sent.map(|()| chunk.len())
@@ -23,16 +23,17 @@ impl<E> Write for Pieces<E> {
     }
 }
 
-/// Runs `write` on a thread, and returns its output. An early error is the first item, so it can still become a status.
+/// Runs `write` on a thread, and returns its output. An early error is the first item, so it can
+/// still become a status.
 pub(crate) fn of<E: Send + 'static>(
     write: impl FnOnce(&mut dyn Write) -> Result<(), E> + Send + 'static,
 ) -> impl Stream<Item = Result<Bytes, E>> {
-    let (sender, mut pieces) = mpsc::channel(2);
+    let (sender, mut chunks) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
-        let mut out = BufWriter::with_capacity(PIECE_BYTES, Pieces(sender));
+        let mut out = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender));
         if let Err(error) = write(&mut out) {
             drop(out.into_parts().0.0.blocking_send(Err(error)));
         }
     });
-    stream::poll_fn(move |it| pieces.poll_recv(it))
+    stream::poll_fn(move |it| chunks.poll_recv(it))
 }
