@@ -1,7 +1,7 @@
 //! Faults that show whether the tests guard the safety rules. `cargo xtask host-bugs` switches them
 //! on, one at a time.
 //!
-//! In every other build, `planted!` is the constant `false`: the compiler checks the faulty code
+//! In every other build, each fault is off: the compiler checks the faulty code
 //! and then removes it. The switch is not in the published package. `xtask/src/host_bugs/faults.rs`
 //! says what each fault does and what finds it.
 

@@ -181,7 +181,7 @@ impl Budget {
 
     /// Keeps room for entries until they are read from the disk.
     pub(crate) fn reserve(&mut self, bytes: u64) {
-        self.reserved = self.reserved + bytes;
+        self.reserved += bytes;
         self.reservation_ticks = RESERVATION_TICKS;
         self.charge_turn(bytes);
     }
@@ -270,7 +270,7 @@ impl Budget {
             return;
         };
         let took = now.saturating_duration_since(sent);
-        self.in_flight = self.in_flight - bytes;
+        self.in_flight -= bytes;
         self.working_ticks = WORKING_TICKS;
         if has_waited {
             self.peer_disk_ticks = WORKING_TICKS;

@@ -102,7 +102,7 @@ impl Scrubber {
     fn begin_pass(&mut self, not_before: Tick) {
         let shortest = self.ticks_for(SCRUB_PASS_STEPS * self.step_bytes);
         self.next = not_before.max(self.pass_began.saturating_add(shortest));
-        self.pass = self.pass + 1;
+        self.pass += 1;
         self.pass_began = self.next;
     }
 

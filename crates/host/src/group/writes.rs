@@ -93,7 +93,7 @@ impl<T> Writes<T> {
         let command = self.commands.get_mut(position as usize)?.take();
         while self.commands.front().is_some_and(Option::is_none) {
             self.commands.pop_front();
-            self.oldest = self.oldest + 1;
+            self.oldest += 1;
             self.since = now;
             self.retry_timeout = FIRST_RETRY_TIMEOUT_TICKS;
         }

@@ -427,7 +427,9 @@ impl<M: Machine> Replica<M> {
         // the log.
         match outcome {
             RequestOutcome::Known(result) if !M::HAS_DISK => report(Applied { id, result }),
-            outcome => self.pending.push(PendingRequest { id, outcome }),
+            RequestOutcome::Known(_) | RequestOutcome::Apply(..) | RequestOutcome::Repeated => {
+                self.pending.push(PendingRequest { id, outcome });
+            }
         }
         Ok(())
     }

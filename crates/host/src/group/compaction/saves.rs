@@ -289,7 +289,7 @@ impl Compaction {
             return;
         };
         save.watchdog.progressed = now;
-        save.work = save.work + took;
+        save.work += took;
         let tick = self.settings.tick();
         let mut queue = save.queue;
         // The file gets an fsync after each `step_bytes`. The pause after it is proportional to the

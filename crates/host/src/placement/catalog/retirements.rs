@@ -152,8 +152,10 @@ mod tests {
 
     #[test]
     fn a_name_stays_taken_across_a_snapshot_until_its_group_has_stopped() {
-        let mut machine = CatalogMachine::default();
-        machine.catalog = with_one_host();
+        let mut machine = CatalogMachine {
+            catalog: with_one_host(),
+            ..CatalogMachine::default()
+        };
         let retired = create_and_delete(&mut machine.catalog);
         let mut snapshot = Vec::new();
         std::io::copy(&mut machine.snapshot().unwrap(), &mut snapshot).unwrap();
