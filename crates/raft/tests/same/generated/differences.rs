@@ -143,7 +143,7 @@ const TABLE: &[Difference] = &[
         },
     },
     Difference {
-        what: "a change is no longer pending if it is applied or in a snapshot, even without a report",
+        what: "an applied or restored change is no longer pending, even without a report",
         effect: Only(&["has_pending_conf", "should_bcast_commit"]),
         when: |it| {
             it.leads()
@@ -176,6 +176,13 @@ const TABLE: &[Difference] = &[
         what: "a term that the storage has forgotten is no error",
         effect: Only(&["term_before_log"]),
         when: |it| it.theirs.term_before_log == u64::MAX,
+    },
+    Difference {
+        what: "a node can still know the term of an applied entry that the storage has forgotten",
+        effect: Only(&["apply_to_current_term"]),
+        when: |it| {
+            it.theirs.term_before_log == u64::MAX && it.ours.applied + 1 == it.ours.first_index
+        },
     },
     Difference {
         what: "the clock waits for votes to be written, and elections restart it at other moments",
@@ -378,6 +385,17 @@ const TABLE: &[Difference] = &[
                 && !it.leads()
                 && it.theirs.state != FOLLOWER
                 && it.ours.persisted < it.ours.last_index
+        },
+    },
+    Difference {
+        what: "pause: the timeout of a candidate waits until its vote is stored",
+        effect: Pause,
+        when: |it| {
+            let before = it.ours_before;
+            it.call == "tick"
+                && before.state == CANDIDATE
+                && before.msgs != 0
+                && before.election_elapsed + 1 >= it.ours.randomized_election_timeout
         },
     },
 ];
