@@ -122,7 +122,13 @@ use crate::types::{HardState, LogIndex};
 ///         for entry in ready.committed_entries.iter().flatten() {
 ///             let membership = match &entry.payload {
 ///                 Payload::Data(_) => None,
-///                 Payload::Change(change) => node.apply_conf_change(change).ok(),
+///                 Payload::Change(change) => match node.apply_conf_change(change) {
+///                     Ok(membership) => Some(membership),
+///                     // All nodes refuse this change, so the entry has no effect.
+///                     Err(almadia::ChangeError::Membership(_)) => None,
+///                     // The entry must not count as applied without its new members.
+///                     Err(error) => return Err(error.into()),
+///                 },
 ///             };
 ///             apply(entry, membership);
 ///             node.applied(entry.index())?;

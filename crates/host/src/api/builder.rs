@@ -233,6 +233,7 @@ impl HostBuilder {
     /// Choose far more time than a call takes, because a slower call can end with
     /// [`KeyForgotten`](crate::CallError::KeyForgotten). The time is rounded down to milliseconds.
     /// With zero, `call_once` never has this error, but a retry can be applied again at once.
+    /// That includes an overlapping retry through a host with another setting.
     #[doc(alias = "idempotency_key_ttl")]
     pub const fn keep_keys(mut self, time: Duration) -> Self {
         self.settings.key_limits.lifetime = time;

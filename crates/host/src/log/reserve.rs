@@ -79,11 +79,17 @@ impl<F: Files> Log<F> {
     }
 
     /// Checks whether an earlier process has left a complete reserve file. Stores the result in
-    /// `has_reserve`. A sparse copy has the size of the reserve, but not its space.
+    /// `has_reserve`.
     pub(super) fn find_reserve(&mut self) -> io::Result<()> {
         if self.files.names()?.iter().any(|name| name == RESERVE) {
             let file = self.files.open(RESERVE)?;
-            self.has_reserve = file.size_bytes()? == self.reserve_bytes() && !file.is_sparse();
+            self.has_reserve = file.size_bytes()? == self.reserve_bytes();
+            // A sparse copy has the size of the reserve, but not its space. On some file systems,
+            // each reserve looks so. A failure must not keep such a host from starting.
+            if self.has_reserve && file.is_sparse() {
+                let allocated = file.allocate(self.reserve_bytes());
+                drop(allocated.and_then(|()| file.sync()));
+            }
         }
         Ok(())
     }
