@@ -214,8 +214,12 @@ impl Client {
     }
 
     /// Returns whether the next deletions and recoveries of this host begin a retirement in the
-    /// catalog. The first group records when they do, and other hosts can have applied that
-    /// earlier. A cluster whose first group does not work must still be able to delete groups.
+    /// catalog.
+    ///
+    /// The first group records when the cluster begins to use retirements, and this host may not
+    /// have applied that entry yet. So the call reads the first group before it returns false. It
+    /// waits only one election timeout for this read, because groups must remain deletable while
+    /// the first group does not work.
     pub(super) async fn records_retirements(&self) -> PlacementResult<bool> {
         let is_recorded = || self.inspect(|context| context.view.records_retirements);
         if is_recorded().await? {

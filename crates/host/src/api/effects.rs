@@ -59,13 +59,15 @@ pub trait EffectHandler<M: Machine> {
     /// The description of one effect.
     type Effect;
 
-    /// Returns the first pending effects.
+    /// Returns the ids of the first `count` pending effects.
     fn list(&self, machine: &M, count: usize) -> BTreeSet<EffectId>;
-    /// Returns one of these effects.
+    /// Returns the effect `id`, if it is among the first `count` pending effects.
     fn find(&self, machine: &M, count: usize, id: EffectId) -> Option<Self::Effect>;
-    /// Does the work, and returns the encoded command.
+    /// Carries out an effect, and returns the encoded command that the runner then writes to the
+    /// group.
     fn handle(&self, work: Work<Self::Effect>) -> impl Future<Output = Result<Bytes, String>>;
-    /// Returns why the command with this result was not applied.
+    /// Returns why the command with this result was not applied, or `None` if it may have been
+    /// applied.
     fn refusal(&self, result: &M::Output) -> Option<String>;
 }
 

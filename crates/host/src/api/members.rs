@@ -116,7 +116,8 @@ impl Admin {
             .ok_or(WriteError::Stopped)
     }
 
-    /// Makes a member a learner or a voter. `is_new` also adds it to the cluster.
+    /// Makes a member a learner or a voter. With `change.is_new`, also adds the member to the
+    /// cluster.
     async fn change_role(&self, change: RoleChange) -> Result<(), WriteError> {
         self.client
             .host

@@ -314,8 +314,8 @@ impl Placement {
         self.client.within_timeout(find).await
     }
 
-    /// Waits while the group with this name is deleted, but may still serve calls. Until then, no
-    /// call may say that it is gone.
+    /// Waits while the group with this name is deleted, but may still serve calls. No call may
+    /// report the group as gone before this wait has ended.
     async fn await_deletion(&self, name: &str) -> PlacementResult<()> {
         let name = name.to_owned();
         let is_over = move |context: &WatchContext<'_>| {
@@ -413,7 +413,8 @@ impl Placement {
         self.client.within_timeout(delete).await
     }
 
-    /// Commits the deletion of the group that has this name now.
+    /// Commits the deletion of the group that has this name now. Returns its id, and the hosts that
+    /// still have to stop their replicas.
     async fn delete_in_catalog(&self, name: &str) -> PlacementResult<DeletedGroup> {
         self.client.records_retirements().await?;
         let mut chosen = None;

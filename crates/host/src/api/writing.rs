@@ -205,7 +205,8 @@ impl WritePath {
 }
 
 /// Decodes the result of an applied write. Accepting the delivery also wakes the other callers of
-/// the same batch.
+/// the same batch. `is_fenced` means that the write had a guard, so that the replicas may have
+/// refused it.
 fn decode_output<O: Output>(delivery: Delivery, is_fenced: bool) -> Result<O, WriteError> {
     let mut bytes = delivery.accept().ok_or(WriteError::ResultLost)?;
     if is_fenced {

@@ -58,7 +58,7 @@ pub(crate) struct Listing {
 
 /// What a backup needs from the host on which it runs.
 pub(crate) trait Lister: HostClient {
-    /// Returns `None` if the host has stopped.
+    /// Lists the groups that a backup has to save. Returns `None` if the host has stopped.
     async fn list(&mut self) -> Option<Listing>;
 }
 
@@ -224,8 +224,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         }
     }
 
-    /// Asks the hosts to let new splits wait, or to continue with them. The cut notices a split of
-    /// a host that does not follow.
+    /// Asks the hosts to delay new splits if `waits` is true, and otherwise to allow them again.
+    /// Failures are ignored, because `try_consistent_cut` notices a split that has begun anyway.
     async fn delay_splits(&mut self, waits: bool) {
         self.delays_splits = waits;
         let addressed = |&to: &HostId| AddressedRequest {
@@ -375,8 +375,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         holders
     }
 
-    /// Copies the state of each group that has none in the stream. It comes from the leader. After
-    /// a failure, the replicas take turns.
+    /// Copies the state of each group that has none in the stream. The first attempt asks the
+    /// leader. After a failure, the attempts rotate through the hosts that run a replica.
     async fn copy(&mut self, listing: &Listing, leaders: &LeadersByGroup) -> BackupResult<()> {
         let holders = self.holders();
         let mut queues = SortedMap::<HostId, VecDeque<CopyRequest>>::new();

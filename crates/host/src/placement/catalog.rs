@@ -386,8 +386,9 @@ impl Catalog {
         &self.head.member_list.names
     }
 
-    /// Returns the description of each group that is not being restored. Also returns the groups
-    /// that take part in a split, each with the group whose leader continues it.
+    /// Returns two maps for a backup. The first has the description of each group that is not being
+    /// restored. The second has each group in an unfinished split, with the group whose leader
+    /// drives this split: its parent, or else the group itself.
     pub(crate) fn listing(
         &self,
     ) -> (
@@ -418,7 +419,7 @@ impl Catalog {
         }
     }
 
-    /// Returns a catalog with the same hosts, and only one group.
+    /// Returns a catalog with the same hosts, and only the group `id`.
     pub(crate) fn with_only(&self, id: GroupId) -> Self {
         let mut catalog = Self {
             head: self.head.clone(),
@@ -533,6 +534,9 @@ impl Catalog {
         hosts.iter().all(|&host| self.head.member_list.stays(host))
     }
 
+    /// Adds an empty group with its first voters on `hosts`, and returns its id. Returns `None` if
+    /// the catalog refuses the group, for example because its name is taken or a host is being
+    /// removed.
     fn create(&mut self, description: Description, hosts: &[HostId]) -> Option<GroupId> {
         if !self.all_stay(hosts) {
             return None;
@@ -540,8 +544,9 @@ impl Catalog {
         self.add(None, Record::new(description, hosts, false)?)
     }
 
-    /// Creates a group whose backup is on the host `founder`. That host begins as the
-    /// only voter, and a move spreads the group to `hosts`.
+    /// Creates a group whose backup is on the host `founder`. That host begins as the only voter,
+    /// and a move spreads the group to `hosts`. `token` identifies the backup on `founder`. Returns
+    /// the id of the group, or `None` if the catalog refuses it.
     fn create_from_backup(
         &mut self,
         description: Description,
@@ -560,8 +565,8 @@ impl Catalog {
         Some(id)
     }
 
-    /// Records a group on all hosts as a placed group. It keeps its id and its voters,
-    /// and then moves to its target.
+    /// Records a group on all hosts as a placed group. It keeps its id and its voters, and then
+    /// moves to its target. Returns `id`, or `None` if the catalog refuses the adoption.
     fn adopt(
         &mut self,
         description: Description,
@@ -609,7 +614,8 @@ impl Catalog {
     }
 
     /// Creates the child of a split on the hosts of its parent, with the same leader. Returns
-    /// `None` unless the parent is at rest and the name is free.
+    /// `None` unless the parent is at rest and the name is free. `commands` has the command of the
+    /// split for the parent, and then that for the child.
     fn add_child(
         &mut self,
         parent_id: GroupId,

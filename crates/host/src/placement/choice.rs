@@ -64,7 +64,9 @@ impl HostChooser<'_> {
         }
     }
 
-    /// Returns the best further host. `cost` decides between those that fit equally well.
+    /// Returns the best of the `candidates` for a further replica of a group on `hosts`, or `None`
+    /// if no candidate is left. Eligibility counts most, then the absence of partial partitions,
+    /// and then the zones. The lowest `cost` decides between hosts that fit equally well.
     pub(super) fn best<C: Ord>(
         &self,
         hosts: &[HostId],

@@ -133,8 +133,9 @@ impl StatusCollector {
         }
     }
 
-    /// Starts to collect the status for `caller`. Asks only the hosts of the group `of`, if they
-    /// all support that request (`is_known`). Otherwise asks all running hosts about all groups.
+    /// Starts to collect the status of the group `of` for `caller`. `is_known` means that the hosts
+    /// support the request about a single group, so that only the hosts of this group are asked.
+    /// Otherwise, or if `of` has no record, asks all running hosts about all groups.
     pub(crate) fn begin(
         &mut self,
         of: GroupId,

@@ -87,8 +87,9 @@ pub(crate) struct CatalogCopy {
 }
 
 impl CatalogCopy {
-    /// Continues placement if this directory has had it. The first group may learn only from a
-    /// leader that it is enabled.
+    /// Creates an empty copy of the catalog. Enables placement at once if the WAL shows that it was
+    /// enabled before the restart. The first group may be unable to supply this fact until it has a
+    /// leader.
     pub(crate) fn new(storage: &Storage, published: Arc<Published>) -> Self {
         let acted = read_acted_index(&storage.log(CATALOG));
         if acted.is_some() {
@@ -144,7 +145,8 @@ impl CatalogCopy {
         self.is_running && self.view.catalog.head.index >= self.acted_index
     }
 
-    /// Returns whether this host can find the groups that the other hosts find.
+    /// Returns whether the local copy keeps up with the catalog: it is usable, and neither lost nor
+    /// outdated. Only then can this host find the groups that the other hosts find.
     pub(crate) fn is_followed(&self) -> bool {
         self.is_usable() && !self.is_lost && !self.is_outdated
     }
@@ -190,7 +192,9 @@ impl CatalogCopy {
         }
     }
 
-    /// Uses the commands of the stored formats that the cluster has begun.
+    /// Sets whether deletions and recoveries begin a retirement in the catalog. `formats` are the
+    /// stored formats that the cluster has begun to use. Earlier releases do not know the commands
+    /// for retirements.
     pub(crate) const fn use_formats(&mut self, formats: Features) {
         self.view.records_retirements = formats.has(Features::RETIREMENTS);
     }
@@ -328,7 +332,8 @@ impl CatalogCopy {
         }
     }
 
-    /// Sends commands, unless earlier ones of this proposer have no results yet.
+    /// Queues `changes` for the catalog. Drops them if earlier commands of `proposer` have no
+    /// results yet, because the local copy may not show the effect of those commands.
     pub(super) fn propose(&mut self, proposer: Proposer, mut changes: Vec<CatalogChange>) {
         let Some(last) = changes.pop() else {
             return;

@@ -33,8 +33,9 @@ impl Drains {
     }
 
     /// Returns the command that takes back the last removal of a member, if too few hosts have
-    /// remained for some time. The call that removes the member does this in half of that time, but
-    /// may have ended with its host.
+    /// remained for some time. Normally, the call that removes the member takes the removal back
+    /// itself, after half of that time. This function is the fallback for a call whose host has
+    /// stopped.
     fn withdrawal(&mut self, view: &ClusterView, groups: &GroupsView) -> Option<ClusterChange> {
         let wanted = groups.wanted();
         let roles = wanted.roles();
@@ -62,8 +63,10 @@ impl Drains {
     }
 }
 
-/// Returns whether a group both needs and occupies more members than remain. So a replacement
-/// continues while a policy is not met.
+/// Returns whether a drain cannot end, because no host is left to take a replica. That is so if a
+/// group that does not move wants more replicas than members remain, and also has more voters on
+/// members. A group that only wants more replicas does not count, so that a member can be replaced
+/// while a policy is not met.
 fn lacks_receivers(view: &ClusterView, wanted: &Wanted) -> bool {
     let remaining = wanted.staying().count();
     view.catalog.groups().any(|(_, record)| {

@@ -110,7 +110,7 @@ impl Observations {
     }
 
     /// Adds the hosts that keep restarting to the ineligible ones, because they are never silent
-    /// for long. `starts` has a number for each member.
+    /// for long. `starts` has the number of the known starts of each member, or 0 if none is known.
     pub(super) fn note_starts(
         &mut self,
         starts: &SortedMap<HostId, u32>,

@@ -80,7 +80,9 @@ impl Meter {
         }
     }
 
-    /// Ends a period if that is due. The meter works only while it `may_report`.
+    /// Ends the current period if that is due: proposes the changed weights of the groups that this
+    /// host leads, and measures their sizes again. While `may_report` returns false or the catalog
+    /// is unusable, the meter is off and forgets its counters.
     pub(crate) fn tick(
         &mut self,
         may_report: impl FnOnce(&CatalogCopy) -> bool,

@@ -72,7 +72,8 @@ impl ClusterView {
     }
 
     /// Returns the last name up to `key` that begins with `prefix`. The new group of a split counts
-    /// when its parent has completed the split.
+    /// when its parent has completed the split. A name that a restore has reserved counts too, so
+    /// that its keys do not lead to the preceding range.
     pub(crate) fn name_up_to(&self, prefix: &str, key: &str) -> Option<&str> {
         let catalog = &self.catalog;
         let names = (Included(prefix), Included(key));
@@ -217,9 +218,15 @@ impl ClusterView {
         }
     }
 
-    /// Checks the name and the policy of a new group, and chooses its hosts, beginning with
-    /// `first`. With `may_lack`, a minority of them can be lost members. Returns `Ok(None)` in
-    /// place of an error about hosts while some have not reported their profiles.
+    /// Checks the name and the policy of a new group, and returns the hosts for its replicas, with
+    /// the leader first.
+    ///
+    /// `first` is a host that must get a replica and lead, such as the host that has the backup for
+    /// a restore. With `may_lack`, lost members fill the remaining places if the usable hosts are a
+    /// majority of the wanted replicas. So a group can be created while a host is lost.
+    ///
+    /// Returns `Ok(None)` if the caller must retry later: the known hosts do not suffice, but some
+    /// members have not reported their profiles yet.
     pub(super) fn first_hosts(
         &self,
         description: &Description,
@@ -328,8 +335,11 @@ impl ClusterView {
         })
     }
 
-    /// Returns the change that makes the member `to` the wanted leader.
-    /// A paused catalog refuses changes of leaders, so it gets a move without new replicas.
+    /// Returns the change that makes the member `to` the wanted leader. Fails unless `to` has a
+    /// working replica.
+    ///
+    /// A paused catalog refuses `Lead`, but accepts the moves of an operator. The result is then a
+    /// move to the same hosts, with `to` first.
     fn move_leader(&self, record: &Record, to: String) -> Result<GroupChange, PlacementError> {
         let is_wanted = |&it: &ReplicaId| self.name(it.host()) == to && self.works(record, it);
         let Some(at) = record.target().iter().position(is_wanted) else {

@@ -237,9 +237,12 @@ impl Planner {
         hosts
     }
 
-    /// Returns whether a move does not end because of a partial partition at this replica: another
-    /// host cannot reach a new replica, or none of the voters that remain of a shrinking group
-    /// reaches all others.
+    /// Returns whether `replica` has to leave the target, because a partial partition at its host
+    /// blocks an overdue move.
+    ///
+    /// A new replica is cut off if its host has a broken link to another replica. A current voter
+    /// is cut off only if the group shrinks to voters of which none reaches all others. Its link to
+    /// the wanted leader must also be broken.
     fn is_cut_off(&self, id: GroupId, record: &Record, replica: ReplicaId) -> bool {
         let health = &self.view.health;
         let target = record.target();

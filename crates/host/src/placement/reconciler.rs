@@ -317,9 +317,9 @@ impl Reconciler {
         }
     }
 
-    /// Records whether replicas of this kind open on this host. After a success, only the failure
-    /// of an empty replica counts against the kind, because any other one can fail because of its
-    /// own data.
+    /// Records whether the replica of `id` has opened, as evidence of whether its kind works on
+    /// this host. Once a replica of the kind has opened, only the failure of an empty replica
+    /// counts against the kind. Any other replica can fail because of its own data.
     fn note_opening(&mut self, id: GroupId, has_opened: bool, local: &ReconcilerContext<'_>) {
         let is_empty = || {
             let record = local.catalog.record(id);
@@ -516,10 +516,12 @@ impl Reconciler {
         self.enter(id, ReplicaStage::RemovingData);
     }
 
-    /// Turns the replica of a group on all hosts into a placed one. Returns `None` if there is
-    /// none, or else whether to try again. The first group records the adoption, the old replica
-    /// closes, and then it gets its metadata. If the first group has deleted the group meanwhile,
-    /// the catalog is asked to delete it too.
+    /// Takes the next step that turns the local replica of a group on all hosts into a placed one.
+    /// The first group records the adoption, the old replica closes, and then it gets its metadata.
+    /// If the first group has deleted the group meanwhile, the catalog is asked to delete it too.
+    ///
+    /// Returns `None` if this host has no such replica, so that the caller can create a new one.
+    /// Otherwise returns whether the next tick has to review the group again.
     fn take_over(
         &mut self,
         id: GroupId,

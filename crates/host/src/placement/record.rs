@@ -143,7 +143,9 @@ pub(super) fn hosts_of(replicas: &[ReplicaId]) -> Vec<HostId> {
 }
 
 impl Record {
-    /// Creates the record of a group whose first voters are on these hosts. The first one leads.
+    /// Creates the record of a group whose first voters are on these hosts. The first host leads.
+    /// `is_adopting` means that the group already runs on all hosts, so that its replicas keep
+    /// their ids. Returns `None` if `hosts` is empty.
     pub(super) fn new(
         description: Description,
         hosts: &[HostId],
@@ -205,8 +207,10 @@ impl Record {
         }
     }
 
-    /// Returns whether a child may have continued without its command. That is so if its split is
-    /// lost, or if it has no source any more but was recovered.
+    /// Returns whether this child of a split may have continued without its command, and so with
+    /// all data of its parent. That is so if a recovery has lost the split. If the record no longer
+    /// has an initial source, any recovery of the child counts, because the record cannot show how
+    /// the split has ended.
     pub(crate) fn has_lost_split(&self) -> bool {
         let initial_source = self.initial_source.as_deref();
         initial_source.map_or(self.recovery.is_some(), |it| {
@@ -383,8 +387,9 @@ impl Record {
         !self.is_deleted() && freeze.is_some_and(|it| it.term > self.recovery_term())
     }
 
-    /// Returns whether the group continues as this recovery has decided, and not as a rival has.
-    /// Ask before the survivor has its reset.
+    /// Returns whether the group continues as `recovery` has decided, and not as a concurrent
+    /// recovery has. Call this before the surviving replica gets its reset entry. Afterwards the
+    /// group can move, which changes its voters.
     pub(crate) fn follows(&self, recovery: &Continuation) -> bool {
         self.recovery_term() == recovery.term && self.voters.first() == recovery.target.first()
     }

@@ -105,6 +105,9 @@ impl Retirements {
         );
     }
 
+    /// Asks `hosts` to confirm that they no longer use the dropped replicas of the group `id`.
+    /// `advance` sends the requests, and informs `waiter` when all hosts have confirmed or the
+    /// timeout has passed.
     fn ask(
         &mut self,
         id: GroupId,
@@ -128,8 +131,9 @@ impl Retirements {
             .begin(storage.metadata.starts, requests, (id, waiter));
     }
 
-    /// Returns whether a recovered group must not serve calls yet. Its callers would take it for
-    /// the only one.
+    /// Returns whether a recovered group must not serve calls yet. The replicas that the recovery
+    /// has dropped may still serve other callers, so two histories of the group would be in use at
+    /// once.
     pub(crate) fn delays_calls(&self, id: GroupId, catalog: &CatalogCopy) -> bool {
         if self.pending.is_empty() {
             return false;
@@ -183,8 +187,9 @@ impl Retirements {
         }
     }
 
-    /// Stores the request of a host to confirm that this host no longer uses such replicas.
-    /// `advance` answers it.
+    /// Stores the request of the host `from` to confirm that this host no longer uses the dropped
+    /// replicas of `group`. `index` is an index of the catalog at which they are dropped. `advance`
+    /// answers the request.
     pub(crate) fn asked(
         &mut self,
         from: HostId,

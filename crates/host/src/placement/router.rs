@@ -181,9 +181,11 @@ impl Router {
     }
 
     /// Passes the due messages of the touched routes to `outbox`, and fails the calls to deleted
-    /// groups. Sends only what the connections have room for. After a lost frame, all routes would
-    /// send their calls again, in the same order. The calls of a group that does not answer could
-    /// then displace those of the later groups forever.
+    /// groups.
+    ///
+    /// Sends only what the connections have room for. An overflow would lose a frame, after which
+    /// all routes send their calls again in the same order. The calls of a group that does not
+    /// answer could then displace those of the later groups forever.
     pub(crate) fn send(
         &mut self,
         catalog: &CatalogCopy,
@@ -287,8 +289,8 @@ impl Router {
         answer(std::mem::take(&mut self.finished), Caller::deliver_from);
     }
 
-    /// Looks for the leaders again that are on this host, because frames from it or to it may be
-    /// lost.
+    /// Makes each route whose leader is on `host` search for the leader again, and then retry its
+    /// calls. Call this when frames from or to `host` may have been lost.
     pub(crate) fn suspect(&mut self, host: HostId) {
         for (&id, route) in self.routes.iter_mut() {
             if route.leader.take_if(|it| it.host() == host).is_some() {

@@ -131,9 +131,12 @@ pub(crate) struct Server {
 }
 
 impl BackupCopy {
-    /// Returns the chunk with this number, with up to `size` bytes and a final marker byte. Chunk 0
-    /// takes the copy, and a retry gets the last chunk again. The result is empty if the request
-    /// does not continue this copy.
+    /// Returns the chunk `number` of a backup, with up to `size` bytes. A marker byte follows them:
+    /// 1 for the last chunk, and otherwise `CHECKS_CHUNKS`. Chunk 0 calls `take_copy`, and a retry
+    /// gets the previous chunk again.
+    ///
+    /// The result is empty if the request does not continue this copy. The caller must then start
+    /// its download again.
     fn chunk(
         &mut self,
         take_copy: impl FnOnce() -> io::Result<Box<dyn Read + Send>>,
@@ -162,8 +165,8 @@ impl BackupCopy {
     }
 }
 
-/// Returns the message with an answer. Without one, the replica has ended, and the message makes
-/// the caller's host retry.
+/// Returns the message with an answer. If `answer` is `None`, the replica has ended, and the
+/// message makes the caller's host retry.
 fn reply_of(replica: ReplicaId, rpc_id: RpcId, answer: Option<Result<Bytes, String>>) -> Relay {
     answer.map_or(Relay::Dropped(replica), |it| Relay::Answer(rpc_id, it))
 }
@@ -375,9 +378,12 @@ impl Server {
         Some(())
     }
 
-    /// Processes the result of a job. These results and those of the commands arrive in the order
-    /// in which they have seen the state. It sends an answer, keeps a watch open whose answer is
-    /// unchanged, or answers the watches that have changed and starts the next check.
+    /// Handles the result of a job: sends an answer, keeps a watch open whose answer is unchanged,
+    /// or answers the changed watches and starts the next check. The results of jobs and of
+    /// commands arrive in the order in which they have seen the state.
+    ///
+    /// Returns `None` if the job is outdated, for example because the replica or its term has
+    /// changed.
     pub(crate) fn done(
         &mut self,
         answered: Answered,

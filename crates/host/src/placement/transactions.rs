@@ -110,8 +110,9 @@ fn leading_period(group: &RunningGroup) -> Option<Period> {
 }
 
 impl Transactions {
-    /// Returns the table of a group. Drops an empty one, and one of an earlier period.
-    /// The entries of the latter are refused, and the server makes their hosts retry.
+    /// Returns the open transactions of a group, or `None` if it has none. Drops a table that is
+    /// empty, or that is from before a change of the leader or a step of a split. The replicas
+    /// refuse the entries of such an outdated table, and the server makes the calling hosts retry.
     fn table(&mut self, id: GroupId, groups: &GroupsView) -> Option<&mut Table> {
         let Entry::Occupied(table) = self.tables.entry(id) else {
             return None;
@@ -125,8 +126,9 @@ impl Transactions {
         None
     }
 
-    /// Takes requests for a group that this host leads. Like writes, they are dropped without space
-    /// or memory, and their hosts retry.
+    /// Queues requests of transactions for a group that this host leads. Drops them if the disk is
+    /// full or the memory limit is reached, and their hosts then retry. Returns `None` if no job
+    /// was started, which is not an error.
     pub(crate) fn add(
         &mut self,
         id: GroupId,
@@ -157,8 +159,9 @@ impl Transactions {
         self.advance(id, groups)
     }
 
-    /// Releases the latches of the transactions that the log has decided. One without an entry
-    /// continues, and ends as a duplicate.
+    /// Ends the transactions whose entries are among the applied `writes`, and releases their
+    /// latches. A transaction that this leader has not logged yet stays open. Its evaluation then
+    /// finds that it is a duplicate.
     pub(crate) fn applied(&mut self, id: GroupId, writes: &[Applied]) {
         if let Some(table) = self.tables.get_mut(&id) {
             writes.iter().for_each(|it| table.finish(it.id));
@@ -166,7 +169,7 @@ impl Transactions {
     }
 
     /// Begins the evaluations that are due. Call this after each change of the state or of the role
-    /// of a replica.
+    /// of a replica. Returns `None` if no job was started.
     pub(crate) fn advance(&mut self, id: GroupId, groups: &mut Groups) -> Option<()> {
         let table = self.table(id, groups)?;
         // The leader must have applied an entry of its term, and no split may be stopping its
@@ -196,7 +199,7 @@ impl Transactions {
     }
 
     /// Takes the results of a job: logs the finished evaluations, queues the others again, and
-    /// starts the next job.
+    /// starts the next job. Returns `None` if no further job was started.
     pub(crate) fn done(
         &mut self,
         done: Evaluated,

@@ -168,8 +168,8 @@ impl ClusterView {
     }
 
     /// Returns whether all eligible members, and at least one member, have reported their zones and
-    /// their kinds. Right after `enable`, a short stall of its disk can make the only host
-    /// ineligible.
+    /// their kinds. The second condition matters right after `enable`: a short stall of its disk
+    /// can make the only host ineligible, so that the first condition holds without any profile.
     pub(crate) fn has_profiles(&self) -> bool {
         let head = &self.catalog.head;
         let is_known = |&host: &HostId| !self.is_eligible(host) || self.profile(host).is_some();
@@ -220,8 +220,9 @@ impl ClusterView {
             || Self::replica_without_quorum(record, group, remains).is_some()
     }
 
-    /// Returns the replica of a moving group on this host, if it has no leader and too few of its
-    /// voters pass a test. In the middle of a move, only the replicas know their voters.
+    /// Returns the replica of a moving group on this host, if it has no leader and the voters for
+    /// which `counts` is true are not a quorum. In the middle of a move, only the replicas know
+    /// their voters.
     fn replica_without_quorum(
         record: &Record,
         group: Option<&RunningGroup>,
@@ -245,9 +246,11 @@ impl ClusterView {
         Self::replica_without_quorum(record, group, |it| self.works(record, it))
     }
 
-    /// Returns whether a group would lack hosts of its kind among the `remaining` members, and has
-    /// or needs a replica on the member `name`. If so, that member cannot be removed. `remaining`
-    /// has the names of the members that would stay.
+    /// Returns whether the member `name` cannot be removed, because a group would have too few
+    /// hosts of its kind. `remaining` has the names of the members that would stay.
+    ///
+    /// A group counts only if it has a replica on `name`, or could place one there. That can be a
+    /// replica that it still lacks, or one that has to leave another member.
     pub(crate) fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool {
         let names = &self.catalog.head.member_list.names;
         self.catalog.groups().any(|(_, record)| {

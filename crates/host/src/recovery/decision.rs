@@ -53,9 +53,9 @@ impl StoredReplica {
         self.is_readable() && self.extent.index > 0
     }
 
-    /// Returns whether this log can be completed with the entries of another one. The other log may
-    /// be compacted. This one must reach its start, with committed entries or with the same entry
-    /// at that index.
+    /// Returns whether the log of this replica can be completed with the entries of `log_source`,
+    /// whose log may be compacted. This replica must have the entry after which that log begins. It
+    /// does if it has committed that index, or has an entry with the same id.
     pub(super) fn can_follow(&self, log_source: &Self) -> bool {
         let extent = &self.extent;
         let start = log_source.start();
@@ -276,9 +276,10 @@ pub(super) fn case_of(group: GroupId, hosts: &Inventories) -> GroupCase<'_> {
     }
 }
 
-/// Returns the hosts that can be first voters of the catalog. These are all members, if no copy
-/// names them. A catalog that has not opened yet gets them from the state machine of the first
-/// group, which does not answer during a change.
+/// Returns the hosts that can be first voters of the catalog, which a recovery has to freeze. If no
+/// copy of the catalog names its first voters, returns all members that the copies of the first
+/// group mention. The state machine of the first group is not asked, because it does not answer
+/// during a change.
 pub(super) fn catalog_founders(hosts: &Inventories) -> BTreeSet<HostId> {
     let catalog = case_of(CATALOG, hosts);
     let first = case_of(FIRST_GROUP, hosts);
@@ -339,8 +340,9 @@ pub(super) fn cases<'a>(
     cases
 }
 
-/// Decides about all groups. With a `offline_host`, all of them continue on this host, because the
-/// others may be emptied.
+/// Decides for each group whether it needs a recovery, and with which copy it continues.
+/// `offline_host` is the stopped host of an offline recovery. If it is given, all groups are
+/// recovered, because the other hosts may be emptied.
 pub(super) fn decide(
     hosts: &Inventories,
     cases: &SortedMap<GroupId, GroupCase<'_>>,
@@ -392,9 +394,9 @@ pub(super) fn is_forgotten(id: GroupId, case: &GroupCase<'_>, decision: &GroupDe
         && matches!(decision, GroupDecision::NoCopy(damaged) if damaged.is_empty())
 }
 
-/// If all copies of the catalog are damaged, it begins again with the groups that the hosts have.
-/// Returns one of its replicas with an empty log as the survivor, preferably that on the
-/// `offline_host`.
+/// Chooses the survivor for a catalog whose copies are all damaged: one of its replicas with an
+/// empty log, preferably that on the `offline_host`. The catalog then begins again with the groups
+/// that the hosts have.
 fn empty_catalog(case: &GroupCase<'_>, offline_host: Option<HostId>) -> GroupDecision {
     let Some(&copy) = case
         .copies

@@ -73,7 +73,8 @@ pub(super) fn last_snapshot(log: &GroupLog<AnyFiles>) -> Result<Option<Snapshot>
 }
 
 /// Returns the latest membership of a replica that is known without reading its entries, with its
-/// index.
+/// index. `open` is the running replica, and `snapshot` its last snapshot. `on_disk` is the
+/// recorded position of a state machine with its own disk. Returns `None` if all three are missing.
 fn last_known_members(
     open: Option<&OpenReplica>,
     snapshot: Option<&Snapshot>,

@@ -194,9 +194,10 @@ impl Offline<'_, '_> {
             .collect()
     }
 
-    /// Refuses before anything has changed, if this host cannot get all data. That is so if a
-    /// source cannot send its state, or has a split whose child has no copy yet. It also refuses if
-    /// the free space is too small for the sources and the files that other hosts have set aside.
+    /// Fails before anything has changed, if this host cannot fetch all data. A source is the best
+    /// copy of a group, if that is on another host. The check fails if a source cannot send its
+    /// state, or has a split whose child has no copy yet. It also fails if the free space is too
+    /// small for the sources and the files that other hosts have set aside.
     fn check_sources(&self) -> Result<(), OpenError> {
         let sources = self.remote_survivors();
         let host = &self.participants.client;

@@ -107,6 +107,9 @@ pub(crate) async fn apply(
 }
 
 impl<'h, H: HostClient> Recovery<'h, H> {
+    /// Creates a recovery that has decided nothing yet. `offline_host` is the stopped host of an
+    /// offline recovery. `is_single` means that only the one group in `catalog` is recovered,
+    /// without fencing any host.
     fn new(
         participants: Participants<'h, H>,
         catalog: Catalog,

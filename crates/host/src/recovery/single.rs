@@ -110,6 +110,9 @@ enum ParentData {
     Absent,
 }
 
+/// Asks the hosts in `asked` whether they have data of `group`, the parent of an unfinished split.
+/// `is_listed` returns whether the operator has declared a host lost. Any other host that sends no
+/// inventory may have the data, so the result is then `MayExist`.
 async fn parent_data(
     hosts: &mut impl HostClient,
     group: GroupId,

@@ -70,7 +70,7 @@ impl Catalog {
     }
 
     /// Creates a record for the lost child of a split, under a substitute name and with one replica
-    /// on the host of its parent.
+    /// on the host of its parent. Returns `None` if no record can be built.
     fn add_orphan(
         &mut self,
         Orphan {
@@ -87,7 +87,10 @@ impl Catalog {
         Some(())
     }
 
-    /// Gives a group its target again, with an epoch that overrides each lost one.
+    /// Begins a move of a group to the hosts that it should already have, after a recovery of the
+    /// catalog. The lost part of the catalog may have sent other targets to the group. The epoch
+    /// rises by `GAP`, so that this target overrides them. Returns `None` if nothing has changed,
+    /// for example because the group is deleted.
     fn renew_target(&mut self, id: GroupId) -> Option<()> {
         let mut record = Record::clone(self.get(id)?);
         let leader = record.leader;

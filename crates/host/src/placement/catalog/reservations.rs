@@ -74,7 +74,9 @@ impl Catalog {
             .any(|it| it.purpose == ReservationPurpose::Cluster)
     }
 
-    /// Returns the groups without which a backup would be incomplete.
+    /// Returns the names of the groups that a restore has yet to complete. A backup that is taken
+    /// now would lack their data. Renamed copies do not count, because the cluster lacks nothing
+    /// without them.
     pub(crate) fn unrestored(&self) -> Vec<String> {
         let needed = self
             .reserved
@@ -98,7 +100,8 @@ impl Catalog {
         self.changed_names.push(name);
     }
 
-    /// Reserves all of these names, or none.
+    /// Reserves all of these names for a restore. Returns `None`, and reserves no name, if one of
+    /// them belongs to a group or is already reserved.
     pub(super) fn reserve(&mut self, names: Vec<(String, Reservation)>) -> Option<()> {
         let is_free = |name| !self.names.contains_key(name) && !self.reserved.contains_key(name);
         if !names.iter().all(|(name, _)| is_free(name)) {

@@ -64,6 +64,8 @@ impl Catalog {
         self.changed_retirements.push(name);
     }
 
+    /// Blocks `name` for new groups until `hosts` have stopped using the dropped replicas of
+    /// `group`.
     fn begin_retirement(&mut self, name: String, group: GroupId, hosts: Vec<HostId>) {
         let retirement = Retirement {
             group,
@@ -73,7 +75,10 @@ impl Catalog {
         self.set_retirement(name, Some(retirement));
     }
 
-    /// Deletes a group, and keeps its name. Returns `None` if the deletion is refused.
+    /// Deletes a group, and blocks its name until its hosts have stopped their replicas. Otherwise
+    /// the old group and a new one could serve the same name at once. Returns the id of the group,
+    /// or `None` if the deletion is refused, for example because the record no longer has this
+    /// `epoch`.
     pub(super) fn delete_and_retire(&mut self, id: GroupId, epoch: u64) -> Option<u64> {
         let record = self.get(id)?;
         let name = record.description.name.clone();
@@ -86,7 +91,8 @@ impl Catalog {
     }
 
     /// Records the recovery of single groups. The lost hosts are not fenced, so any member can
-    /// still route calls to them.
+    /// still route calls to them. So each newly recovered group begins a retirement, which waits
+    /// for all members.
     pub(super) fn amend_and_retire(&mut self, amendment: Amendment) {
         let mut recovered = Vec::from_iter(amendment.groups.iter().map(|it| (it.id, it.term)));
         let is_new = |id, term| self.get(id).is_some_and(|it| it.recovery_term() < term);
@@ -100,7 +106,8 @@ impl Catalog {
         }
     }
 
-    /// Ends a retirement. Returns `None` if the name has none, or a later one.
+    /// Ends the retirement of `name` that began after the catalog index `began_after`. Returns
+    /// `None` if the name has no retirement, or a later one.
     pub(super) fn end_retirement(&mut self, name: String, began_after: u64) -> Option<()> {
         let current = self.retirements.get(&name)?;
         (current.began_after == began_after).then(|| self.set_retirement(name, None))

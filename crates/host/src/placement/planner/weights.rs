@@ -16,7 +16,8 @@ use crate::small::sort_by_key;
 use crate::tuning::{LEADERS_PER_MOVE, LOAD_MARGIN, SIZE_MARGIN};
 
 /// Returns whether a replica of `bytes` should move between two hosts that store `from` and `to`
-/// bytes. They must differ by the margin, and by a third more than the replica.
+/// bytes. The difference must exceed both `from / SIZE_MARGIN` and 4/3 of the replica, so that the
+/// move clearly reduces it.
 fn evens_sizes(from: i64, to: i64, bytes: i64) -> bool {
     from - to > (bytes + bytes / 3).max(from / SIZE_MARGIN)
 }
@@ -29,8 +30,9 @@ fn evens_loads(from: i64, to: i64, calls: i64) -> bool {
 }
 
 impl Planner {
-    /// Returns the hosts of a healthy group after each possible exchange for size or for space,
-    /// with the host that leaves.
+    /// Returns the possible moves of one replica of a healthy group, for the reason `Size` or
+    /// `Space`. Each item has the host that gives its replica away, and the hosts of the group
+    /// afterwards. Omits the moves that would worsen the spread over the zones.
     fn exchanges(
         &self,
         id: GroupId,

@@ -51,9 +51,12 @@ fn is_alone(group: &RunningGroup, storage: &Storage) -> bool {
         || !has_other_copies(group, storage) && group.age() > 2 * ELECTION_TICKS
 }
 
-/// Returns whether a frozen parent may give its state to the child. After a rollback, the copy of a
-/// newer program could be unreadable. So this program leaves the copy to the other hosts, unless
-/// the split has succeeded and they may be lost.
+/// Returns whether the child of a split may begin with a local copy of the frozen `parent`.
+///
+/// A service whose program can still be rolled back normally may not, because the old program could
+/// be unable to read the copy. The child then gets its state from another host. The exception is a
+/// parent that waits for its child after a successful split, and may have the last copy of the
+/// data.
 pub(super) fn may_copy(parent: &RunningGroup, storage: &Storage) -> bool {
     parent
         .service()
@@ -62,9 +65,12 @@ pub(super) fn may_copy(parent: &RunningGroup, storage: &Storage) -> bool {
 }
 
 impl Reconciler {
-    /// Returns whether this host still lacks the first data of a group whose id is above `known`,
-    /// and can get it. A child of `parent` after `last_child` does not count, because it waits for
-    /// the parent.
+    /// Returns whether this host still waits for the first data of a group that may descend from
+    /// `parent`. The caller then keeps the state of `parent`, which may contain this data.
+    ///
+    /// Each group with an id above `known` counts if it has a founding replica here that is empty
+    /// and has not failed. A child of `parent` with an id above `last_child` does not count,
+    /// because its split waits for `parent` to continue.
     fn lacks_descendant(
         &self,
         parent: GroupId,
@@ -128,8 +134,8 @@ impl Reconciler {
         }
     }
 
-    /// Lets a child begin with the state of its parent. If it runs without any data, it is opened
-    /// again.
+    /// Lets a child begin with the state of its parent. If the child already runs without any data,
+    /// closes it, so that its next opening copies this state.
     fn offer_state(&mut self, child: GroupId, parent: GroupId, local: &mut ReconcilerContext<'_>) {
         let Some(incarnation) = self.incarnations.get_mut(&child) else {
             return;
@@ -144,9 +150,12 @@ impl Reconciler {
         }
     }
 
-    /// Allows the commands of splits that have waited too long, or whose child has failed here, if
-    /// other hosts have the data. The timeout begins again while a snapshot of the child or of a
-    /// later group is `arriving`. This also works without the catalog.
+    /// Stops a frozen parent from waiting forever for the local replica of its child. The parent
+    /// may apply its command of the split after `SPLIT_TICKS`, or as soon as the child has failed
+    /// here. Other hosts must have the data, because the command drops the half of the child.
+    ///
+    /// `arriving` are the groups whose snapshots this host is receiving. The timeout begins again
+    /// while they include the child or a later group. This also works without the catalog.
     pub(super) fn limit_waiting_parents(
         &mut self,
         groups: &mut Groups,

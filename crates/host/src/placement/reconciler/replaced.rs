@@ -77,9 +77,9 @@ impl Reconciler {
         Some(())
     }
 
-    /// Takes the result of that job, reports the file in a notice, and returns the replica to its
-    /// earlier stage. Returns `None` if the replica is not being set aside, so that the result
-    /// belongs to another job.
+    /// Takes the result of the job from `begin_setting_aside`, reports the file in a notice, and
+    /// returns the replica to its earlier stage. Returns `None` if the replica is not being set
+    /// aside, so that the result belongs to another job.
     pub(super) fn end_setting_aside(
         &mut self,
         id: GroupId,

@@ -66,8 +66,9 @@ impl Reconciler {
             || record.child.is_some()
     }
 
-    /// Reports a replica that has not worked for as long as a lost host, or that works again.
-    /// Returns whether it has to be watched.
+    /// Reports the local replica to the catalog as broken if it hangs, or has failed for the time
+    /// after which a silent host counts as lost. Withdraws the report when the replica works again.
+    /// Returns whether the next tick has to review the group again.
     pub(super) fn report_health(
         &mut self,
         id: GroupId,
@@ -113,8 +114,9 @@ impl Reconciler {
         since.is_some() || is_reported || is_on_probation
     }
 
-    /// Reports a new replica that cannot begin, because the last one on this host does not end.
-    /// Returns whether it has to be watched.
+    /// Reports a new replica to the catalog as broken if it cannot begin, because the previous
+    /// replica of the group on this host does not end. The planner can then replace it. Returns
+    /// whether a new replica is still waiting, so that the next tick has to review the group again.
     pub(super) fn report_blocked(
         &mut self,
         id: GroupId,
@@ -146,8 +148,10 @@ impl Reconciler {
         true
     }
 
-    /// Returns the message that names the replica of a group if it has failed, or makes no
-    /// progress. For the catalog, it names all such ones.
+    /// Returns the message that names the local replica of the group `of`, if it has failed or
+    /// makes no progress. If `of` is the catalog, the message names all such placed replicas.
+    /// Returns `None` if there are none. `rpc_id` identifies the status request that the message
+    /// answers.
     pub(crate) fn stalled(
         &self,
         of: GroupId,

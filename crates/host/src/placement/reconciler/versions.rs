@@ -36,8 +36,13 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    /// Puts the version at which this host pins its services into its profile. `u32::MAX` means
-    /// that it pins none.
+    /// Records for the profile of this host that no service may rise above `version`. `u32::MAX`
+    /// means that this host has no pin, and removes the entry.
+    ///
+    /// The pin is stored as the `Program` of the pseudo-kind `PIN_KEY`, because earlier releases
+    /// refuse a profile with a further field. They take this key for a kind that no host has. Only
+    /// the `version` of the entry matters. `ready: 1` is the neutral value, which lets no kind
+    /// rise.
     fn set_pin(&mut self, version: u32) {
         if version == u32::MAX {
             self.programs.remove(PIN_KEY);
@@ -92,8 +97,8 @@ impl Reconciler {
     }
 
     /// Computes for each kind of services the version that its replicas may use, and the version
-    /// for which this host reports that it is ready. If the first one changes, the replicas of the
-    /// kind are reviewed.
+    /// for which this host reports that it is ready. If the `KindVersion` of a kind changes,
+    /// schedules a review of its replicas, which passes the new value to them.
     pub(crate) fn review_versions(
         &mut self,
         catalog: &mut CatalogCopy,

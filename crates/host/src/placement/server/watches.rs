@@ -137,7 +137,8 @@ impl Watches {
     }
 
     /// Drops the watches that were not renewed for two periods, because their hosts have stopped.
-    /// Returns whether no watch remains and no review is running.
+    /// Returns whether no watch remains and no review is running. The caller can then drop this
+    /// object.
     pub(super) fn expire(&mut self, now: Tick) -> bool {
         self.long_polls
             .retain(|_, watch| now - watch.renewed < 2 * RENEWAL_TICKS);

@@ -72,7 +72,8 @@ impl<O: Copy + Ord> Latches<O> {
         }
     }
 
-    /// Passes the latches of an owner to the next ones. It must have got them.
+    /// Passes each latch of `owner` to the next owner that waits for it. `owner` must have been
+    /// granted all its latches.
     pub(super) fn release(&mut self, owner: O) {
         let Some(claim) = self.claims.remove(&owner) else {
             return;
