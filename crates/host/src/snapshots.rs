@@ -266,8 +266,9 @@ impl<F: Files> Snapshots<F> {
         self.remove_replaced(group, than)
     }
 
-    /// Like [`remove_older`](Self::remove_older), but misses files that someone else has added
-    /// since the directory was opened.
+    /// Removes old snapshots like [`remove_older`](Self::remove_older), but uses the names in
+    /// memory, because listing the directory takes too long with many groups. So it misses files
+    /// that another program has added since the directory was opened.
     pub(crate) fn remove_replaced(&self, group: GroupId, than: LogId) -> io::Result<()> {
         let older = name_of(group, LogId::ZERO)..name_of(group, than);
         let names: Vec<String> = self.complete.lock().range(older).cloned().collect();

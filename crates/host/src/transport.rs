@@ -399,8 +399,8 @@ impl Transport {
         }
     }
 
-    /// Returns how many bytes of commands fit into the send queue for a host now. If one command
-    /// were dropped, this host would have to retry all.
+    /// Returns how many bytes of commands fit into the send queue for a host now. Senders should
+    /// stay within this size, because one dropped command would make this host retry all of them.
     pub(crate) fn room(&mut self, to: HostId) -> u64 {
         let peer = self
             .peers
@@ -460,9 +460,10 @@ impl Transport {
         });
     }
 
-    /// Like [`send_snapshot`](Self::send_snapshot), but replaces the snapshot in the message by the
-    /// result of `capture`. Returns false if the transfer continues an earlier stream. Otherwise a
-    /// [`TransportEvent::StreamDropped`] follows too.
+    /// Sends a snapshot like [`send_snapshot`](Self::send_snapshot), but as a stream of the state
+    /// that `capture` returns. Returns true if this opens a new stream. A
+    /// [`TransportEvent::StreamDropped`] then follows when the stream no longer uses the state
+    /// machine. Returns false if the transfer resumes an earlier stream, and `capture` is not used.
     pub(crate) fn stream_snapshot(
         &mut self,
         key: ReplicaKey,

@@ -64,7 +64,8 @@ pub(crate) fn asked(
     }
 }
 
-/// Passes a request to one group. Informs the replica if the group has removed it for good.
+/// Passes the request of `host` to become a member to the group `id`. Sends `Frame::Removed` to
+/// that host if the group has removed it permanently.
 pub(crate) fn candidate(
     id: GroupId,
     host: HostId,
@@ -85,8 +86,9 @@ pub(crate) fn candidate(
     }
 }
 
-/// Names the groups that have no leader and still contain a removed replica. That replica no longer
-/// receives the log of the first group, so it may not know that they exist.
+/// Sends `Frame::Needed` to the removed host `to` for each group that has no leader and still has
+/// that host as a member. Such a group may need its vote. The host no longer receives the log of
+/// the first group, so it may not know that the group exists.
 fn report_needed(to: HostId, groups: &GroupsView, storage: &Storage, transport: &mut Transport) {
     for group in groups.all().filter(|it| !it.is_placed()) {
         if group.leader().is_none()

@@ -52,7 +52,9 @@ impl Bootstrap {
         self.is_storing = false;
     }
 
-    /// Takes the next step. Returns whether the first group can start, or else why this host waits.
+    /// Takes the next step towards forming or joining a cluster. Returns `Ok(true)` when the first
+    /// group can start, and `Ok(false)` while a changed identity is being persisted. `Err` is not a
+    /// failure: it contains the reason why this host still waits, for its status.
     pub(crate) fn advance(
         &mut self,
         storage: &mut Storage,

@@ -110,7 +110,9 @@ fn refusal(change: &NamesChange, wanted: &Wanted, placed: &dyn PlacedGroups) -> 
     }
 }
 
-/// Returns the error for a change that the first group has refused.
+/// Returns the error for a change that the first group has refused. This is `Cancelled` if the
+/// change would be possible now, because a later entry has brought the member back. Otherwise it is
+/// `NoSuchMember`.
 fn error_of_refused(change: NamesChange, wanted: &Wanted) -> WriteError {
     // If the change succeeds on copies of the current lists, a later entry has brought the member
     // back.
@@ -125,8 +127,9 @@ fn error_of_refused(change: NamesChange, wanted: &Wanted) -> WriteError {
     }
 }
 
-/// Returns the change that takes back a removal, if the earlier ones leave too few hosts. Calls at
-/// the same time all pass [`refusal`].
+/// Returns the change that cancels the removal in `change`, if this removal and the earlier ones
+/// together leave too few hosts for a placed group. Otherwise returns `None`. [`refusal`] cannot
+/// prevent this case, because concurrent calls all pass it before any of their removals is applied.
 fn withdrawal(
     change: &NamesChange,
     wanted: &Wanted,

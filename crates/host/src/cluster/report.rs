@@ -37,8 +37,9 @@ fn one_line(problem: &Problem) -> String {
     problem.to_string().replace(char::is_control, " ")
 }
 
-/// Returns whether two problems have the same cause. Their texts can differ, for example because
-/// they contain the time.
+/// Returns whether two problems have the same cause, so that the log reports it only once. Their
+/// details can differ, for example because they contain the time. So this compares only their
+/// kinds, and their texts before the first colon. All `LogFull` problems count as the same.
 fn is_same(first: &Problem, second: &Problem) -> bool {
     let place = |problem: &Problem| problem.to_string().split(": ").next().map(str::to_owned);
     let is_log_full = matches!(first, Problem::LogFull { .. });

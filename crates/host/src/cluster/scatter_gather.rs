@@ -71,7 +71,9 @@ impl<Q, P, C> Default for ScatterGather<Q, P, C> {
 }
 
 impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
-    /// Asks each host its request. `start` is the number of this start of the own host.
+    /// Begins a scatter-gather, and queues one request for each host. `next_request` returns them
+    /// for sending, and `next_result` later returns `caller` with the responses. `start` is the
+    /// number of this start of the own host, which keeps the request ids unique across restarts.
     pub(crate) fn begin(
         &mut self,
         start: u32,

@@ -111,8 +111,10 @@ impl<F: Files> Log<F> {
         Ok(blocking)
     }
 
-    /// Returns the groups that have to be compacted after a cleaning has failed. It may have been
-    /// unable to copy their entries.
+    /// Returns the groups that have to be compacted after a cleaning has failed with `error`. These
+    /// are the groups with entries in the oldest log file, because the cleaning may have been
+    /// unable to copy them. The list is empty unless a log file is known to be damaged, or `error`
+    /// reports damage while the log exceeds its limit.
     pub(crate) fn blocking_after(
         &self,
         error: &LogError,

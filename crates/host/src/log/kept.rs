@@ -6,7 +6,7 @@
 //!
 //! A kept file has the format of a log file. It contains only moved entries, and ends with an empty
 //! frame. When the log is opened, it reads the kept files first. Later records in the log files
-//! then cut or replace these entries as usual.
+//! then compact or replace these entries as usual.
 //!
 //! Three rules hold before any log file is removed:
 //!
@@ -213,8 +213,10 @@ impl<F: Files> Log<F> {
         all.flat_map(|(users, _)| users).collect()
     }
 
-    /// Removes the kept files that no group needs, and establishes the three rules in the
-    /// documentation of this module.
+    /// Removes the kept files that no group needs. Also prepares for the removal of a log file in
+    /// three steps. It rewrites each kept file that contains replaced entries, and stores the list
+    /// of the needed kept files in the log. If kept files remain, it makes sure that the newest log
+    /// file has the format version `VERSION_WITH_KEPT`.
     pub(super) fn prune_kept_files(&mut self) -> Result<(), LogError> {
         let mut unneeded = Vec::new();
         for number in self.kept.keys().copied().collect::<Vec<_>>() {

@@ -174,14 +174,17 @@ impl Applier {
             && self.released_child.load(Ordering::Acquire) < child.0
     }
 
-    /// Allows the command with which a parent drops the data of this child. Returns whether that is
-    /// new. A job has to follow then. Later children have higher ids, so only the highest id is
-    /// stored.
+    /// Allows the entry that completes the split with `child`. That entry makes this group drop the
+    /// data of the child. Returns true if the entry was not allowed before. The caller must then
+    /// start a job, because the last one may have stopped before the entry. Later children have
+    /// higher ids, so only the highest id is stored.
     pub(crate) fn release_child(&self, child: GroupId) -> bool {
         self.released_child.fetch_max(child.0, Ordering::Release) < child.0
     }
 
-    /// Makes the command that [waits](Self::awaits_child) write a backup into the directory first.
+    /// Requests a backup of the whole state before the waiting entry completes a split. That entry
+    /// drops the data of the child, which possibly no other replica has. `set_state_aside` writes
+    /// the backup.
     pub(crate) fn set_state_aside_first(&self) {
         self.keeps_state.store(true, Ordering::Relaxed);
     }
@@ -201,9 +204,10 @@ impl Applier {
         Ok(())
     }
 
-    /// Returns whether the next entry completes a split of this group, and `release_child` has not
-    /// allowed it yet. That entry drops the data of the new group from this one. Records the child,
-    /// so that `awaits_child` reports the wait.
+    /// Returns whether the job has to stop before the next entry. This is so if the entry completes
+    /// a split of this group, and `release_child` has not allowed it yet. The entry would drop the
+    /// data of the child from this group. Records the child, so that `awaits_child` reports the
+    /// wait.
     fn stops_for_child(&self, tasks: &VecDeque<Task>) -> bool {
         let Some(Task::Apply(runs)) = tasks.front() else {
             return false;

@@ -141,7 +141,8 @@ impl Callers {
     }
 
     /// Removes the callers of these applied writes from `waiting`. Returns each removed caller with
-    /// its result. Pass these pairs to [`answer`].
+    /// its result, which is `None` if the replicas no longer have it. Pass these pairs to
+    /// [`answer`].
     pub(crate) fn take(&self, writes: &[Applied]) -> Vec<(Caller, Option<Bytes>)> {
         let mut waiting = self.waiting.lock();
         let mut taken = Vec::with_capacity(writes.len().min(waiting.callers.len()));

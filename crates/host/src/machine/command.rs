@@ -270,7 +270,9 @@ impl LogCommand {
         Self::write_in(None, chunk, id, oldest, data)
     }
 
-    /// Like [`write`](Self::write). With a guard, the write is fenced, or a transaction.
+    /// Encodes a write like [`write`](Self::write). `Guard::Fence` makes it a fenced write.
+    /// `Guard::Latches` makes it the request of a transaction, which the leader still has to
+    /// evaluate.
     pub(crate) fn write_in(
         guard: Option<&Guard>,
         chunk: &mut BytesMut,
@@ -327,9 +329,12 @@ impl LogCommand {
         Self::encode(&mut BytesMut::new(), CHANGE_CLUSTER, id, oldest, &json)
     }
 
-    /// Encodes a command that only lets the replicas drop the results of a host before the number
-    /// `oldest`. Replicas of all versions ignore a request that is `MAX_UNFINISHED` or more ahead
-    /// of `oldest`. So the empty change is not applied, and leaves no result.
+    /// Encodes a command whose only effect is that the replicas drop the stored results of `origin`
+    /// with numbers below `oldest`.
+    ///
+    /// The command is an empty change of the members, with a number far above `oldest`. Replicas of
+    /// all releases skip a request that is `MAX_UNFINISHED` or more ahead of `oldest`, but still
+    /// drop the earlier results. So the command leaves no result of its own.
     pub(crate) fn release(origin: Origin, oldest: u64) -> Bytes {
         let number = oldest + u64::from(u32::MAX);
         Self::change_names(

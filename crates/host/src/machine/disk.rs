@@ -184,21 +184,24 @@ pub trait Machine: Send + Sync + 'static {
     #[doc(hidden)]
     const SERVICE_VERSION: u32 = 0;
 
-    /// Returns `None` unless this is a service.
+    /// Returns the functions with which the host handles a service without knowing its type. Other
+    /// state machines return `None`.
     #[doc(hidden)]
     fn rules(&self) -> Option<ServiceHooks> {
         None
     }
 
-    /// Receives the [initial state](ServiceSchedule::first_state) of a leader. Returns the reason
-    /// if it is unknown.
+    /// Adopts the [initial state](ServiceSchedule::first_state) that a leader has put into the log.
+    /// Only a service has one. An error contains the reason why this program cannot read that
+    /// state, and makes the replica pause.
     #[doc(hidden)]
     fn begin_with(&mut self, _first_state: &[u8]) -> Result<(), String> {
         Ok(())
     }
 
-    /// Receives each write before it is applied, even a duplicate. Returns the reason if it is
-    /// unknown.
+    /// Checks that this program knows a write, before the write is applied. A service also decodes
+    /// the command for `apply_now`. The host calls this even for a duplicate. An error contains the
+    /// reason why the command is unknown, and makes the replica pause before it.
     #[doc(hidden)]
     fn prepare(
         &mut self,
@@ -228,8 +231,9 @@ pub trait Machine: Send + Sync + 'static {
         0
     }
 
-    /// Applies the command that was prepared last. A state machine on a disk returns `None`, and
-    /// gets it later with further ones.
+    /// Applies the command that `prepare` has received last, and returns its result. A state
+    /// machine on a disk applies nothing and returns `None`. The host then passes the command to
+    /// `apply_all`, together with further ones.
     #[doc(hidden)]
     fn apply_now(&mut self, _command: &Command<'_>) -> Option<Self::Output> {
         None
@@ -292,7 +296,8 @@ pub trait Machine: Send + Sync + 'static {
     #[doc(hidden)]
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
 
-    /// Like `load`, with less memory. After an error, the host calls `load` with the same data.
+    /// Restores a large snapshot like `load`, without keeping its bytes in memory. Only a service
+    /// supports this. After an error, the host calls `load` with the same data.
     #[doc(hidden)]
     fn load_stream(&mut self, _from: &mut dyn Read, _position: &[u8]) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())

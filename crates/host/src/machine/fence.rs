@@ -37,8 +37,9 @@ pub(crate) enum Guard {
 impl Period {
     pub(super) const BYTES: usize = 16;
 
-    /// Returns the period for a term and the last split of the group. The lowest bit of `split` is
-    /// 0 while that split is in progress.
+    /// Returns the period for a term and the last split of the group. The field `split` is 0 if the
+    /// group has had no split. Otherwise it is twice the id of the child, plus 1 after the split
+    /// has ended. So both the beginning and the end of a split start a new period.
     pub(crate) fn new(term: Term, split: Option<Split>) -> Self {
         let number =
             |split: Split| split.child.0 << 1 | u64::from(split.stage != SplitStage::Frozen);

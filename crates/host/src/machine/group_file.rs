@@ -76,8 +76,9 @@ impl GroupFile {
         count > self.max_listed.load(Ordering::Relaxed)
     }
 
-    /// Replaces the file by an empty one. No position that can survive a crash may refer to the old
-    /// one.
+    /// Replaces the file by an empty one, and returns its empty prefix. The state machine stores a
+    /// position with each transaction, which can refer to this file. Call this only if no such
+    /// position can come back after a crash.
     pub(crate) fn create(&self) -> io::Result<FilePrefix> {
         let mut content = self.content.lock();
         content.clear();

@@ -10,8 +10,9 @@ use std::io::{self, Cursor, Read};
 use super::replica::ReplicaBackup;
 use super::state::ReplicatedState;
 
-/// Reads the data of the host in both formats of a backup. If entries follow, also returns the size
-/// of the data of the state machine.
+/// Reads the beginning of a backup, up to the data of the state machine. Returns the data of the
+/// host. The second value is `None` if the backup is a plain snapshot. For a snapshot that is
+/// followed by entries, it is the size of the unread data of the state machine, in bytes.
 fn read_head(from: &mut dyn Read) -> io::Result<(ReplicatedState, Option<u64>)> {
     let mut state = ReplicatedState::default();
     // In a backup with entries, these are the magic bytes and the size of the snapshot.

@@ -45,7 +45,8 @@ impl ItemSummary {
     }
 }
 
-/// Frees the unused capacity, which would not count for the limit of the queue.
+/// Converts `bytes` to a buffer without unused capacity. The size limit for kept items counts only
+/// their lengths, so unused capacity would take memory beyond that limit.
 fn exact(bytes: Vec<u8>) -> BytesMut {
     Bytes::from(bytes.into_boxed_slice()).into()
 }

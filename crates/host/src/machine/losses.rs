@@ -73,13 +73,16 @@ impl LossSummary {
         self.has_ignored || self.has_dropped
     }
 
-    /// Returns whether a snapshot should not wait until the log is full. Otherwise the replicas
-    /// could later begin with different data.
+    /// Returns whether the replica should create a snapshot soon, even if its log is not full. This
+    /// is so if the log lacks the initial state, or if this program has ignored fields of a newer
+    /// one. Without a snapshot, the replicas could later begin with different data.
     pub(crate) const fn needs_snapshot(self) -> bool {
         self.first_state || self.has_ignored
     }
 
-    /// Returns [`dropped_by`](Self::dropped_by) for a snapshot of this state.
+    /// Returns the version of the last program that has dropped fields, as a snapshot of this state
+    /// would record it. This is the version of this program if it has lost fields itself. Otherwise
+    /// [`dropped_by`](Self::dropped_by) stays, which is 0 if no program has dropped any.
     pub(crate) const fn dropped_by_snapshot(self) -> u32 {
         if self.needs_copy() {
             self.program
@@ -157,9 +160,9 @@ impl Losses {
         self.has_news.store(true, Ordering::Release);
     }
 
-    /// Records that a snapshot has replaced the state. Clears the flags of the earlier losses.
-    /// `version` is the version of the group in the snapshot, and `dropped_by` is its value for the
-    /// field of that name.
+    /// Records that a snapshot has replaced the state, and clears the flags of the earlier losses.
+    /// `version` is the version of the group in the snapshot. `dropped_by` is the version of the
+    /// last program that has dropped fields from that state, or 0.
     pub(crate) fn reset_for_snapshot(&self, version: u32, dropped_by: u32) {
         let summary = &mut self.record.lock().summary;
         summary.forget(dropped_by);

@@ -210,8 +210,9 @@ impl Requests {
         }
     }
 
-    /// Returns the replicas and the routers whose results need much room. These have more than
-    /// `KEPT_RESULT_BYTES` in the encoding, which adds 8 bytes to each result.
+    /// Returns the senders of writes whose stored results have more than `KEPT_RESULT_BYTES` in
+    /// their encoding. A sender is a replica, or the router of a host. The encoding adds a length
+    /// of 8 bytes to each result.
     pub(super) fn large_origins(&self) -> Vec<ReplicaId> {
         let size = |slot: &ResultSlot| match slot {
             ResultSlot::Applied(result) => 8 + result.len(),

@@ -46,7 +46,9 @@ impl Timestamp {
         parts.concat().into()
     }
 
-    /// Returns the lineage in a context, or 0, and the bytes after it.
+    /// Splits the part of an entry's context that follows the fields `time`, `version` and
+    /// `passed`. Returns the field `lineage`, or 0 if the context has none, and the encoded initial
+    /// state of the service. These bytes are empty if the entry does not carry the initial state.
     fn extras_in(context: &[u8]) -> (u64, &[u8]) {
         let extras = context.get(TIMESTAMP_BYTES..).unwrap_or_default();
         let split = extras

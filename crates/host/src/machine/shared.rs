@@ -77,8 +77,10 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn has_disk(&self) -> bool;
     /// Restores the state from the directory, and returns the storage for the Raft node.
     fn open(&self, opening: Opening) -> Result<(GroupStorage<AnyFiles>, StateSummary), OpenError>;
-    /// Carries out a task, and collects the writes of one run of a host. After
-    /// [`ReplicaError::Disk`], pass `None` to continue a [`Task::Apply`].
+    /// Carries out a task, and returns what the engine has to know about the new state. Adds the
+    /// outcomes of writes to the list in `writes`: those of the given origin, and those that any
+    /// host has routed to this group. After [`ReplicaError::Disk`], pass `None` to continue a
+    /// [`Task::Apply`].
     fn perform(
         &self,
         task: Option<&Task>,
@@ -99,9 +101,13 @@ pub(crate) trait AnyReplica: Send + Sync {
     /// Like [`copy`](Self::copy), for the child of a split. Only a state machine on this host can
     /// read it.
     fn local_copy(&self) -> io::Result<StateCopy>;
-    /// Returns the content of a backup: a complete state, or else the stored data.
+    /// Returns the content of a backup, which is usually a snapshot of the current state. If a
+    /// service lacks fields of another program version, returns its stored snapshot and the later
+    /// entries instead, because these still have the fields.
     fn backup(&self) -> io::Result<Box<dyn Read + Send>>;
-    /// Returns a copy of any state. A service also returns its history, and what the copy lacks.
+    /// Returns a copy of the state, even if a service lacks fields that another version of its
+    /// program has stored. For a service, also returns the access to its stored snapshot and
+    /// entries, and the record of the lacking fields.
     fn capture(
         &self,
         monitor: Arc<EncodingMonitor>,

@@ -302,8 +302,9 @@ impl ReplicatedState {
         self.encode(None)
     }
 
-    /// Encodes this data in the format that the module describes. With `file`, it refers to the
-    /// file `groups` instead of listing the groups.
+    /// Encodes the data of the host: a header, the results of writes, and then the members, the
+    /// groups and `Extras` as JSON. With `file`, the encoding refers to that prefix of the file
+    /// `groups` instead of listing the groups.
     fn encode(&self, file: Option<FilePrefix>) -> Vec<u8> {
         let (version, ids) = match file {
             Some(_) => (VERSION_WITH_FILE, &NO_IDS),
@@ -408,8 +409,9 @@ impl ReplicatedState {
     }
 }
 
-/// Reads the beginning of a snapshot, and fails if it is that of another group or entry. Such a
-/// file has a correct checksum.
+/// Reads the beginning of a snapshot. Fails with `InvalidData` if the snapshot belongs to another
+/// group, or does not end with the entry `last`. The checksum cannot show this, because such a file
+/// is undamaged. Ignores a beginning that cannot be decoded.
 pub(crate) fn check_identity(from: &mut dyn Read, group: GroupId, last: LogId) -> io::Result<()> {
     let mut state = ReplicatedState::default();
     let read = state.read(from);
@@ -424,7 +426,8 @@ pub(crate) fn check_identity(from: &mut dyn Read, group: GroupId, last: LogId) -
 
 type FirstVoters = SortedMap<GroupId, Vec<ReplicaId>>;
 
-/// Reads the JSON values. The last two can be missing.
+/// Decodes the JSON part of a snapshot or a position: the members, the first voters of each group,
+/// and the `Extras`. The last two values can be missing, and are then empty.
 fn read_members(json: &[u8]) -> serde_json::Result<(Members, FirstVoters, Extras)> {
     let mut json = serde_json::Deserializer::from_slice(json);
     let members = Members::deserialize(&mut json)?;

@@ -27,9 +27,10 @@ fn checksum(file: impl io::Read) -> io::Result<u64> {
     Ok(size << 32 | u64::from(hasher.finalize()))
 }
 
-/// Returns a function that returns the identity. Only upgrades need it, so the file is read at its
-/// first call. Without `/proc/self/exe`, the file is read at once, because it could be replaced
-/// later.
+/// Returns a function that identifies the build of the running program, by the size and the CRC-32
+/// of its executable. The identity is random if that file cannot be read. Only upgrades need it, so
+/// the function reads the file at its first call. Without `/proc/self/exe`, the file is read at
+/// once, because it could be replaced later.
 pub(crate) fn identity() -> fn() -> u64 {
     if !Path::new(RUNNING).exists() {
         LazyLock::force(&IDENTITY);

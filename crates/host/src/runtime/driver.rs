@@ -24,8 +24,9 @@ const MAX_EVENTS: usize = 4096;
 /// The connections get a turn at the latest after they were passed over this number of times.
 const MAX_SKIPPED_TURNS: u8 = 4;
 
-/// Tokio finds the connections with events in the first turn, and runs their tasks in the second.
-/// Another order would only add latency.
+/// Yields to Tokio twice, so that the tasks of the connections can read and write. Tokio finds the
+/// connections with events in the first turn, and runs their tasks in the second. If Tokio used
+/// another order, only the latency would rise.
 async fn serve_connections() {
     yield_now().await;
     yield_now().await;
@@ -109,9 +110,9 @@ impl<'a> Driver<'a> {
         while self.events.blocking_recv().is_some() {}
     }
 
-    /// Passes this event and the waiting ones to the process. The process can ask for a short
-    /// pause, to batch further events. This then sleeps, or spins until `awake_until`, and
-    /// continues if one has arrived.
+    /// Passes the event `next` and the queued events to the process. The process can then ask for a
+    /// short pause, to batch further events. In that case, this method sleeps for the pause, or
+    /// spins until `awake_until`. It repeats these steps if a further event has arrived meanwhile.
     fn handle(&mut self, mut next: Option<Event>) {
         while let Some(first) = next {
             let now = Instant::now();

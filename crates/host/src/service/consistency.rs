@@ -300,9 +300,10 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    /// Returns `None` if the replicas of this group have nothing to tell each other. `start`
-    /// distinguishes this run of the replica from earlier ones. `hooks` is `None` unless the state
-    /// machine is a service. The comparison begins after the index `applied`.
+    /// Creates the checks of one replica. Returns `None` if the state machine is not a service and
+    /// divergence is ignored, because the replicas then exchange no reports. `start` distinguishes
+    /// this run of the replica from earlier ones. `hooks` is `None` unless the state machine is a
+    /// service. The comparison begins after the index `applied`.
     pub(crate) fn new(
         (me, start): (NodeId, u32),
         hooks: Option<ServiceHooks>,
@@ -437,9 +438,10 @@ impl Checks {
         self.period = self.period.min(IDLE_REPORT_TICKS);
     }
 
-    /// Plans one report for a host that has come back, and that probably still opens its groups.
-    /// Returns false if one is planned soon enough. `is_checking` is the last result of
-    /// [`Self::tick`].
+    /// Shortens the backoff for one report, because the host of a peer has come back. Only one
+    /// report is sent early, because that host probably still opens its groups. Returns true if the
+    /// caller has to wake the group for this report, and false if a report is due soon anyway.
+    /// `is_checking` is the last result of [`Self::tick`].
     pub(crate) const fn ask_once(&mut self, is_checking: bool) -> bool {
         let asks = !is_checking || self.unanswered == MAX_UNANSWERED;
         if asks {
@@ -449,9 +451,10 @@ impl Checks {
         asks
     }
 
-    /// Returns whether this replica needs the reports of all others again and again. This is so
-    /// during `verify`. A service also needs them if it may not be quiet, lacks the clocks for a
-    /// timestamp, or follows an upgrade.
+    /// Returns whether this replica needs regular reports from all other replicas. It needs them
+    /// while a call of `verify` waits. A service also needs them in three cases: `may_be_quiet` is
+    /// false, it lacks the clocks for a timestamp, or it has to watch the versions of the other
+    /// programs.
     fn asks_all(&self, own: LocalStatus) -> bool {
         own.is_verifying
             || self.is_service()
@@ -463,7 +466,8 @@ impl Checks {
         self.streams.iter().all(ItemStream::is_done)
     }
 
-    /// Returns whether this replica neither compares nor has to answer.
+    /// Returns whether all items are compared without a difference, and no peer has asked for a
+    /// report.
     pub(crate) fn has_nothing_to_report(&self) -> bool {
         self.is_done() && !self.peers.values().any(|it| it.asks)
     }
@@ -785,7 +789,7 @@ impl Checks {
                 let mut agreed = peer.agreed.iter();
                 agreed.any(|(third, last)| *third == ReplicaId::of(id) && last[at] >= span.last)
             };
-            planted!(ServiceOneWitness => return Some(span));
+            planted!(ServiceOneDissenter => return Some(span));
             // The majority must also agree with each other. Otherwise it is unknown which state is
             // right.
             let sides_with_peer = |id| id == peer_id || differs(id).is_some() && agrees(id);
@@ -804,8 +808,9 @@ impl Checks {
         }
     }
 
-    /// Returns how the state of a replica compares at an index. `None` while the comparison
-    /// continues.
+    /// Returns whether the replica `id` had the same state as this one at the `verify` with this
+    /// index. Returns `None` while the comparison continues. The result is `Unknown` if the states
+    /// cannot be compared, or if that replica is silent or has paused.
     pub(crate) fn compare_state(
         &self,
         id: NodeId,

@@ -159,13 +159,14 @@ impl Serializer for Level<'_> {
         serialize_tuple_struct(StaticName, usize) serialize_tuple_variant(StaticName, u32, StaticName, usize)
     }
 
-    /// It is encoded as an empty list.
+    /// Counts a unit struct as a list, because it is encoded as an empty one.
     fn serialize_unit_struct(self, _: StaticName) -> IsNil {
         ser::SerializeSeq::end(self.begin_list())
     }
 
-    /// Serde has no call for sets. But each set passes itself to this method, so its type shows
-    /// here.
+    /// Visits the elements of a collection, and records its position if it is a `HashSet`. Serde
+    /// has no call for sets. But each set passes itself to this method, so the name of the type `I`
+    /// identifies it.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> IsNil {
         let outer = || type_name::<I>().split('<').next().unwrap_or_default();
         if let Some(shape) = self.walk.notes {

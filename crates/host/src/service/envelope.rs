@@ -277,8 +277,10 @@ impl Encoder {
         self.block.split().freeze()
     }
 
-    /// Appends the reason and `CHANGED` to the encoded reply, if the caller would get another one.
-    /// Appends nothing if the reply cannot be decoded, or only differs from itself, as with a NaN.
+    /// Checks that the encoded reply decodes to a value equal to `reply`. If the value differs,
+    /// appends a description of the difference and the byte `CHANGED`, so that the caller gets an
+    /// error. Appends nothing if the reply cannot be decoded, or only differs from itself, as with
+    /// a NaN.
     fn check_reply<R: Serialize + DeserializeOwned + PartialEq>(&mut self, reply: &R) {
         let bytes = &self.encoded[1..];
         let has_changed = format::decode::<R>(bytes).is_ok_and(|decoded| decoded != *reply);
@@ -327,9 +329,10 @@ pub(super) fn encode_refusal(needs: u32) -> Bytes {
     [&[REFUSED][..], &needs.to_le_bytes()].concat().into()
 }
 
-/// Compares two results that are not both replies. Only their kind is the same everywhere. Returns
-/// `None` if only one of two different versions could encode its reply, because this does not prove
-/// a divergence.
+/// Returns whether two results are of the same kind, which their first byte names. Use this for
+/// results that are not both replies, because only their kind is the same on all replicas. Returns
+/// `None` if the programs have different versions and only one of them could encode its reply. That
+/// does not prove a divergence.
 pub(super) fn are_same_kind(own: &[u8], other: &[u8], is_other_version: bool) -> Option<bool> {
     let is_of_encoding = matches!(
         (own, other),

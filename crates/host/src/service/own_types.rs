@@ -13,7 +13,13 @@ use serde::{Deserialize, forward_to_deserialize_any};
 
 use super::value::Value;
 
-/// Decodes a value whose structs are lists of their fields. Ignores the bytes after it.
+/// Decodes MessagePack into one of the host's own types, whose structs are encoded as lists of
+/// their fields. Ignores the bytes after the value.
+///
+/// `rmp_serde` writes these values, but its decoder needs several KiB of machine code for each
+/// type. This decoder is smaller, because it reads only the kind of value for which a type asks. It
+/// has no depth limit, so `T` must not be recursive. Decode the types of users with
+/// `format::decode`.
 pub(crate) fn decode_own<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Error> {
     T::deserialize(&mut Decoder::<false>(Input(bytes)))
 }
@@ -250,8 +256,9 @@ impl<'a, const NAMED: bool> SeqAccess<'a> for Elements<'_, 'a, NAMED> {
         Ok(Some(seed.deserialize(&mut *self.decoder)?))
     }
 
-    /// Each element has at least one byte, so a wrong length cannot announce more elements than the
-    /// input can hold.
+    /// Returns the announced number of remaining elements, but at most the number of unread bytes.
+    /// Each element has at least one byte, so this limits the memory that a wrong length can
+    /// reserve.
     fn size_hint(&self) -> Option<usize> {
         let Decoder(Input(unread)) = &*self.decoder;
         Some(unread.len().min(self.left as usize))

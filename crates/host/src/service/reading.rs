@@ -221,9 +221,13 @@ pub(super) fn stored<T: Serialize + DeserializeOwned>(
     }
 }
 
-/// Applies the table in the module documentation to a command or a state that differs from its
-/// bytes. Returns the value and the fields that it has lost, or an error if a difference is
-/// refused.
+/// Decides whether this program can use a command or a state that it has not decoded exactly.
+/// Returns the value and the fields that it has lost, or an error. `writer` compares the version of
+/// the writing program with the own one.
+///
+/// A changed number is always an error. Data of an older program may lose anything else, and data
+/// of the same version may lose nothing. Data of a newer program may lose unknown fields, unless
+/// such a field may have been renamed.
 #[cold]
 fn accept<T: Serialize + DeserializeOwned>(
     mut reading: DecodedValue<'_, T>,
@@ -257,8 +261,12 @@ fn accept<T: Serialize + DeserializeOwned>(
     Ok((reading.value, lost.collect()))
 }
 
-/// Like [`stored`] for the initial state of a group. Returns no state if the supplied one, whose
-/// encoding is `own`, has to take its place.
+/// Decodes the initial state of a group like [`stored`]. `own` is the encoding of the state that
+/// this host has supplied.
+///
+/// It also accepts two cases that `stored` refuses. If all unknown fields are blank, it returns the
+/// state without them. If a newer program has only renamed or added fields compared with `own`, it
+/// returns `None` as the state. The caller then keeps its supplied state.
 pub(super) fn first_state<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     own: &[u8],
@@ -309,7 +317,8 @@ pub(crate) fn reply<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, 
     Ok(reading.value)
 }
 
-/// Decodes a query. An unknown field would often make the answer wrong, unless it is `None`.
+/// Decodes a query. Refuses an unknown field, because ignoring it would often make the answer
+/// wrong. Accepts the field only if its value is `None`, and it cannot be a renamed one.
 pub(crate) fn query<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let steps = StepCounter::default();
     let checked = DecodedValue::<T>::of(bytes, &steps).and_then(|mut reading| {

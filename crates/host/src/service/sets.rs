@@ -10,7 +10,8 @@ use super::digest_of;
 use super::format::write;
 use super::value::{Shape, Value, head};
 
-/// Encodes a value, so that equal hash sets have the same digest.
+/// Encodes a value with the elements of each `HashSet` in a fixed order. Equal values then have the
+/// same digest, although their sets iterate in different orders.
 pub(crate) fn encode_sorted(value: &impl Serialize) -> Result<Vec<u8>, String> {
     let shape = checked_shape(value)?;
     let mut bytes = Vec::new();

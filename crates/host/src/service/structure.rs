@@ -167,8 +167,9 @@ pub(super) fn has_all_values(outer: &[u8], inner: &[u8]) -> bool {
     both.is_some_and(|(outer, inner)| contains_all(outer, inner, false))
 }
 
-/// Returns whether a value has all simple values of another one in any place, and possibly all its
-/// names.
+/// Returns whether each simple value in `inner` occurs at least as often in `outer`, in any place.
+/// A simple value is neither a list nor a map. With `with_names`, the same must hold for the keys
+/// of maps.
 fn contains_all(outer: Value<'_>, inner: Value<'_>, with_names: bool) -> bool {
     // For each hash: how many more times it occurs in `inner` than in `outer`.
     let mut missing: HashMap<u64, i64> = HashMap::new();

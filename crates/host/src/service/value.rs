@@ -135,7 +135,8 @@ pub(super) fn hash_of(bytes: &[u8]) -> u64 {
     words.fold(mix(bytes.len() as u64), |all, it| mix(all ^ it))
 }
 
-/// Returns the integer that a float equals.
+/// Returns the integer that equals a float. Returns `None` if the float has a fraction, is not
+/// finite, or has a magnitude of 1e38 or more, which is near the limit of `i128`.
 pub(super) fn whole(float: f64) -> Option<i128> {
     (float.fract() == 0.0 && float.abs() < 1e38).then_some(float as i128)
 }
@@ -203,14 +204,14 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Returns a hash that the order of lists and maps does not change. It covers only the entries
-    /// whose keys `count`.
+    /// Returns a hash that does not depend on the order of lists and maps. It covers only the
+    /// entries of maps for whose keys `counts` returns true.
     pub(super) fn unordered_hash(self, counts: &dyn Fn(Self) -> bool) -> u64 {
         self.hash(false, counts)
     }
 
-    /// Returns a hash that only the order of maps does not change. Snapshots contain such hashes,
-    /// so they never change.
+    /// Returns a hash that depends on the order of lists, but not on the order of maps. Snapshots
+    /// contain these hashes, so the algorithm must never change.
     pub(super) fn digest(self) -> u64 {
         self.hash(true, &|_| true)
     }

@@ -49,7 +49,9 @@ impl<F: Files> Snapshots<F> {
 }
 
 impl<F: Files> Partial<F> {
-    /// Removes a file that keeps space for this snapshot. Returns false if there is none.
+    /// Frees disk space for this snapshot by removing the spare file. If there is none and
+    /// `has_reserve` is set, removes the reserve of the catalog. Returns false if no file was
+    /// removed.
     pub(super) fn make_room(&mut self) -> bool {
         let files = &self.snapshots.files;
         files.remove(SPARE).is_ok()

@@ -226,8 +226,9 @@ impl Channel {
         self.since_padding = None;
     }
 
-    /// Returns whether the padding has reached the peer. That takes three acknowledgements, because
-    /// two can be for earlier bytes: one on its way, and one that was due.
+    /// Returns whether the pings that `pad` has added have reached the peer, which proves that
+    /// large packets pass. This takes three acknowledgements after the padding. The first two can
+    /// be for earlier bytes: one was already on its way, and one was already due.
     pub(super) fn has_carried_padding(&self) -> bool {
         self.since_padding > Some(2)
     }

@@ -22,8 +22,9 @@ const RECEIPT: u8 = 1;
 const LATE_RECEIPT: u8 = 2;
 
 impl Peer {
-    /// Adds an ack request to the data channel, if the peer supports them and `takes` finds one
-    /// due. Does nothing without `now`.
+    /// Adds an ack request to the data channel, if the peer supports these requests and one is due.
+    /// `takes` is the method of `Budget` that decides whether one is due. Does nothing if the peer
+    /// has no budget yet, or if `now` is `None`.
     pub(super) fn request_ack(
         &mut self,
         now: Option<Instant>,
@@ -156,8 +157,9 @@ impl Transport {
             .filter_map(|(&id, it)| Some((id, it.budget.as_ref()?)))
     }
 
-    /// Returns the longest round trip to a connected peer. An earlier release sends no receipts,
-    /// and counts with `unknown`.
+    /// Returns the longest round trip to a connected peer, or zero if there is none. A peer of an
+    /// earlier release sends no receipts, so its round trip cannot be measured. `unknown` is the
+    /// time that is assumed for such a peer.
     pub(crate) fn longest_round_trip(&self, unknown: Duration) -> Duration {
         let connected = self
             .budgets()

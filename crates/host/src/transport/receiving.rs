@@ -428,8 +428,9 @@ impl IncomingTransfer {
         self.identity.is_some() && self.download.is_none()
     }
 
-    /// Removes the bytes for the next job from the buffer, unless a job runs. There is a checksum
-    /// at the end of the snapshot.
+    /// Removes the received content of the snapshot from `buffer`, and returns it for the next job
+    /// that writes the file. Also returns the checksum if the snapshot ends with this content.
+    /// Takes nothing while a job is still writing.
     fn take_content(&self, buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u32>), Malformed> {
         match self.download.as_ref().map(|it| it.identity) {
             None => Ok((Vec::new(), None)),

@@ -171,8 +171,9 @@ pub(super) struct Sending {
 }
 
 impl Sending {
-    /// `chunk_bytes` is the largest chunk, and is lowered to an eighth of the rate. `start` is the
-    /// number of this start of the host, which makes the ids of streams unique.
+    /// Creates the sender without any transfers. `chunk_bytes` is the size of the largest chunk,
+    /// and is lowered to an eighth of `bytes_per_second`. `start` is the number of this start of
+    /// the host, which makes the ids of streams unique.
     pub(super) fn new(
         snapshots: Snapshots<AnyFiles>,
         bytes_per_second: u64,
@@ -488,8 +489,9 @@ impl Sending {
         self.continue_all(connections);
     }
 
-    /// Gives the transfers to a host these bytes for one tick, or ends their limit. Each gets
-    /// enough that it does not stand still.
+    /// Divides `bytes` among the transfers to a host, as their limit for the next tick. This leaves
+    /// the rest of the link to waiting writes. `None` removes the limit. Each transfer gets at
+    /// least enough to send one chunk in `MAX_CHUNK_TICKS`, so that it does not stall.
     pub(super) fn share_link(&mut self, host: HostId, bytes: Option<u64>) {
         let count = self
             .transfers

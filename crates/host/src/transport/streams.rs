@@ -170,7 +170,8 @@ impl SnapshotStream {
 }
 
 impl Streams {
-    /// `start` is the number of this start of the host.
+    /// Creates an empty set of streams. `start` is the number of this start of the host. It becomes
+    /// the upper 32 bits of each stream id, so that no id repeats after a restart.
     pub(super) fn new(start: u32, chunk_bytes: u64) -> Self {
         Self {
             open: SortedMap::new(),
@@ -301,8 +302,10 @@ impl Streams {
         }
     }
 
-    /// Takes the result of a job. Returns the id of its stream, and whether the receiver can use
-    /// it. Close the stream if not. Returns `None` if the stream was closed meanwhile.
+    /// Stores the captured state or the chunk that a job has produced. Returns the id of the stream
+    /// and a result, which is `Ok(false)` if the captured state is too old for the receiver. The
+    /// caller must close the stream after `Ok(false)` or an error. Returns `None` if the stream was
+    /// closed meanwhile.
     pub(super) fn produced(
         &mut self,
         Produced { id, result }: Produced,
@@ -325,7 +328,8 @@ impl Streams {
         Some((id, result.map(take)))
     }
 
-    /// Returns the head, or lets a job capture the state.
+    /// Returns the log position and the last child of the state that the stream sends. Returns
+    /// `None` until that state is captured, and starts the job for this if none runs.
     pub(super) fn head(&mut self, id: StreamId) -> Option<&StreamHead> {
         if self.open.get(&id)?.head.is_none() {
             self.produce(id);
@@ -365,7 +369,9 @@ impl Streams {
         }
     }
 
-    /// Closes the streams that no transfer has wanted for as long as a receiver keeps its part.
+    /// Advances the clock, and closes the streams that were not in `wanted` for
+    /// `KEEP_PARTIAL_TIME`. A receiver discards an interrupted download after that time, so such a
+    /// stream cannot be resumed.
     pub(super) fn tick(&mut self, now: Duration, wanted: &BTreeSet<StreamId>) {
         self.now = now;
         for (_, stream) in self.open.iter_mut().filter(|(id, _)| wanted.contains(id)) {

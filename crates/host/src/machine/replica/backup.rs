@@ -89,14 +89,16 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Returns whether a backup has the second format, and a reader for all of it.
+    /// Returns whether a backup consists of a snapshot and later entries. False means that it is a
+    /// plain snapshot. Also returns a reader for the whole backup, including the first bytes that
+    /// this call has consumed.
     pub(super) fn detect_backup(from: &mut dyn Read) -> io::Result<(bool, impl Read)> {
         let magic = read_word(from)?.ok_or(io::ErrorKind::UnexpectedEof)?;
         Ok((magic == MAGIC, io::Cursor::new(magic).chain(from)))
     }
 
-    /// Restores a backup of the second format: installs its snapshot, if it has one, and applies
-    /// the entries after it.
+    /// Restores a backup that begins with `MAGIC`: installs its snapshot, if it has one, and
+    /// applies the entries after it.
     pub(super) fn load_with_entries(&mut self, from: &mut dyn Read) -> Result<(), ReplicaError> {
         let _magic = read_word(from)?;
         let size = read_word(from)?

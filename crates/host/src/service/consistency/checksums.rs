@@ -27,7 +27,8 @@ pub(super) struct DataHashes {
 }
 
 impl DataHashes {
-    /// Compares the hashes that both replicas have.
+    /// Returns whether the hashes of two replicas are equal. Compares only the CRC-32 if one
+    /// replica has sent no second hash.
     fn agrees_with(self, other: Self) -> bool {
         let second_hashes = self.second.zip(other.second);
         self.crc == other.crc && second_hashes.is_none_or(|(own, other)| own == other)
@@ -130,9 +131,13 @@ impl Checks {
         self.checksums.as_ref()?.found.get(&(index, of))
     }
 
-    /// Returns the number that callers see for a replica: its CRC-32, unless equal ones hide a
-    /// difference at this index. Then all numbers come from the second hashes, and a replica of an
-    /// earlier release has none.
+    /// Returns the checksum that `verify` reports for the replica `of`, or the reason why that
+    /// replica cannot read its data. Returns `None` if no checksum has arrived.
+    ///
+    /// The checksum is usually the CRC-32. If two replicas have the same CRC-32 but different
+    /// second hashes, it would hide their difference. All checksums at this index then come from
+    /// the second hashes. A replica of an earlier release sends no second hash, so its result is
+    /// then `None`.
     pub(crate) fn shown_checksum(&self, of: NodeId, index: u64) -> Option<Result<u32, String>> {
         match self.checksum(of, index)? {
             Ok(hashes) if self.has_crc_collision(index) => Some(Ok(hashes.second? as u32)),

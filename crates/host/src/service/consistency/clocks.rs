@@ -140,8 +140,9 @@ impl Clocks {
         Some(time.min(reached.saturating_add(self.max_offset)))
     }
 
-    /// Returns the latest time that some members have reached. `needed` computes their number from
-    /// that of the known clocks.
+    /// Returns the latest time that a certain number of hosts have reached on their clocks, in
+    /// milliseconds since 1970. `needed` receives the number of known clocks, including the own
+    /// one, and returns that number of hosts. Returns `None` if fewer clocks are known.
     fn reached_by(&self, needed: impl Fn(usize) -> usize, now: ClockSample) -> Option<u64> {
         let heard = self.members.iter().filter_map(|it| self.others.get(it));
         let mut clocks = Vec::from_iter(heard.map(|it| it.at(now.instant)).chain([now.clock]));
@@ -223,9 +224,10 @@ impl Clocks {
         self.wrong_ticks > FRESH_REPORT_TICKS
     }
 
-    /// Returns by how many milliseconds the time of a group is ahead, unless correct clocks can
-    /// explain this. Returns `None` while the own clock differs from those of a majority, because
-    /// it is then no reference.
+    /// Returns by how many milliseconds `time`, the time of a group, is ahead of `horizon`, the
+    /// latest time that a leader on this host would assign. Returns `None` if the allowed offsets
+    /// between clocks can explain the lead. Also returns `None` while the own clock differs from
+    /// those of a majority, because it is then no reference.
     pub(crate) fn lead_of(&self, time: u64) -> Option<u64> {
         let tolerance = self
             .max_offset

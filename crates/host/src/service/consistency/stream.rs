@@ -62,7 +62,8 @@ pub(super) struct SpanDigest {
 }
 
 impl SpanDigest {
-    /// Compares the digests that both offers have.
+    /// Returns whether both digests cover the same span and are equal. Compares the digests of the
+    /// second hashes only if both sides have one.
     pub(super) fn agrees_with(self, other: Self) -> bool {
         (self.span, self.digest) == (other.span, other.digest)
             && self
@@ -286,8 +287,8 @@ impl ItemStream {
         previous.map_or(self.base, |at| self.items[at].sum)
     }
 
-    /// Returns the content of the item at this position. Its hash stands for a content that is not
-    /// kept.
+    /// Returns the content of the item at this position. If the stream keeps no contents, returns
+    /// the 8 bytes of the item's first hash instead.
     fn content(&self, at: usize) -> Bytes {
         let content = self.contents.as_ref().and_then(|it| it.get(at));
         content.unwrap_or_else(|| Bytes::copy_from_slice(&self.hashes(at)[0].to_le_bytes()))
@@ -333,7 +334,8 @@ impl ItemStream {
         self.offer_of(span)
     }
 
-    /// Describes all kept items. Replicas that keep the same items have the same result.
+    /// Returns the digest of all kept items, or `None` if there are none. The span begins directly
+    /// before the first item, so replicas that keep the same items get the same result.
     pub(super) fn offer_of_all(&self) -> Option<SpanDigest> {
         let span = Span {
             after: self.items.front()?.index - 1,
@@ -516,8 +518,10 @@ impl ItemStream {
         Some(DifferingItems { last, pairs })
     }
 
-    /// Records the first index at which the decoded items differ, among those up to `last`. The
-    /// flag is false if an item was not comparable.
+    /// Records the result of the job that has decoded the differing items of a peer, up to the
+    /// index `last`. `difference` is the first index at which the values differ, or `None` if none
+    /// differ. `is_compared` is false if an item could not be compared. Ignores a result for which
+    /// the stream no longer waits.
     pub(super) fn checked(
         &mut self,
         with: NodeId,

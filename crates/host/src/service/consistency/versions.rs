@@ -122,9 +122,10 @@ impl Checks {
                 .is_none_or(|it| it.allowed > self.schedule().version)
     }
 
-    /// Returns whether this replica has to notice each change of another program. A placed one
-    /// learns of this through its kind. It has to while its program is newer than the group, or
-    /// while its state lacks fields that another version has written.
+    /// Returns whether this replica has to watch the program versions of the other replicas through
+    /// their reports. This is so while its program is newer than the group, or while its state
+    /// lacks fields that another version has written. Returns false for a placed replica, which
+    /// learns the versions from its kind.
     pub(super) fn follows_programs(&self) -> bool {
         self.kind().is_none()
             && (self.is_ahead() || self.losses().is_some_and(|it| it.summary().is_incomplete()))
@@ -170,10 +171,12 @@ impl Checks {
         self.service.as_ref()?.kind
     }
 
-    /// Returns the highest version to which the group may rise now, and whether that may be higher
-    /// in a moment. A placed group is limited by its kind, and by the programs of this replica and
-    /// of peers with recent reports. Another group needs a recent report of each member, or the
-    /// version is 0.
+    /// Returns the highest version to which the group may rise now. The flag is true if a higher
+    /// version may be allowed soon, so that the first commands of a new group should wait.
+    ///
+    /// A placed group is limited by its kind, and by the programs of this replica and of peers with
+    /// recent reports. Another group needs a recent report of each member. The version is 0 if such
+    /// a report is missing, or if this program has not read its stored data yet.
     fn allowed(&self, members: &Membership, own: LeaderProgress, tick: Tick) -> (u32, bool) {
         let others = members.members().into_iter().filter(|&it| it != self.me);
         let peers = Vec::from_iter(others.map(|id| self.fresh(id, tick)));

@@ -108,7 +108,8 @@ impl<T> EffectSchedule<T> {
         (group.filled? < self.window(id)).then_some(&group.source)
     }
 
-    /// Gives a group a turn if it can use one, and forgets it if it has no effects.
+    /// Adds a group to the round-robin queue `turns` if it has a due effect, and may run a further
+    /// attempt. Forgets a group that has no effects and is not in that queue.
     fn review(&mut self, id: GroupId) {
         match self.groups.get_mut(&id) {
             Some(group) if group.effects.is_empty() && !group.has_turn => {
@@ -214,9 +215,10 @@ impl<T> EffectSchedule<T> {
         None
     }
 
-    /// Ends an attempt. The effect stays until [`found`](Self::found) lacks it, because even its
-    /// command may not remove it. It then waits for an exponential backoff. Returns `None` if the
-    /// effect is unknown.
+    /// Records that an attempt has ended. The effect then waits for its next attempt, with an
+    /// exponential backoff. This applies even after a success, because the command of the handler
+    /// may leave the effect in the state. An effect is dropped only when the list passed to
+    /// [`found`](Self::found) lacks it. Returns `None` if the effect is unknown.
     pub(crate) fn end(&mut self, id: GroupId, effect: EffectId, now: Instant) -> Option<()> {
         let group = self.groups.get_mut(&id)?;
         let EffectProgress { stage, attempts } = group.effects.remove(&effect)?;
