@@ -1,25 +1,22 @@
-//! Bugs that others have had, to be put back into a copy of the core.
+//! Known bugs of other Raft libraries, as patches for a copy of the core.
 //!
-//! Owns the list: each with its scenario (`docs/scenarios.md`) and what it does. Which tool finds it is
-//! found out by `hunt.rs`. A patch names the text that it takes the place of, so one that does not fit
-//! any more is an error and not a bug that nobody can find.
+//! Each bug names its scenario in `docs/scenarios.md`. `hunt.rs` checks which tools find it. A patch contains the text that it replaces, so an outdated patch causes an error instead of a bug without effect.
 
-/// In which file, in place of what, what.
+/// The file, the old text and the new text.
 pub(crate) type Patch = (&'static str, &'static str, &'static str);
 
-/// One bug. It is on when `crate::bug("<id>")` says so.
+/// A bug, which is enabled while `crate::bug("<id>")` returns true.
 pub(crate) struct Bug {
     pub(crate) id: &'static str,
     pub(crate) what: &'static str,
     pub(crate) patches: &'static [Patch],
-    /// Which random runs are most likely to find it, if not any.
+    /// The profile of the random runs that is most likely to find it, or `None` for all profiles.
     pub(crate) profile: Option<&'static str>,
-    /// Which presets of the model checker may find it, the most fitting one first.
+    /// The presets of the model checker that may find it, the most likely one first.
     pub(crate) presets: &'static [&'static str],
 }
 
-/// What a tool does not find, and which tool. (`docs/test-results.md` explains why.) A tool that misses
-/// more than this has become worse.
+/// The bugs that a tool is known to miss, each with this tool. `docs/test-results.md` gives the reasons. Any other miss is a regression.
 pub(crate) const MISSES: &[(&str, &str)] = &[
     ("B45", "model"),
     ("B46", "model"),
@@ -88,7 +85,7 @@ macro_rules! bug {
     };
 }
 
-/// All of them, in the order of their ids.
+/// All bugs, in the order of their ids.
 #[rustfmt::skip]
 pub(crate) const BUGS: &[Bug] = &[
     bug!("B01", "the vote is not in the hard state with its term", None, ["elections"], [

@@ -1,12 +1,12 @@
-//! The figure of how costs grow.
+//! `cargo xtask figure`: draws the figure that shows how costs grow.
 //!
-//! Owns where it lies. What is measured, and how it is drawn, is the business of the program `peers-growth`.
+//! The program `peers-growth` measures and draws. This module only passes the path of the figure.
 
 use std::error::Error;
 use std::path::Path;
 use std::process::Command;
 
-/// Measures, prints the table, and draws.
+/// Runs the measurements, prints their table, and writes the figure.
 pub(crate) fn run(root: &Path) -> Result<(), Box<dyn Error>> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(cargo)

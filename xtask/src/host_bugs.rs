@@ -1,7 +1,6 @@
-//! `cargo xtask host-bugs`: whether the simulator and the tests find the faults that are planted in `almadia-host`.
+//! `cargo xtask host-bugs`: checks that the simulator and the tests find the faults that are planted in `almadia-host`.
 //!
-//! Owns the build below `target/host-bugs`, in which the faults can be switched on, and the search for each fault. The faults are
-//! listed in `host_bugs/faults.rs`.
+//! One build below `target/host-bugs` contains all faults, and an environment variable enables one of them. `host_bugs/faults.rs` lists the faults.
 
 mod faults;
 
@@ -17,12 +16,12 @@ use crate::{program, step};
 
 /// The time after which a fault counts as not found.
 const LIMIT: Duration = Duration::from_secs(120);
-/// The most seeds of one call of the simulator. It completes all of them, also after a run has failed.
+/// The maximum number of seeds in one call of the simulator. It completes all of them, even if a run has failed.
 const MAX_SEEDS: u64 = 32;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Finds the faults whose ids contain one of these texts, which commas separate.
+/// Searches for the faults whose ids contain one of the comma-separated texts in `only`.
 pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
     let is_chosen = |id: &str| only.split(',').any(|text| id.contains(text));
     let faults: Vec<_> = FAULTS.iter().filter(|it| is_chosen(it.0)).collect();
@@ -60,10 +59,10 @@ fn name_of(id: &str) -> String {
         .collect()
 }
 
-/// What has found a fault, or why nothing has.
+/// The run or test that has found a fault, or the reason why none has.
 type Finding = Result<String, String>;
 
-/// The programs in which the faults can be switched on.
+/// The programs in which the faults can be enabled.
 struct Hunt {
     simulator: PathBuf,
     /// The program and the full name of each test.

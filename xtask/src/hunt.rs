@@ -1,7 +1,6 @@
-//! `cargo xtask bugs`: which tool finds each of the bugs that others have had.
+//! `cargo xtask bugs`: checks which tools find the known bugs of other Raft libraries.
 //!
-//! Owns the copy of the workspace below `target/bugs` into which they are put, all at once and each
-//! behind a switch, and the table that comes of it. Nothing of this is in a build of the core.
+//! The command patches all bugs into a copy of the workspace below `target/bugs`, each behind a switch. It then prints a table of the results. A normal build of the core contains none of this code.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -11,10 +10,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::bugs::{BUGS, Bug, MISSES, Patch, SPECIFIED};
-use crate::tests::{self, Fate, Test, fate_of};
+use crate::tests::{self, Verdict, Test, run_tests};
 use crate::{spec, tree};
 
-/// What stands at the end of `lib.rs` in the copy.
+/// The code that is appended to `lib.rs` in the copy.
 pub(crate) const SWITCH: &str = "
 extern crate std;
 /// Whether this bug is switched on.
@@ -61,16 +60,16 @@ pub(crate) fn is_unchecked() -> bool {
 }
 ";
 
-/// At most so many seeds are tried.
+/// The maximum number of seeds for one bug.
 const SEEDS: &str = "40000";
 
 /// The number of runs for the trace check.
 const TRACES: u64 = 5000;
 
-/// Random runs that take longer have met a bug that makes them hang.
+/// The timeout of the random runs. Slower runs have met a bug that makes them hang.
 const RUNS: Duration = Duration::from_secs(600);
 
-/// For at most so long a preset is explored.
+/// The timeout for the exploration of one preset.
 const EXPLORATION: Duration = Duration::from_secs(120);
 
 /// The tools, by the names that `--by` takes.
@@ -78,7 +77,7 @@ pub(crate) const TOOLS: [&str; 3] = ["runs", "model", "tests"];
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Hunts the bugs whose ids contain this, with the tools whose names contain that.
+/// Searches for the bugs whose ids contain `only`, with the tools whose names contain `by`.
 pub(crate) fn run(root: &Path, only: &str, by: &str) -> Outcome<()> {
     let folder = root.join("target/bugs");
     let tree = folder.join("tree");
@@ -93,7 +92,7 @@ pub(crate) fn run(root: &Path, only: &str, by: &str) -> Outcome<()> {
     } else {
         Vec::new()
     };
-    let said = folder.join("said.txt");
+    let output = folder.join("said.txt");
     let tools = TOOLS.iter().filter(|tool| tool.contains(by)).copied();
     let columns: Vec<&str> = ["bug", "what it does"].into_iter().chain(tools).collect();
     println!(
@@ -106,13 +105,13 @@ pub(crate) fn run(root: &Path, only: &str, by: &str) -> Outcome<()> {
     for bug in BUGS.iter().filter(|bug| bug.id.contains(only)) {
         let mut row = Vec::new();
         if by_runs {
-            row.push(("runs", random_runs(bug, &program, &said)?));
+            row.push(("runs", random_runs(bug, &program, &output)?));
         }
         if by_model {
-            row.push(("model", model(bug, &program, &said)?));
+            row.push(("model", model(bug, &program, &output)?));
         }
         if by_tests {
-            row.push(("tests", first_test(bug, &tests, &said)?));
+            row.push(("tests", first_test(bug, &tests, &output)?));
         }
         all += 1;
         found += u32::from(row.iter().any(|(_, by)| by.is_some()));
@@ -179,7 +178,7 @@ fn by_spec(program: &Path, checker: &Path, only: &str) -> Outcome<()> {
     }
 }
 
-/// Skips runs that the core itself has stopped, because these are no merit of the specification.
+/// Skips runs that the core itself has stopped, because they prove nothing about the specification.
 fn first_rejection(id: &str, program: &Path, checker: &Path) -> Outcome<Option<String>> {
     let mut from = 0;
     loop {
@@ -204,14 +203,14 @@ fn first_rejection(id: &str, program: &Path, checker: &Path) -> Outcome<Option<S
 
 fn put_all_in(tree: &Path) -> Outcome<()> {
     for bug in BUGS {
-        put_in(bug.id, bug.patches, &tree.join("src"))?;
+        apply_patches(bug.id, bug.patches, &tree.join("src"))?;
     }
-    put_in("the checks", UNCHECKED, &tree.join("src"))?;
-    put_in("the simulator", WITHOUT_HOST, &tree.join("harness"))
+    apply_patches("the checks", UNCHECKED, &tree.join("src"))?;
+    apply_patches("the simulator", WITHOUT_HOST, &tree.join("harness"))
 }
 
-/// Changes the sources as these patches have it, each at the one place that it names.
-pub(crate) fn put_in(id: &str, patches: &[Patch], source: &Path) -> Outcome<()> {
+/// Applies the patches to the sources. The old text of each patch must occur exactly once.
+pub(crate) fn apply_patches(id: &str, patches: &[Patch], source: &Path) -> Outcome<()> {
     for (file, from, to) in patches {
         let path = source.join(file);
         let text = fs::read_to_string(&path)?;
@@ -223,24 +222,24 @@ pub(crate) fn put_in(id: &str, patches: &[Patch], source: &Path) -> Outcome<()> 
     Ok(())
 }
 
-/// The first test that fails.
-fn first_test(bug: &Bug, tests: &[Test], said: &Path) -> Outcome<Option<String>> {
-    Ok(match fate_of(("BUG", bug.id), tests, said)? {
-        Fate::Caught(test) => Some(format!("`{}`", test.rsplit("::").next().unwrap_or(&test))),
-        Fate::Stopped(test) => Some(format!("{test}, which does not end")),
-        Fate::Survived => None,
+/// Returns the first test that fails with this bug.
+fn first_test(bug: &Bug, tests: &[Test], output: &Path) -> Outcome<Option<String>> {
+    Ok(match run_tests(("BUG", bug.id), tests, output)? {
+        Verdict::Caught(test) => Some(format!("`{}`", test.rsplit("::").next().unwrap_or(&test))),
+        Verdict::Stopped(test) => Some(format!("{test}, which does not end")),
+        Verdict::Survived => None,
     })
 }
 
-/// After how many seeds random runs find the bug, and what.
-fn random_runs(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>> {
+/// Returns the number of seeds after which random runs find the bug, and the violation.
+fn random_runs(bug: &Bug, program: &Path, output: &Path) -> Outcome<Option<String>> {
     let mut arguments = vec!["sim", "--quick", "--seeds", SEEDS];
     arguments.extend(
         bug.profile
             .iter()
             .flat_map(|profile| ["--profile", profile]),
     );
-    let Some((text, seconds)) = run_for(bug.id, program, &arguments, RUNS, said)? else {
+    let Some((text, seconds)) = run_for(bug.id, program, &arguments, RUNS, output)? else {
         let limit = RUNS.as_secs();
         return Err(format!("random runs with {} take longer than {limit} s", bug.id).into());
     };
@@ -250,7 +249,7 @@ fn random_runs(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>
     if passed == SEEDS.parse::<u64>()? {
         return Ok(None);
     }
-    check_passes_without(bug, passed, program, said)?;
+    check_passes_without(bug, passed, program, output)?;
     let profile = bug.profile.unwrap_or("all profiles");
     let what = lines.find_map(|line| line.split_once(": seed "));
     let what = what.and_then(|(_, rest)| rest.split_once(": "));
@@ -265,11 +264,11 @@ fn random_runs(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>
 }
 
 /// Returns an error if this seed also fails without the bug. Its failure would then prove nothing about the bug.
-fn check_passes_without(bug: &Bug, seed: u64, program: &Path, said: &Path) -> Outcome<()> {
+fn check_passes_without(bug: &Bug, seed: u64, program: &Path, output: &Path) -> Outcome<()> {
     let seed = seed.to_string();
     let mut arguments = vec!["sim", "--quick", "--seeds", "1", "--from", &seed];
     arguments.extend(bug.profile.iter().flat_map(|it| ["--profile", it]));
-    let (text, _) = run_for("", program, &arguments, RUNS, said)?.unwrap_or_default();
+    let (text, _) = run_for("", program, &arguments, RUNS, output)?.unwrap_or_default();
     if text
         .lines()
         .last()
@@ -285,11 +284,11 @@ fn check_passes_without(bug: &Bug, seed: u64, program: &Path, said: &Path) -> Ou
     .into())
 }
 
-/// After how many states the model checker finds the bug, in which preset, and what.
-fn model(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>> {
+/// Returns the number of states after which the model checker finds the bug, the preset and the violation.
+fn model(bug: &Bug, program: &Path, output: &Path) -> Outcome<Option<String>> {
     for preset in bug.presets {
         let arguments = ["model", "--preset", preset];
-        let Some((text, seconds)) = run_for(bug.id, program, &arguments, EXPLORATION, said)? else {
+        let Some((text, seconds)) = run_for(bug.id, program, &arguments, EXPLORATION, output)? else {
             continue;
         };
         let mut lines = text.lines().rev();
@@ -309,20 +308,19 @@ fn model(bug: &Bug, program: &Path, said: &Path) -> Outcome<Option<String>> {
     Ok(None)
 }
 
-/// What the program says with this bug in it, and after how many seconds; `None` if it takes longer than
-/// the limit.
+/// Runs the program with this bug. Returns its output and its duration in seconds, or `None` after the timeout.
 fn run_for(
     id: &str,
     program: &Path,
     arguments: &[&str],
     limit: Duration,
-    said: &Path,
+    output: &Path,
 ) -> Outcome<Option<(String, f64)>> {
     let started = Instant::now();
     let mut child = Command::new(program)
         .args(arguments)
         .env("BUG", id)
-        .stdout(File::create(said)?)
+        .stdout(File::create(output)?)
         .stderr(Stdio::null())
         .spawn()?;
     while child.try_wait()?.is_none() {
@@ -334,10 +332,10 @@ fn run_for(
         thread::sleep(Duration::from_millis(5));
     }
     let seconds = started.elapsed().as_secs_f64();
-    Ok(Some((fs::read_to_string(said)?, seconds)))
+    Ok(Some((fs::read_to_string(output)?, seconds)))
 }
 
-/// As much of it as a table has room for.
+/// Shortens a text so that it fits into the table.
 fn shortened(what: &str) -> String {
     what.chars().take(70).collect()
 }

@@ -1,8 +1,6 @@
-//! `cargo xtask instructions`: how many instructions each workload takes, beside what it took before.
+//! `cargo xtask instructions`: counts the instructions of each workload, and compares them with a baseline.
 //!
-//! Owns the list of the workloads, the baseline in `benches/peers/instructions.txt`, and how far a count may grow.
-//! What the workloads do stands in `benches/peers/src/bin/peers-count.rs`. A time hangs on what else the machine
-//! does; a count hangs on the compiler and the C library alone, so a little that is lost shows at once.
+//! The baseline is `benches/peers/instructions.txt`, and the workloads are in `benches/peers/src/bin/peers-count.rs`. A time depends on the load of the machine. A count depends only on the compiler and the C library, so it reveals even a small regression.
 
 use std::error::Error;
 use std::fmt;
@@ -12,7 +10,7 @@ use std::process::Command;
 
 use crate::program;
 
-/// The workloads, and how often each is repeated: enough that buffers are warm and logs are cut.
+/// Each workload with its number of iterations. These suffice to warm the buffers and to compact the logs.
 const WORKLOADS: [(&str, u32); 12] = [
     ("commit_1", 2048),
     ("commit_64", 256),
@@ -28,12 +26,12 @@ const WORKLOADS: [(&str, u32); 12] = [
     ("decode_64", 1024),
 ];
 
-/// What a count may grow by, in per cent.
+/// The allowed growth of a count, in percent.
 const TOLERATED: f64 = 3.0;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Counts the workloads whose names contain this, and compares with the baseline, or records a new one.
+/// Counts the workloads whose names contain `only`. Compares them with the baseline, or records a new one.
 pub(crate) fn run(root: &Path, only: &str, record: bool) -> Outcome<()> {
     if record && !only.is_empty() {
         return Err("a baseline is recorded of all workloads: --record goes without --only".into());
@@ -81,36 +79,35 @@ pub(crate) fn run(root: &Path, only: &str, record: bool) -> Outcome<()> {
     Err(format!("grown by more than {TOLERATED} %, or without a baseline: {names}").into())
 }
 
-/// What a repetition takes: so many are taken from twice as many, so that what comes before the first
-/// one does not count.
+/// Returns the instructions of one iteration. Subtracts a run with `times` iterations from one with twice as many, so that the setup does not count.
 fn for_each(times: u32, count: impl Fn(u32) -> Outcome<u64>) -> Outcome<f64> {
     let (few, many) = (count(times)?, count(times * 2)?);
     let difference = many.checked_sub(few).ok_or("more work took less")?;
-    // To a tenth, as it is recorded.
+    // The baseline has one decimal place.
     Ok((difference as f64 * 10.0 / f64::from(times)).round() / 10.0)
 }
 
-/// The instructions of the program's whole run.
+/// Returns the instructions of a whole run of the program.
 fn collected(program: &Path, name: &str, times: u32) -> Outcome<u64> {
     let ran = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
         .arg(program)
         .args([name, &times.to_string()])
         .output()?;
-    let said = String::from_utf8_lossy(&ran.stderr);
-    match total(&said) {
+    let output = String::from_utf8_lossy(&ran.stderr);
+    match total(&output) {
         Some(total) if ran.status.success() => Ok(total),
-        Some(_) | None => Err(format!("{name} was not counted:\n{said}").into()),
+        Some(_) | None => Err(format!("{name} was not counted:\n{output}").into()),
     }
 }
 
-/// The total in what callgrind says at its end.
-fn total(said: &str) -> Option<u64> {
-    let (_, rest) = said.rsplit_once("Collected :")?;
+/// Returns the total at the end of callgrind's output.
+fn total(output: &str) -> Option<u64> {
+    let (_, rest) = output.rsplit_once("Collected :")?;
     rest.split_whitespace().next()?.parse().ok()
 }
 
-/// Builds the program as benches are built, and tells where it is.
+/// Builds the program with the profile of the benchmarks, and returns its path.
 fn build(root: &Path) -> Outcome<PathBuf> {
     let mut cargo = Command::new("cargo");
     cargo
@@ -120,16 +117,16 @@ fn build(root: &Path) -> Outcome<PathBuf> {
     program::build("peers-count", &mut cargo)
 }
 
-/// The compiler, and what it compiles for.
+/// Returns the version of the compiler and its target.
 fn toolchain() -> Outcome<String> {
-    let said = Command::new("rustc").arg("-vV").output()?.stdout;
-    let said = String::from_utf8(said)?;
-    let version = said.lines().next().unwrap_or_default();
-    let host = said.lines().find_map(|line| line.strip_prefix("host: "));
+    let output = Command::new("rustc").arg("-vV").output()?.stdout;
+    let output = String::from_utf8(output)?;
+    let version = output.lines().next().unwrap_or_default();
+    let host = output.lines().find_map(|line| line.strip_prefix("host: "));
     Ok(format!("{version} on {}", host.unwrap_or_default()))
 }
 
-/// A line of the table.
+/// Formats a line of the table.
 fn line(name: &str, now: f64, before: Option<f64>) -> String {
     let (before, change) = match before {
         Some(before) => (
@@ -141,25 +138,25 @@ fn line(name: &str, now: f64, before: Option<f64>) -> String {
     format!("{name:16} {now:12.1} {before:>12} {change:>8}")
 }
 
-/// By how much it has grown, in per cent.
+/// Returns the growth in percent.
 fn change(now: f64, before: f64) -> f64 {
     (now / before - 1.0) * 100.0
 }
 
-/// What the workloads took.
+/// The instruction counts of the workloads.
 #[derive(Debug, Default, PartialEq)]
 struct Baseline {
-    /// With which compiler.
+    /// The compiler that has built the workloads.
     toolchain: String,
-    /// For each repetition.
+    /// The name of each workload, and the instructions of one iteration.
     counts: Vec<(String, f64)>,
 }
 
-/// Before the toolchain, in the head of the file.
+/// The prefix of the line that names the toolchain in the file.
 const TOOLCHAIN: &str = "# With ";
 
 impl Baseline {
-    /// The head tells the toolchain; each other line is a name and a count.
+    /// Parses the file. Its header names the toolchain, and each other line has a name and a count.
     fn read(text: &str) -> Outcome<Self> {
         let toolchain = text.lines().find_map(|line| line.strip_prefix(TOOLCHAIN));
         let lines = text.lines().filter(|line| !line.starts_with('#'));
@@ -179,7 +176,7 @@ impl Baseline {
         found.map(|(_, count)| *count)
     }
 
-    /// The workloads that take too much more than then, or of which it is not known.
+    /// Returns the workloads that have grown too much, or that `before` lacks.
     fn grown_since(&self, before: &Self) -> Vec<&str> {
         let has_grown = |name: &str, now: f64| {
             let before = before.count(name);
@@ -191,7 +188,7 @@ impl Baseline {
     }
 }
 
-/// As it stands in the file.
+/// Writes the format of the file.
 impl fmt::Display for Baseline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
@@ -222,8 +219,8 @@ mod tests {
 
     #[test]
     fn the_total_is_what_callgrind_says_last() {
-        let said = "==1== Events    : Ir\n==1== Collected : 1234567\n==1== \n";
-        assert_eq!(total(said), Some(1_234_567));
+        let output = "==1== Events    : Ir\n==1== Collected : 1234567\n==1== \n";
+        assert_eq!(total(output), Some(1_234_567));
         assert_eq!(total("==1== Collected : many"), None);
         assert_eq!(total("valgrind: no such program"), None);
     }

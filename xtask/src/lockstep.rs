@@ -1,8 +1,6 @@
-//! `cargo xtask lockstep`: whether the comparison with raft-rs finds what its rules must not hide.
+//! `cargo xtask lockstep`: checks that the allowed differences from raft-rs hide no bugs.
 //!
-//! Owns the list of bugs, at least one beside each rule that lets the two nodes differ, and the copy of
-//! the workspace below `target/lockstep-bugs` into which they are put, each behind a switch. Where the
-//! code knows on which node it is, it is the compared one alone (id 1) that has the bug.
+//! Each rule that lets the two nodes differ has at least one bug close to it. The command patches the bugs into a copy of the workspace below `target/lockstep-bugs`, each behind a switch. Where the code knows its node, only the compared node (id 1) has the bug.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -10,16 +8,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::bugs::Patch;
-use crate::hunt::{SWITCH, put_in};
+use crate::hunt::{SWITCH, apply_patches};
 use crate::{program, tree};
 
-/// Within so many cases each bug must be found.
+/// The number of cases within which each bug must be found.
 const CASES: u64 = 2000;
 
-/// How many cases are run first; most bugs are found in these.
+/// The number of cases in the first attempt, which finds most bugs.
 const FIRST_CASES: u64 = 100;
 
-/// One bug, beside a rule of `docs/deviations.md`.
+/// A bug that is close to a rule of `docs/deviations.md`.
 struct Bug {
     id: &'static str,
     what: &'static str,
@@ -32,7 +30,7 @@ macro_rules! bug {
     };
 }
 
-/// All of them, in the order of the rules.
+/// All bugs, in the order of the rules.
 #[rustfmt::skip]
 const BUGS: &[Bug] = &[
     bug!("L2", "a leader gives way to any later term", [
@@ -146,26 +144,26 @@ const BUGS: &[Bug] = &[
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Hunts the bugs whose ids contain this.
+/// Searches for the bugs whose ids contain `only`.
 pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
     let folder = root.join("target/lockstep-bugs");
     let tree = folder.join("tree");
     tree::copy(root, &tree)?;
     let hunted: Vec<&Bug> = BUGS.iter().filter(|bug| bug.id.contains(only)).collect();
-    let said = folder.join("said.txt");
+    let output = folder.join("said.txt");
     let program = build(&folder, &tree)?;
-    // Else every bug would be found.
-    if !compare("", CASES, &program, &tree, &said)? {
+    // If the comparison failed without a bug, every bug would count as found.
+    if !compare("", CASES, &program, &tree, &output)? {
         return Err(format!(
             "the comparison fails with no bug put in: {}",
-            said.display()
+            output.display()
         )
         .into());
     }
     println!("| bug | what it does | cases | told |\n|---|---|---|---|");
     let mut found = 0;
     for bug in &hunted {
-        let row = hunt(bug, &program, &tree, &said)?;
+        let row = hunt(bug, &program, &tree, &output)?;
         found += usize::from(row.is_some());
         let (cases, told) = row.unwrap_or_else(|| ("-".into(), "-".into()));
         println!("| {} | {} | {cases} | {told} |", bug.id, bug.what);
@@ -182,12 +180,12 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
 
 fn put_all_in(tree: &Path) -> Outcome<()> {
     for bug in BUGS {
-        put_in(bug.id, bug.patches, &tree.join("src"))?;
+        apply_patches(bug.id, bug.patches, &tree.join("src"))?;
     }
     Ok(())
 }
 
-/// Puts all bugs into the copy and builds the comparison.
+/// Patches all bugs into the copy, and builds the comparison.
 fn build(folder: &Path, tree: &Path) -> Outcome<PathBuf> {
     put_all_in(tree)?;
     tree::allow_lints(tree, SWITCH)?;
@@ -201,18 +199,18 @@ fn build(folder: &Path, tree: &Path) -> Outcome<PathBuf> {
     program::build("all", &mut cargo)
 }
 
-/// In how many cases the bug is found, and what is told of it.
-fn hunt(bug: &Bug, program: &Path, tree: &Path, said: &Path) -> Outcome<Option<(String, String)>> {
+/// Returns the first case that finds the bug, and the reported difference.
+fn hunt(bug: &Bug, program: &Path, tree: &Path, output: &Path) -> Outcome<Option<(String, String)>> {
     for cases in [FIRST_CASES, CASES] {
-        if !compare(bug.id, cases, program, tree, said)? {
-            return Ok(Some(first_difference(&fs::read_to_string(said)?)));
+        if !compare(bug.id, cases, program, tree, output)? {
+            return Ok(Some(first_difference(&fs::read_to_string(output)?)));
         }
     }
     Ok(None)
 }
 
-/// Whether both nodes do the same with this bug put in; with none if it has no name.
-fn compare(bug: &str, cases: u64, program: &Path, tree: &Path, said: &Path) -> Outcome<bool> {
+/// Returns whether both nodes behave the same with this bug. An empty name enables no bug.
+fn compare(bug: &str, cases: u64, program: &Path, tree: &Path, output: &Path) -> Outcome<bool> {
     let ended = Command::new(program)
         .args([
             "--exact",
@@ -222,15 +220,15 @@ fn compare(bug: &str, cases: u64, program: &Path, tree: &Path, said: &Path) -> O
         .env("RUST_BACKTRACE", "0")
         .env("ALMADIA_LOCKSTEP_SEEDS", cases.to_string())
         .current_dir(tree.join("harness"))
-        .stdout(File::create(said)?)
-        .stderr(File::create(said.with_extension("err"))?)
+        .stdout(File::create(output)?)
+        .stderr(File::create(output.with_extension("err"))?)
         .status()?;
     Ok(ended.success())
 }
 
-/// The number of the first case that differs, and the first line of the difference.
-fn first_difference(said: &str) -> (String, String) {
-    let mut lines = said
+/// Returns the number of the first case that differs, and the first line of the difference.
+fn first_difference(output: &str) -> (String, String) {
+    let mut lines = output
         .lines()
         .skip_while(|line| !line.contains("unexplained differences:"))
         .skip(1);

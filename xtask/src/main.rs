@@ -1,11 +1,9 @@
-//! What developers run now and then: `cargo xtask mutants`, `bugs`, `host-bugs`, `lockstep`, `figure`,
-//! `instructions`, `package`, `released`, `upgrade`.
+//! The command line of `cargo xtask`, which runs the checks and tools that need more than `cargo test`.
 //!
-//! Owns the command line. What a mutant is stands in `mutate.rs`, how they are run in `mutants.rs`; the
-//! bugs are in `bugs.rs`, and how they are hunted in `hunt.rs`; those of `almadia-host` are in `host_bugs.rs`; those beside the rules of the comparison
-//! with raft-rs are in `lockstep.rs`. What is drawn for the papers is in `figure.rs`, and instructions are
-//! counted in `instructions.rs`. The published packages are checked in `package.rs`, and their compatibility in
-//! `released.rs` and `upgrade.rs`.
+//! * `mutants`, `bugs`, `host-bugs` and `lockstep` test the tests: they enable one defect at a time, and expect a failure.
+//! * `spec` checks the proofs, and simulated runs against the specification.
+//! * `figure` and `instructions` measure costs.
+//! * `package` checks the published packages. `released` and `upgrade` check their compatibility with earlier releases.
 
 mod bugs;
 mod figure;

@@ -1,7 +1,6 @@
-//! `cargo xtask mutants`: the program with all mutants, and what its tests say to each.
+//! `cargo xtask mutants`: builds the core with all mutants, and runs its tests once for each mutant.
 //!
-//! Owns the copy of the workspace below `target/mutants`, and the report. Must not know what a mutant
-//! is.
+//! The command works in a copy of the workspace below `target/mutants`, and writes a report. `mutate.rs` creates the mutants.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -17,13 +16,12 @@ use std::thread;
 use std::time::Instant;
 
 use crate::mutate::{Mutant, Mutator};
-use crate::tests::{Fate, build, fate_of};
+use crate::tests::{Verdict, build, run_tests};
 use crate::tree;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// The files whose rules are broken: arithmetic, log, flow control, and everything that a role
-/// does. Not those that only explain, assert or tell.
+/// The files that get mutants: arithmetic, the log, flow control and the roles. Files that only describe, assert or report get none.
 const FILES: &[&str] = &[
     "quorum.rs",
     "membership.rs",
@@ -59,7 +57,7 @@ const FILES: &[&str] = &[
     "raft/transfer.rs",
 ];
 
-/// What stands at the end of `lib.rs` in the copy.
+/// The code that is appended to `lib.rs` in the copy.
 const SWITCH: &str = "
 extern crate std;
 /// Whether this mutant is switched on.
@@ -85,21 +83,21 @@ pub(crate) fn run(root: &Path, jobs: usize, only: &str) -> Outcome<()> {
         return Err(format!("no mutant's description contains {only:?}").into());
     }
     let next = AtomicUsize::new(0);
-    let fates = Mutex::new(BTreeMap::new());
+    let verdicts = Mutex::new(BTreeMap::new());
     let started = Instant::now();
     thread::scope(|scope| {
         let worker = |job: usize| -> io::Result<()> {
-            let said = folder.join(format!("said-{job}.txt"));
+            let output = folder.join(format!("said-{job}.txt"));
             while let Some(mutant) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let fate = fate_of(("MUTANT", &mutant.number.to_string()), &tests, &said)?;
-                if matches!(fate, Fate::Survived) {
+                let verdict = run_tests(("MUTANT", &mutant.number.to_string()), &tests, &output)?;
+                if matches!(verdict, Verdict::Survived) {
                     println!("survived: {}", mutant.description);
                 }
-                let mut fates = fates.lock().unwrap_or_else(PoisonError::into_inner);
-                fates.insert(mutant.number, fate);
-                if fates.len() % 50 == 0 {
+                let mut verdicts = verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+                verdicts.insert(mutant.number, verdict);
+                if verdicts.len() % 50 == 0 {
                     let seconds = started.elapsed().as_secs();
-                    println!("{} of {} after {seconds} s", fates.len(), wanted.len());
+                    println!("{} of {} after {seconds} s", verdicts.len(), wanted.len());
                 }
             }
             Ok(())
@@ -111,12 +109,12 @@ pub(crate) fn run(root: &Path, jobs: usize, only: &str) -> Outcome<()> {
             .into_iter()
             .try_for_each(|worker| worker.join().unwrap_or_else(|panic| resume_unwind(panic)))
     })?;
-    let fates = fates.into_inner().unwrap_or_else(PoisonError::into_inner);
-    report(&wanted, &fates, &folder.join("fates.txt"))
+    let verdicts = verdicts.into_inner().unwrap_or_else(PoisonError::into_inner);
+    report(&wanted, &verdicts, &folder.join("fates.txt"))
 }
 
-/// Writes what became of each mutant, and prints the survivors and the sums.
-fn report(wanted: &[&Mutant], fates: &BTreeMap<u32, Fate>, list: &Path) -> Outcome<()> {
+/// Writes the result of each mutant, and prints the survivors and the totals.
+fn report(wanted: &[&Mutant], verdicts: &BTreeMap<u32, Verdict>, list: &Path) -> Outcome<()> {
     let mut lines = String::new();
     let (mut stopped, mut survived) = (0, 0);
     println!("\nsurvivors:");
@@ -125,13 +123,13 @@ fn report(wanted: &[&Mutant], fates: &BTreeMap<u32, Fate>, list: &Path) -> Outco
         description,
     } in wanted
     {
-        match fates.get(number) {
-            Some(Fate::Caught(test)) => writeln!(lines, "{description}: caught by {test}")?,
-            Some(Fate::Stopped(test)) => {
+        match verdicts.get(number) {
+            Some(Verdict::Caught(test)) => writeln!(lines, "{description}: caught by {test}")?,
+            Some(Verdict::Stopped(test)) => {
                 stopped += 1;
                 writeln!(lines, "{description}: {test} was stopped")?;
             }
-            Some(Fate::Survived) | None => {
+            Some(Verdict::Survived) | None => {
                 survived += 1;
                 println!("{description}");
                 writeln!(lines, "{description}: survived")?;
@@ -145,7 +143,7 @@ fn report(wanted: &[&Mutant], fates: &BTreeMap<u32, Fate>, list: &Path) -> Outco
     Ok(())
 }
 
-/// Puts all mutants into the copy.
+/// Inserts all mutants into the copy.
 fn plant(tree: &Path) -> Outcome<Vec<Mutant>> {
     let mut mutator = Mutator::default();
     for name in FILES {

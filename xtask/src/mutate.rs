@@ -1,24 +1,20 @@
-//! Mutants: small changes of meaning, all of them in one program, each behind a switch.
+//! Creates mutants: small changes of behaviour. One program contains all of them, each behind a switch.
 //!
-//! Owns which changes are made: the operators of `cargo mutants`, namely comparisons, logical
-//! operators, negations, match guards, compound assignments, subtractions, and whole functions
-//! that return at once. Nothing inside a macro's arguments is changed, no `+` and no `*`, and no
-//! function that returns a type which is not listed here. Must not know how a program is built or
-//! run.
+//! The mutations are those of `cargo mutants`: comparisons, logical operators, negations, match guards, compound assignments, subtractions, and functions that return at once. The arguments of macros, `+` and `*` stay unchanged. So do functions whose return type is not listed here.
 
 use proc_macro2::Span;
 use quote::{ToTokens, quote};
 use syn::visit_mut::{self, VisitMut};
 use syn::{BinOp, Block, Expr, ExprBinary, Pat, ReturnType, Signature, Type, UnOp, parse_quote};
 
-/// One change.
+/// One mutation of the source.
 pub(crate) struct Mutant {
     pub(crate) number: u32,
-    /// Where, and what.
+    /// The position and the change.
     pub(crate) description: String,
 }
 
-/// Puts mutants into source files, one after the other.
+/// Inserts mutants into source files, and numbers them.
 #[derive(Default)]
 pub(crate) struct Mutator {
     pub(crate) mutants: Vec<Mutant>,
@@ -27,7 +23,7 @@ pub(crate) struct Mutator {
 }
 
 impl Mutator {
-    /// The text of a file with all its mutants in it.
+    /// Returns the text of a file with all its mutants.
     pub(crate) fn mutate(&mut self, name: &str, text: &str) -> Result<String, syn::Error> {
         let mut file = syn::parse_file(text)?;
         name.clone_into(&mut self.file);
@@ -35,7 +31,7 @@ impl Mutator {
         Ok(file.into_token_stream().to_string())
     }
 
-    /// Notes a mutant, and returns the condition under which it is on.
+    /// Records a mutant, and returns the condition that enables it.
     fn switch(&mut self, span: Span, what: &str) -> Expr {
         let number = u32::try_from(self.mutants.len()).unwrap_or(u32::MAX) + 1;
         let start = span.start();
@@ -84,7 +80,7 @@ impl Mutator {
         parse_quote!(if #on { #left #other #right } else { #left #op #right })
     }
 
-    /// The mutants of a whole function: it returns one of these values at once.
+    /// Adds the mutants that make a function return at once.
     fn function(&mut self, signature: &mut Signature, block: &mut Block) {
         signature.constness = None;
         let span = signature.ident.span();
@@ -98,7 +94,7 @@ impl Mutator {
     }
 }
 
-/// What a function of this type may return without doing anything.
+/// Returns the values that a mutant of a function with this return type can return.
 fn early_returns(output: &ReturnType) -> Vec<Option<Expr>> {
     let ReturnType::Type(_, output) = output else {
         return vec![None];
@@ -124,7 +120,7 @@ fn early_returns(output: &ReturnType) -> Vec<Option<Expr>> {
 
 impl VisitMut for Mutator {
     fn visit_item_impl_mut(&mut self, item: &mut syn::ItemImpl) {
-        // What is derived elsewhere, and what is only for people to read.
+        // Skips traits that are usually derived, or that only format text.
         let is_plain = item.trait_.as_ref().is_some_and(|(_, path, _)| {
             let name = tokens(path);
             [
@@ -156,7 +152,7 @@ impl VisitMut for Mutator {
         self.function(&mut item.sig, &mut item.block);
     }
 
-    /// Constants are computed by the compiler, which knows no switch.
+    /// Skips constants, because the compiler cannot evaluate a switch.
     fn visit_item_const_mut(&mut self, _: &mut syn::ItemConst) {}
     fn visit_impl_item_const_mut(&mut self, _: &mut syn::ImplItemConst) {}
     fn visit_type_mut(&mut self, _: &mut Type) {}

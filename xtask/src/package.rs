@@ -1,7 +1,6 @@
-//! `cargo xtask package`: whether the published packages work for their users.
+//! `cargo xtask package`: checks that the published packages work for their users.
 //!
-//! Owns the checks of what a package contains, and the crates outside the repository that depend on
-//! the packages as a user's project does: once on the `.crate` files, and once on a git URL.
+//! The command checks the contents of each package. It then builds crates outside the repository that depend on the packages, as a user's project does. They use the `.crate` files once, and a git URL once.
 
 use std::error::Error;
 use std::fmt::Write;
@@ -45,7 +44,7 @@ pub(crate) fn run(root: &Path) -> Outcome<()> {
         // that cargo does not take an earlier build for theirs.
         unpack.arg("-xzmf").arg(&file).arg("-C").arg(&crates);
         step::quietly(&mut unpack)?;
-        check_papers(root, package, &crates.join(&stem))?;
+        check_readme_and_license(root, package, &crates.join(&stem))?;
         let kibibytes = fs::metadata(&file)?.len().div_ceil(1024);
         println!("  {stem}.crate: {kibibytes} KiB, with a license and a README");
     }
@@ -122,7 +121,7 @@ fn check_master(root: &Path, target: &Path, folder: &Path, url: &str) -> Outcome
     Ok(())
 }
 
-/// Checks the optional parts of packages alone. In a build of the workspace, other members can supply a feature that one has forgotten.
+/// Checks each optional part of a package separately. In a build of the workspace, other members can supply a feature that a package has forgotten.
 fn check_parts(root: &Path) -> Outcome<()> {
     let http = ["server", "client", "cli", "metrics"].map(|it| ("almadia-http", it));
     for (package, features) in http.into_iter().chain([("almadia-store", "")]) {
@@ -140,7 +139,7 @@ fn check_parts(root: &Path) -> Outcome<()> {
 }
 
 /// Checks that an unpacked package contains a README and the license of the repository.
-fn check_papers(root: &Path, package: &Package, unpacked: &Path) -> Outcome<()> {
+fn check_readme_and_license(root: &Path, package: &Package, unpacked: &Path) -> Outcome<()> {
     let name = &package.name;
     let license = fs::read(unpacked.join("LICENSE")).map_err(|_| {
         format!("{name} contains no LICENSE: copy the one of the repository into its folder")

@@ -1,6 +1,4 @@
-//! Programs that cargo builds.
-//!
-//! Owns how one is asked for, and where it is found. Knows nothing of what it is for.
+//! Builds a program with cargo, and finds its path.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -8,8 +6,7 @@ use std::process::{Command, Stdio};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Has cargo build what it is asked for, and tells where the program of this name is: others may come of it
-/// too.
+/// Runs this build command, and returns the path of the program `name`. The command may also build other programs.
 pub(crate) fn build(name: &str, cargo: &mut Command) -> Outcome<PathBuf> {
     let built = cargo
         .args(["--message-format", "json-render-diagnostics"])

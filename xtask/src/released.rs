@@ -1,9 +1,6 @@
-//! `cargo xtask released`: whether users of a released version can change to this one.
+//! `cargo xtask released`: checks that users of a released version can upgrade to this one.
 //!
-//! Owns which commits are released, and how their tests and examples are built against the current
-//! crates. They are unchanged: if they compile and pass, so does a user's code. All releases are
-//! extracted into one workspace, whose manifests `released/manifests.rs` writes. The tests that are
-//! not run are in `released/exceptions.rs`.
+//! The command builds the unchanged tests and examples of each release against the current crates. If they compile and pass, so does a user's code. It extracts all releases into one workspace, whose manifests `released/manifests.rs` writes. `released/exceptions.rs` lists the tests that are not run.
 
 mod exceptions;
 mod manifests;
@@ -117,13 +114,12 @@ const RELEASES: [Release; 6] = [
 ];
 
 impl Release {
-    /// The short name of the commit, which is also its folder in the workspace of the releases.
+    /// Returns the short name of the commit, which is also its folder in the workspace of the releases.
     fn name(&self) -> &'static str {
         &self.commit[..7]
     }
 
-    /// The name of a package in the workspace of the releases. With its own name, it would replace the
-    /// current package in the shared target directory.
+    /// Returns the name of a package in the workspace of the releases. With its own name, it would replace the current package in the shared target directory.
     fn package(&self, name: &str) -> String {
         format!("released-{}-{name}", self.name())
     }
@@ -166,7 +162,7 @@ impl Part {
         }
     }
 
-    /// The current folder of the package, if its library is public API.
+    /// Returns the current folder of the package, if its library is public API.
     fn library(self) -> Option<&'static str> {
         match self {
             Self::Core => Some("."),
@@ -243,12 +239,12 @@ pub(crate) fn run(root: &Path, all: bool, only: &str) -> Outcome<()> {
     .into())
 }
 
-/// The workspace of the releases.
+/// Returns the folder of the workspace of the releases.
 fn tree(target: &Path) -> PathBuf {
     target.join("released/workspace")
 }
 
-/// Whether git knows the released commit.
+/// Returns whether git knows the released commit.
 fn is_available(root: &Path, release: &Release) -> bool {
     let commit = format!("{}^{{commit}}", release.commit);
     let mut command = Command::new("git");
@@ -303,7 +299,7 @@ pub(crate) fn unpack(root: &Path, commit: &str, folder: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// Cargo, in the workspace of the releases.
+/// Returns a command that runs cargo in the workspace of the releases.
 fn cargo(target: &Path) -> Command {
     let mut command = Command::new("cargo");
     command
@@ -421,8 +417,7 @@ fn only_failures(output: &str) -> String {
     lines.join("\n")
 }
 
-/// Where the released tests find a current program. Cargo replaces the original when it builds the
-/// package with other features, so they get a copy.
+/// Returns the path at which the released tests find a current program. Cargo replaces the original when it builds the package with other features, so they get a copy.
 fn program_path(target: &Path, part: Part, name: &str) -> PathBuf {
     match part == Part::Http {
         // These tests look for their examples beside the program.

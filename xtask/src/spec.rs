@@ -1,6 +1,6 @@
 //! `cargo xtask spec`: checks the proofs in `spec/`, and runs of the simulator against the specification.
 //!
-//! Owns the calls of Lean's tool `lake`, and the pipe from `almadia-harness spec` to `check-trace`.
+//! Lean's tool `lake` checks the proofs and builds `check-trace`, which reads the output of `almadia-harness spec` from a pipe.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

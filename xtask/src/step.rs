@@ -1,6 +1,4 @@
-//! One step of a command: another program that must succeed.
-//!
-//! Owns how a step is reported, and what its error contains. Knows nothing of what it is for.
+//! Runs another program that must succeed, and reports its duration or its failure.
 
 use std::error::Error;
 use std::io::{self, Write};

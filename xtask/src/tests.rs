@@ -1,7 +1,6 @@
-//! The tests of a copy of the workspace, run once for each thing that is switched on in it.
+//! Runs the tests of a copy of the workspace, once for each mutant or bug.
 //!
-//! Owns which tests are run, their order, their time limits, and what became of them. Must not know
-//! what is switched on.
+//! The fastest modules run first, and the first failure or timeout ends the run.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -14,9 +13,8 @@ use std::time::{Duration, Instant};
 
 use crate::step;
 
-/// The modules that are not run. They look at the sources, at what is not in the tree, or at no rule of the
-/// core; or they take a minute to look at what others look at too.
-const UNFIT: [&str; 10] = [
+/// The modules that are not run. They read the sources, need files outside the copy, test no rule of the core, or slowly repeat other tests.
+const SKIPPED: [&str; 10] = [
     "examples::",
     "architecture::",
     "compatibility::",
@@ -29,7 +27,7 @@ const UNFIT: [&str; 10] = [
     "rolling_upgrade::",
 ];
 
-/// The tests of one module of a test program, and how long they take when nothing is switched on.
+/// The tests of one module of a test program, and their duration without a mutant or bug.
 pub(crate) struct Test {
     program: PathBuf,
     module: String,
@@ -38,20 +36,20 @@ pub(crate) struct Test {
     time: Duration,
 }
 
-/// What came of the tests.
-pub(crate) enum Fate {
+/// The result of the tests for one mutant or bug.
+pub(crate) enum Verdict {
     /// This test failed.
     Caught(String),
-    /// A test ran for so long that it was stopped, or the system stopped it.
+    /// A test has exceeded its timeout, or the system has killed it.
     Stopped(String),
     Survived,
 }
 
-/// Builds the tests, and runs them with nothing broken, the fastest to be first.
+/// Builds the tests, and runs them without a mutant or bug. Returns them with the fastest first.
 pub(crate) fn build(tree: &Path) -> Result<Vec<Test>, Box<dyn Error>> {
     let built = Command::new("cargo")
         .args(["test", "--no-run", "--tests"])
-        // Whoever builds on the core tests other things than its rules, and much slower.
+        // The packages that depend on the core do not test its rules, and are much slower.
         .args([
             "-p",
             "almadia",
@@ -63,7 +61,7 @@ pub(crate) fn build(tree: &Path) -> Result<Vec<Test>, Box<dyn Error>> {
         .args(["--message-format", "json"])
         .env("CARGO_TARGET_DIR", tree.join("../build"))
         .env("RUSTFLAGS", "--cap-lints allow -C debuginfo=0")
-        // They are built once, and run a thousand times.
+        // The tests are built once, and run a thousand times.
         .env("CARGO_PROFILE_DEV_OPT_LEVEL", "1")
         .current_dir(tree)
         .stderr(Stdio::inherit())
@@ -112,7 +110,7 @@ pub(crate) fn build(tree: &Path) -> Result<Vec<Test>, Box<dyn Error>> {
 fn modules(list: &str) -> BTreeMap<String, Vec<String>> {
     let mut modules = BTreeMap::<_, Vec<_>>::new();
     for name in list.lines().filter_map(|line| line.strip_suffix(": test")) {
-        if !UNFIT.iter().any(|unfit| name.starts_with(unfit)) {
+        if !SKIPPED.iter().any(|skipped| name.starts_with(skipped)) {
             let module = name.split("::").next().unwrap_or(name).to_owned();
             modules.entry(module).or_default().push(name.to_owned());
         }
@@ -138,12 +136,11 @@ fn command(test: &Test, switch: (&str, &str)) -> Command {
     command
 }
 
-/// Runs the tests with this variable set until one fails, or takes far too long. What they say goes
-/// into the file `said`.
-pub(crate) fn fate_of(switch: (&str, &str), tests: &[Test], said: &Path) -> io::Result<Fate> {
+/// Runs the tests with this environment variable until one fails or times out. Writes their output to the file `output`.
+pub(crate) fn run_tests(switch: (&str, &str), tests: &[Test], output: &Path) -> io::Result<Verdict> {
     for test in tests {
         let limit = test.time * 10 + Duration::from_secs(3);
-        let mut child = command(test, switch).stdout(File::create(said)?).spawn()?;
+        let mut child = command(test, switch).stdout(File::create(output)?).spawn()?;
         let started = Instant::now();
         let status = loop {
             match child.try_wait()? {
@@ -156,23 +153,23 @@ pub(crate) fn fate_of(switch: (&str, &str), tests: &[Test], said: &Path) -> io::
         match status {
             Some(status) if status.success() => {}
             Some(status) if status.code().is_some() => {
-                let said = fs::read(said)?;
-                let failed = first_failure(&String::from_utf8_lossy(&said));
-                return Ok(Fate::Caught(failed.unwrap_or_else(name)));
+                let output = fs::read(output)?;
+                let failed = first_failure(&String::from_utf8_lossy(&output));
+                return Ok(Verdict::Caught(failed.unwrap_or_else(name)));
             }
-            Some(_) => return Ok(Fate::Stopped(name())),
+            Some(_) => return Ok(Verdict::Stopped(name())),
             None => {
                 child.kill()?;
                 child.wait()?;
-                return Ok(Fate::Stopped(name()));
+                return Ok(Verdict::Stopped(name()));
             }
         }
     }
-    Ok(Fate::Survived)
+    Ok(Verdict::Survived)
 }
 
-/// The first name in the list of failed tests with which a test program ends.
-fn first_failure(said: &str) -> Option<String> {
-    let (_, list) = said.rsplit_once("failures:\n")?;
+/// Returns the first name in the list of failed tests at the end of a test program's output.
+fn first_failure(output: &str) -> Option<String> {
+    let (_, list) = output.rsplit_once("failures:\n")?;
     Some(list.lines().next()?.trim().to_owned())
 }

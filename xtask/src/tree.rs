@@ -1,13 +1,11 @@
-//! A copy of the workspace, to be changed.
-//!
-//! Owns what is copied: whatever git knows. Must not know what is changed in it.
+//! Copies the files that git knows, so that a command can patch them.
 
 use std::error::Error;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// Copies the workspace. Nothing is left of an earlier copy: a test that is gone catches nothing.
+/// Copies the workspace. Removes the files of an earlier copy, so that a deleted test cannot catch a bug.
 pub(crate) fn copy(root: &Path, tree: &Path) -> Result<(), Box<dyn Error>> {
     let listed = Command::new("git")
         .args(["ls-files", "-z"])
@@ -29,7 +27,7 @@ pub(crate) fn copy(root: &Path, tree: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Puts the switch at the end of the core, and lets its lints pass, which are not for such code.
+/// Appends the switch to the core, and disables the lints, which patched code would fail.
 pub(crate) fn allow_lints(tree: &Path, switch: &str) -> Result<(), Box<dyn Error>> {
     let library = tree.join("src/lib.rs");
     let text = fs::read_to_string(&library)?;

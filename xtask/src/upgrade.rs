@@ -1,6 +1,6 @@
-//! `cargo xtask upgrade`: whether a running cluster of a released `almadia-host` can change to this one, and back.
+//! `cargo xtask upgrade`: checks that a running cluster of a released `almadia-host` can upgrade to this one, and roll back.
 //!
-//! Owns the builds of `released/host/src/bin/journal.rs`, and the steps. `upgrade/cluster.rs` runs the hosts and their client.
+//! The command builds `released/host/src/bin/journal.rs` with each release and with the current host. `upgrade/cluster.rs` runs the hosts and their client.
 
 mod cluster;
 
@@ -87,7 +87,7 @@ fn upgrade(cluster: &Cluster, [old, new]: [&Path; 2], setting: Option<&str>) -> 
     let last = HOSTS - 1;
     let move_replica = |at| cluster.ask(at, "move").map(drop);
     if setting.is_none() {
-        // Beside these releases, members must not change.
+        // The members must not change while these releases run.
         cluster.ask_until(0, "rests", |it| it == true)?;
         cluster.ask(0, "pause")?;
     }

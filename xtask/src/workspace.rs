@@ -1,6 +1,4 @@
-//! What cargo knows about this workspace.
-//!
-//! Owns the reading of `cargo metadata`: the published packages, and where cargo builds.
+//! Reads the published packages and the target directory from `cargo metadata`.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
-//! The faults that are planted in `almadia-host`: what each does, and what finds it.
+//! The faults that are planted in `almadia-host`, each with its effect and the check that finds it.
 
 use self::Finder::{Runs, Scenario, Test};
 
-/// What must find a fault.
+/// The check that must find a fault.
 #[derive(Clone, Copy)]
 pub(super) enum Finder {
     /// Random runs of `almadia-harness host` with these flags, from this seed on.
@@ -24,7 +24,7 @@ const SERVICES: &[&str] = &["--services", "--no-placement"];
 #[rustfmt::skip]
 pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     // Each acknowledged write is applied once.
-    ("repeated-write", "a repeated write is applied again", Runs(GROUPS, 0)),
+    ("repeated-write", "a duplicate write is applied again", Runs(GROUPS, 0)),
     ("same-batch", "a write is applied again if both attempts are committed together", Runs(GROUPS, 0)),
     ("old-process", "writes of an ended process are applied", Test("writes_of_an_ended_process_are_not_applied")),
     ("new-process", "the results of an ended process count for the next one", Runs(GROUPS, 0)),
@@ -35,12 +35,12 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("snapshot-results", "a snapshot lacks the results of writes", Runs(GROUPS, 0)),
     ("routed-result", "the result of a routed write counts for a write of an old handle", Runs(PLACEMENT, 0)),
     ("restored-results", "a restored group takes new writes for those in its backup", Scenario("a_restored_group_applies_new_writes")),
-    ("service-bound-ignored", "a call is applied although its key may have been dropped", Runs(SERVICES, 0)),
+    ("service-bound-ignored", "a call is applied although its idempotency key may have been dropped", Runs(SERVICES, 0)),
     // An acknowledged write stays.
     ("chosen-destroyed", "a late catalog destroys the copy that a recovery has chosen", Runs(PLACED_RECOVERY, 0)),
     ("given-up-kept", "replicas that a recovery has given up stay in their group", Runs(PLACEMENT, 0)),
-    ("late-founder-free", "a recovery does not hold the hosts that have yet to open a new catalog", Scenario("a_recovery_holds_the_late_voters_of_a_new_catalog")),
-    ("rivals-succeed", "a recovery succeeds although a rival has come first", Scenario("only_one_of_two_rival_recoveries_succeeds")),
+    ("late-founder-free", "a recovery does not freeze the hosts that have yet to open a new catalog", Scenario("a_recovery_holds_the_late_voters_of_a_new_catalog")),
+    ("rivals-succeed", "a recovery succeeds although a concurrent one has come first", Scenario("only_one_of_two_rival_recoveries_succeeds")),
     ("recovery-unawaited", "a late member forwards calls to a lost leader after the recovery has returned", Scenario("a_recovery_waits_for_a_late_member")),
     ("deletion-unawaited", "a group answers after its deletion has returned", Runs(PLACEMENT, 0)),
     ("name-freed-early", "a deleted group answers after another caller has taken its name", Runs(PLACEMENT, 0)),
@@ -50,7 +50,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     // No fenced update is lost.
     ("fence-term", "a fenced write is applied under another leader", Runs(DATABASE, 0)),
     ("fence-split", "a fenced write is applied after a split", Runs(DATABASE, 0)),
-    ("fence-repetition", "the repetition of an applied write is reported as refused", Runs(DATABASE, 0)),
+    ("fence-repetition", "the retry of an applied write is reported as refused", Runs(DATABASE, 0)),
     ("latch-released-early", "a transaction releases its latches before it is applied", Runs(DATABASE, 0)),
     ("refusal-unlogged", "a transaction without a command returns without an entry", Runs(DATABASE, 9)),
     // No read is stale.
@@ -69,8 +69,8 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("batch-dropped", "the batches of a failed write are dropped", Runs(GROUPS, 0)),
     ("not-durable", "the log is removed before the state machine is durable", Runs(GROUPS, 0)),
     ("commit-behind", "the log begins behind the stored commit index", Runs(GROUPS, 0)),
-    ("placed-commit-raised", "the log is cut behind a commit index that only the state machine has stored", Test("the_log_never_begins_after_its_stored_commit_index")),
-    ("unsaved-cut", "entries are removed that no saved state contains", Runs(GROUPS, 0)),
+    ("placed-commit-raised", "the log is compacted beyond a commit index that only the state machine has stored", Test("the_log_never_begins_after_its_stored_commit_index")),
+    ("unsaved-compaction", "entries are removed that no saved state contains", Runs(GROUPS, 0)),
     ("full-start-unflushed", "a start on a full disk removes entries without a flush", Scenario("a_start_on_a_full_disk_frees_the_log")),
     ("list-unsynced", "a position refers to groups that are not durable", Scenario("the_list_of_groups_survives_crashes")),
     ("snapshot-unsynced", "a snapshot has its name before it is durable", Runs(GROUPS, 0)),
@@ -97,7 +97,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("second-cluster", "a backup starts a second cluster", Scenario("a_backup_starts_no_second_cluster")),
     ("recovery-of-majority", "a cluster is recovered although a majority runs", Scenario("a_living_cluster_is_not_recovered")),
     ("recovery-alone", "a recovery ignores the logs of the other remaining hosts", Runs(RECOVERY, 0)),
-    ("held-campaigns", "a replica that waits for a recovery elects a leader", Scenario("a_held_replica_waits_for_its_recovery")),
+    ("frozen-campaigns", "a replica that waits for a recovery elects a leader", Scenario("a_held_replica_waits_for_its_recovery")),
     ("old-era", "a recovered replica accepts messages from before the recovery", Scenario("a_held_replica_waits_for_its_recovery")),
     ("unfenced", "a host that a recovery has excluded is admitted", Test("a_host_that_a_recovery_has_excluded_is_refused_and_learns_it")),
     ("copies-dropped", "a recovery drops the other copies of a group at once", Scenario("a_recovery_keeps_the_other_copies")),
@@ -107,9 +107,9 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-other-replica", "a replica that a recovery has replaced counts as diverged", Scenario("a_replaced_replica_is_compared_with_no_other")),
     ("strangers-ignored", "empty hosts form a cluster beside the survivors of theirs", Scenario("empty_founders_notice_the_survivors")),
     ("service-group-clocks", "a minority of the clocks moves the time of a group", Scenario("a_minority_of_the_clocks_moves_no_time")),
-    // A backup shows one moment.
-    ("cut-unpaused", "writes continue while a backup chooses its moment", Scenario("a_backup_with_a_late_host_shows_one_moment")),
-    ("cut-unsteady", "a backup trusts a leader that was elected during its pause", Test("a_cut_needs_a_steady_leader_with_a_majority")),
+    // A backup is a consistent cut.
+    ("cut-unpaused", "writes continue while a backup chooses its consistent cut", Scenario("a_backup_with_a_late_host_shows_one_moment")),
+    ("backup-leader-changed", "a backup trusts a leader that was elected during its pause", Test("a_cut_needs_a_steady_leader_with_a_majority")),
     // A member leaves only when no group needs it.
     ("snapshot-replicas", "a snapshot has the first replicas, and not the present ones", Runs(GROUPS, 0)),
     ("removal-unconfirmed", "a host reports its own removal before the others know it", Test("a_host_reports_its_own_removal_only_after_the_confirmation")),
@@ -137,8 +137,8 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-early-command", "a command is applied before its version", Runs(SERVICES, 0)),
     ("service-early-version", "the version rises before all members have it", Runs(SERVICES, 0)),
     ("service-old-starts", "an old program starts after the version has risen", Scenario("old_program_is_refused")),
-    ("service-key-forgotten", "the key of a call is not kept", Runs(SERVICES, 0)),
-    ("service-one-witness", "one other replica counts as a majority", Scenario("one_of_two_witnesses_stops_no_replica")),
+    ("service-key-forgotten", "the idempotency key of a call is not kept", Runs(SERVICES, 0)),
+    ("service-one-dissenter", "one other replica counts as a majority", Scenario("one_of_two_witnesses_stops_no_replica")),
     ("service-digest-ignored", "different digests count as equal", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-reads", "a diverged replica can be read", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-starts", "a diverged replica starts again", Scenario("a_replica_with_other_replies_stops")),
@@ -151,7 +151,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     // An upgrade loses no value.
     ("service-renamed-field", "an old program ignores a renamed field", Test("the_simulator_finds_a_renamed_command_that_is_not_declared")),
     ("service-first-state", "a replica keeps its own first state", Runs(SERVICES, 0)),
-    ("service-late-call", "a host sends an abandoned call after the time of its key", Scenario("an_abandoned_call_does_not_outlast_its_key")),
+    ("service-late-call", "a host sends an abandoned call after the lifetime of its idempotency key", Scenario("an_abandoned_call_does_not_outlast_its_key")),
     ("service-lineage", "the id of an effect depends only on its index and its time", Scenario("effects_of_two_groups_have_other_ids")),
     ("service-unread-log", "the version rises before a new program has read its log", Scenario("a_version_waits_until_all_logs_are_read")),
     ("service-kind-ignored", "a placed group rises without the other hosts of its kind", Scenario("a_version_belongs_to_the_kind")),
@@ -167,7 +167,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("unlimited-links", "a leader sends entries without a budget", Scenario("an_import_leaves_room_for_other_groups")),
     ("all-admitted", "each write is sent at once", Scenario("a_full_link_keeps_its_goodput")),
     ("busy-disk-hangs", "a write that waits in a queue counts as hanging", Scenario("leaders_stay_on_equally_slow_disks")),
-    ("backlog-ignored", "a replica leads before it has applied its backlog", Scenario("leaders_return_after_the_backlog_is_applied")),
+    ("apply-lag-ignored", "a replica leads before it has applied its committed entries", Scenario("leaders_return_after_the_backlog_is_applied")),
     // A host works only if it can be reached.
     ("heard-is-working", "a host that accepts no connection counts as working", Scenario("a_host_with_a_blocked_port_is_replaced")),
 ];

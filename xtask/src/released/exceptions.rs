@@ -1,7 +1,6 @@
 //! The released tests that are not run against the current version.
 //!
-//! Owns a list for each release, with a reason for each test. A test of the public API has no place here, unless the
-//! released behaviour was a defect; the reason then says so.
+//! Each release has a list, with a reason for each test. A test of the public API may be listed only if the released behaviour was a defect. Its reason must then name the defect.
 
 use std::fmt;
 
@@ -15,7 +14,7 @@ pub(super) struct Exception {
     pub(super) reason: &'static str,
 }
 
-/// What an exception covers.
+/// The tests that an exception covers.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Scope {
     /// A file with tests, by its path below the package's folder. It is not compiled either.
@@ -32,7 +31,7 @@ impl fmt::Display for Scope {
     }
 }
 
-/// Why tests of the repository's text are exceptions.
+/// The reason for the tests of the repository's text.
 const SOURCE_TEXT: &str = "reads source files, not the public API";
 const DOCUMENTATION: &str = "reads the documentation, not the public API";
 

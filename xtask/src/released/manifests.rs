@@ -1,8 +1,6 @@
 //! The manifests with which the released tests are built against the current crates.
 //!
-//! Owns what is changed in the released manifests. A package with a public library keeps only its
-//! tests and examples, and depends on the current library. All other packages keep their released
-//! library, which then also uses the current crates.
+//! A package with a public library keeps only its tests and examples, and depends on the current library. All other packages keep their released library, which then also uses the current crates.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The processes of an upgrade, and a client that writes the numbers from 0 on. It sends each write to two hosts, with the same key.
+//! The processes of an upgrade, and a client that writes the numbers from 0 on. It sends each write to two hosts, with the same idempotency key.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::Outcome;
 
 pub(super) const HOSTS: usize = 4;
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// The number of writes between two restarts.
 const WRITES: usize = 100;
 
@@ -29,7 +29,7 @@ pub(super) struct Cluster {
 fn exchange(host: &mut Option<Dialogue>, line: &str) -> Outcome<Value> {
     let host = host.as_mut().ok_or("the host does not run")?;
     host.send(line)?;
-    let answer: Value = host.receive(PATIENCE)?.parse()?;
+    let answer: Value = host.receive(TIMEOUT)?.parse()?;
     answer
         .get("Ok")
         .cloned()
@@ -130,7 +130,7 @@ impl Cluster {
         exchange(&mut self.host(at), line)
     }
 
-    /// Repeats a line until it succeeds.
+    /// Retries a request until it succeeds.
     pub(super) fn ask(&self, at: usize, line: &str) -> Outcome<Value> {
         self.ask_until(at, line, |_| true)
     }
@@ -145,7 +145,7 @@ impl Cluster {
         loop {
             match self.ask_once(at, line) {
                 Ok(value) if is_right(&value) => return Ok(value),
-                other if started.elapsed() > PATIENCE => {
+                other if started.elapsed() > TIMEOUT => {
                     return Err(format!("host {at} answers `{line}` with {other:?}").into());
                 }
                 _ => thread::sleep(Duration::from_millis(200)),
