@@ -15,6 +15,8 @@ mod faulty_embedders;
 mod host_log;
 #[cfg(feature = "host")]
 mod host_scenarios;
+#[cfg(feature = "cli")]
+mod host_transcripts;
 mod interaction;
 mod lockstep;
 mod lost_disks;

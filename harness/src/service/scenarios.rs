@@ -35,6 +35,7 @@ mod splits;
 mod starts;
 mod steps;
 mod storage;
+mod transcripts;
 mod transport;
 mod unhealthy_hosts;
 mod upgrades;

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use almadia_host::{Policy, RecoveryPlan};
 
 use super::damage::snapshot;
-use super::placement::{begin_with_group, begin_with_small_logs, leader_and_followers, recover_placed, restart, set_paused, use_group};
+use super::placement::{
+    begin_with_group, begin_with_small_logs, leader_and_followers, recover_placed, restart,
+    set_paused, use_group,
+};
 use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, Signal, name};
 use crate::service::faults::Fault;
@@ -13,7 +16,7 @@ use crate::service::operator::{CATALOG, Operator};
 use crate::service::world::{World, delay};
 
 /// The term of the first recovery of a group.
-const RECOVERED_TERM: u64 = 1_000_000_000;
+pub(super) const RECOVERED_TERM: u64 = 1_000_000_000;
 
 fn term_of(world: &World<'_>, at: usize, id: u64) -> u64 {
     let replicas = running_replicas(&world.cluster, Some(id));
@@ -39,7 +42,7 @@ fn plan_recovery(world: &mut World<'_>, at: usize, lost: &[usize]) -> RecoveryPl
 
 /// The recovery may already have chosen another replica. An election with a lost one would then give the group two leaders.
 pub(super) fn a_held_replica_waits_for_its_recovery(world: &mut World<'_>) {
-    let (id, [first, second, held]) = lose_two_replicas(world);
+    let (id, [first, second, frozen]) = lose_two_replicas(world);
     let group = world.operator.placed.known[&id].name.clone();
     let host = world.cluster.handle(0, FIRST).expect("the host runs");
     let (placement, lost) = (host.placement(), [first, second].map(name));
@@ -50,13 +53,13 @@ pub(super) fn a_held_replica_waits_for_its_recovery(world: &mut World<'_>) {
         Signal::Nothing
     });
     let limit = world.now() + 30 * SECOND;
-    while term_of(world, held, id) < RECOVERED_TERM {
+    while term_of(world, frozen, id) < RECOVERED_TERM {
         assert!(world.step(limit), "the recovery does not begin");
     }
     world.stop_for_long(0);
     world.start(first);
     world.pass(4 * SECOND);
-    let terms = [first, held].map(|at| term_of(world, at, id));
+    let terms = [first, frozen].map(|at| term_of(world, at, id));
     assert_eq!(
         terms[1], RECOVERED_TERM,
         "a held replica has begun an election"

@@ -235,6 +235,9 @@ scenarios! {
     storage::a_write_waits_for_a_majority_of_disks: Hosts(3), BOTH;
     storage::snapshots_without_a_log_are_refused: Hosts(1), MEMORY;
     storage::a_start_on_a_full_disk_frees_the_log: Hosts(1), DISK;
+    transcripts::transcript_of_a_move: Placement, MEMORY;
+    transcripts::transcript_of_a_split: Placement, MEMORY;
+    transcripts::transcript_of_a_recovery: Placement, MEMORY;
     transport::large_commands_cause_no_election: Hosts(3), BOTH;
     transport::waiting_writes_are_not_multiplied: Hosts(3), BOTH;
     transport::one_transfer_is_enough: Hosts(1), BOTH;
