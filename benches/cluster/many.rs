@@ -57,7 +57,7 @@ const SORTS: [Sort; 2] = [
     },
 ];
 /// A step that takes longer has no result.
-const PATIENCE: Duration = Duration::from_secs(90);
+const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 /// The time over which the processor use is measured.
 const IDLE: Duration = Duration::from_secs(10);
 
@@ -152,7 +152,7 @@ pub(crate) fn measure(directory: &Path) -> Result<(), Box<dyn Error>> {
                 let value = median_of(runs, |it| it[sort].get(row).copied());
                 match value {
                     Some(it) => print!(" {it:.*} {unit} |", if it < 50.0 { 2 } else { 0 }),
-                    None => print!(" no result in {} s |", PATIENCE.as_secs()),
+                    None => print!(" no result in {} s |", STEP_TIMEOUT.as_secs()),
                 }
                 line.1.extend(value.map(|it| (count as f64, it)));
             }
@@ -182,19 +182,19 @@ fn column(
     let (everyone, first, last) = (0..HOSTS, 0..1, HOSTS - 1..HOSTS);
     let seconds = |start: Instant| start.elapsed().as_secs_f64();
     // The formation of the cluster does not count.
-    if !hosts.ask(everyone, sort.formation, PATIENCE)? {
+    if !hosts.ask(everyone, sort.formation, STEP_TIMEOUT)? {
         return Ok(());
     }
     let start = Instant::now();
     for &(command, asked) in sort.creation {
-        if !hosts.ask(0..asked, &format!("{command} {count}"), PATIENCE)? {
+        if !hosts.ask(0..asked, &format!("{command} {count}"), STEP_TIMEOUT)? {
             return Ok(());
         }
     }
     add(seconds(start));
 
     let start = Instant::now();
-    if !hosts.ask(first.clone(), "write", PATIENCE)? {
+    if !hosts.ask(first.clone(), "write", STEP_TIMEOUT)? {
         return Ok(());
     }
     add(seconds(start));
@@ -208,14 +208,14 @@ fn column(
 
     hosts.kill_last();
     let start = Instant::now();
-    if !hosts.ask(first, "write", PATIENCE)? {
+    if !hosts.ask(first, "write", STEP_TIMEOUT)? {
         return Ok(());
     }
     add(seconds(start));
 
     let start = Instant::now();
     hosts.start_next()?;
-    if !hosts.ask(last.clone(), &open, PATIENCE)? || !hosts.ask(last, "read 2", PATIENCE)? {
+    if !hosts.ask(last.clone(), &open, STEP_TIMEOUT)? || !hosts.ask(last, "read 2", STEP_TIMEOUT)? {
         return Ok(());
     }
     add(seconds(start));

@@ -13,7 +13,7 @@ use crate::{ROUNDS, median};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-const PATIENCE: Duration = Duration::from_secs(600);
+const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The needed part of a `PlacementReport`.
 #[derive(Deserialize)]
@@ -59,7 +59,7 @@ fn rest(hosts: &mut Hosts, start: Instant) -> Outcome<()> {
             break summary;
         }
         assert!(
-            start.elapsed() < PATIENCE,
+            start.elapsed() < STEP_TIMEOUT,
             "the planner does not come to rest"
         );
         eprint!(
@@ -96,7 +96,7 @@ pub(crate) fn compare(directory: &Path) -> Outcome<()> {
         add(&mut hosts, count)?;
         hosts.answer(0, "create")?;
         rest(&mut hosts, Instant::now())?;
-        assert!(hosts.ask(0..count, "find", PATIENCE)?);
+        assert!(hosts.ask(0..count, "find", STEP_TIMEOUT)?);
         clusters.push(hosts);
     }
     // With writers that wait for their results, the faster cluster gets more writes, and so has larger batches.

@@ -15,7 +15,7 @@ const LOAD: Load = Load {
     bytes: 128,
 };
 /// The time within which a snapshot has to begin and to end.
-const PATIENCE: Duration = Duration::from_secs(300);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) fn measure(directory: &Path) -> Result<(), Box<dyn Error>> {
     let mut hosts = Hosts::start(directory)?;
@@ -65,7 +65,7 @@ fn rounds_with_snapshot(
     };
     let mut rounds = [Vec::new(), Vec::new()];
     while rounds[1].is_empty() || is_incomplete() {
-        if start.elapsed() > PATIENCE {
+        if start.elapsed() > SNAPSHOT_TIMEOUT {
             return Err("the snapshot does not end".into());
         }
         let is_over = AtomicBool::new(false);

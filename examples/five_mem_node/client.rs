@@ -26,7 +26,7 @@ const MIN_PACE: u64 = 10_000;
 const BATCH: u64 = 64;
 
 /// After this long without an answer, the client begins again with the first unanswered command.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the client waits after a node has refused its commands.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -135,7 +135,7 @@ impl Client {
         }
     }
 
-    /// Answers have come. What is not next in order is a repetition, or will be repeated.
+    /// Handles answers. An answer that is out of order is a duplicate, or its command will be retried.
     pub(crate) fn on_answers(&mut self, answers: Vec<Answer>) -> Result<(), AnyError> {
         for Answer { sequence, text } in answers {
             if sequence != self.answered + 1 {
@@ -170,7 +170,7 @@ impl Client {
     /// Sends as many commands to the leader as are due, and may be in flight.
     pub(crate) fn send(&mut self, cluster: &Cluster) {
         let now = Instant::now();
-        if self.in_flight() > 0 && now.duration_since(self.last_news) > PATIENCE {
+        if self.in_flight() > 0 && now.duration_since(self.last_news) > RETRY_TIMEOUT {
             self.begin_again();
         }
         let Some(leader) = self.leader else {

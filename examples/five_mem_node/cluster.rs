@@ -126,8 +126,8 @@ impl Cluster {
     }
 
     /// The next event, if one comes within this time.
-    pub(crate) fn next_event(&self, patience: Duration) -> Option<Event> {
-        self.events.recv_timeout(patience).ok()
+    pub(crate) fn next_event(&self, timeout: Duration) -> Option<Event> {
+        self.events.recv_timeout(timeout).ok()
     }
 
     /// An error if a node has stopped without being told to.

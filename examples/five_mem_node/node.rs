@@ -91,8 +91,8 @@ impl Node {
 
     /// Waits for inputs until `deadline`, and takes those that are there. Returns whether to go on.
     fn take_inputs(&mut self, deadline: Instant) -> Result<bool, AnyError> {
-        let patience = deadline.saturating_duration_since(Instant::now());
-        let first = match self.inbox.recv_timeout(patience) {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let first = match self.inbox.recv_timeout(timeout) {
             Ok(input) => input,
             Err(RecvTimeoutError::Timeout) => return Ok(true),
             Err(RecvTimeoutError::Disconnected) => return Ok(false),

@@ -20,9 +20,9 @@ use crate::tracer::Tracer;
 use crate::watchdog::Watchdog;
 
 /// How long to wait for one event.
-const EVENT_PATIENCE: Duration = Duration::from_millis(5);
+const EVENT_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// After how long a wish that may have been refused or lost is repeated.
+/// The time after which a request that may have been refused or lost is retried.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often nodes are asked for reports while something is waited for.
@@ -32,7 +32,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(20);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long nothing may move before the nodes are judged by what they have come to.
-const AGREEMENT_PATIENCE: Duration = Duration::from_secs(15);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The acts divide the workload into so many parts.
 const SHARES: u64 = 12;
@@ -150,7 +150,7 @@ impl Show {
             let is_agreed = show.reports.len() as u64 == NODES
                 && ends.clone().min() == ends.max()
                 && reports().any(|report| report.role == RoleKind::Leader);
-            is_agreed || show.last_progress.elapsed() > AGREEMENT_PATIENCE
+            is_agreed || show.last_progress.elapsed() > AGREEMENT_TIMEOUT
         })?;
         self.reports.clear();
         self.wants_state = true;
@@ -160,7 +160,7 @@ impl Show {
                 .reports
                 .values()
                 .filter(|report| report.state.is_some());
-            states.count() as u64 == NODES || show.last_progress.elapsed() > AGREEMENT_PATIENCE
+            states.count() as u64 == NODES || show.last_progress.elapsed() > AGREEMENT_TIMEOUT
         })?;
         let reports = std::mem::take(&mut self.reports).into_values().collect();
         for id in self.cluster.running() {
@@ -185,7 +185,7 @@ impl Show {
                 return Ok(());
             }
             let before = self.distance();
-            self.take_events(EVENT_PATIENCE)?;
+            self.take_events(EVENT_TIMEOUT)?;
             self.ask_for_reports()?;
             if self.distance() > before {
                 self.last_progress = Instant::now();
@@ -194,12 +194,11 @@ impl Show {
         }
     }
 
-    /// Expresses a wish, again and again, until the condition holds. To be used for what does no
-    /// harm if it is done twice.
+    /// Retries a request until the condition holds. The request must be idempotent.
     fn insist(
         &mut self,
         purpose: &'static str,
-        wish: impl Fn(&Self),
+        request: impl Fn(&Self),
         condition: impl Fn(&Self) -> bool,
     ) -> Result<(), AnyError> {
         let next = Cell::new(Instant::now());
@@ -207,7 +206,7 @@ impl Show {
             let is_fulfilled = condition(show);
             if !is_fulfilled && Instant::now() >= next.get() {
                 next.set(Instant::now() + REPEAT_INTERVAL);
-                wish(show);
+                request(show);
             }
             is_fulfilled
         })
@@ -229,7 +228,7 @@ impl Show {
         let now = Instant::now();
         if now >= self.next_report {
             // A state is asked for once.
-            let once = self.wants_state.then_some(AGREEMENT_PATIENCE);
+            let once = self.wants_state.then_some(AGREEMENT_TIMEOUT);
             self.next_report = now + once.unwrap_or(REPORT_INTERVAL);
             self.cluster.check_threads()?;
             let with_state = self.wants_state;
@@ -244,8 +243,8 @@ impl Show {
     }
 
     /// Takes the events that are there, and waits for one if there is none.
-    fn take_events(&mut self, patience: Duration) -> Result<(), AnyError> {
-        let mut next = self.cluster.next_event(patience);
+    fn take_events(&mut self, timeout: Duration) -> Result<(), AnyError> {
+        let mut next = self.cluster.next_event(timeout);
         while let Some(event) = next {
             self.take_event(event)?;
             next = self.cluster.next_event(Duration::ZERO);

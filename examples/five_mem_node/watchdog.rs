@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 /// After this long without a sign of life, the program ends.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The main thread's end of the channel. When it is dropped, the watchdog goes.
 pub(crate) struct Watchdog {
@@ -22,11 +22,11 @@ impl Watchdog {
         thread::spawn(move || {
             let mut purpose = "the start";
             loop {
-                match receiver.recv_timeout(PATIENCE) {
+                match receiver.recv_timeout(TIMEOUT) {
                     Ok(next) => purpose = next,
                     Err(RecvTimeoutError::Disconnected) => return,
                     Err(RecvTimeoutError::Timeout) => {
-                        let seconds = PATIENCE.as_secs();
+                        let seconds = TIMEOUT.as_secs();
                         eprintln!("error: no progress for {seconds} s while waiting for {purpose}");
                         process::exit(1);
                     }

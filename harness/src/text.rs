@@ -6,7 +6,7 @@
 use std::io::{self, BufReader, Read};
 
 /// The number of bytes in one read.
-const PIECE_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Copy)]
 enum Encoding {
@@ -41,13 +41,13 @@ impl<R: Read> Text<R> {
         })
     }
 
-    /// Reads the next piece of the input. Returns false at the end.
+    /// Reads the next chunk of the input. Returns false at the end.
     fn fill(&mut self) -> io::Result<bool> {
         let mut bytes = std::mem::take(&mut self.rest);
         let read = (&mut self.input)
-            .take(PIECE_BYTES as u64)
+            .take(CHUNK_BYTES as u64)
             .read_to_end(&mut bytes)?;
-        let is_end = read < PIECE_BYTES;
+        let is_end = read < CHUNK_BYTES;
         let encoding = *self.encoding.get_or_insert_with(|| {
             let (encoding, mark) = detect(&bytes);
             bytes.drain(..mark);
@@ -60,7 +60,7 @@ impl<R: Read> Text<R> {
         Ok(read > 0 || !self.ready.get_ref().is_empty())
     }
 
-    /// Converts a piece of UTF-16 text to UTF-8. If the piece ends within a character, keeps the bytes
+    /// Converts a chunk of UTF-16 text to UTF-8. If the chunk ends within a character, keeps the bytes
     /// of this character in `rest` for the next call.
     fn decode(&mut self, bytes: &[u8], decode: fn([u8; 2]) -> u16, is_end: bool) -> Vec<u8> {
         let mut units: Vec<u16> = bytes
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_text_is_the_same_however_it_is_saved() {
-        // The text is long enough for several pieces, and some pieces end within a character.
+        // The text is long enough for several chunks, and some chunks end within a character.
         let text = "put a 1\n\nput ä 😀\n".repeat(3000);
         let marked = ["\u{feff}", &text].concat();
         let utf16 = |text: &str, encode: fn(u16) -> [u8; 2]| -> Vec<u8> {

@@ -339,7 +339,7 @@ pub enum ViolationKind {
     /// The cluster did not recover in time after all faults had ended.
     #[error("no recovery within {ticks} ticks after the end of all faults: {missing}")]
     NoProgress {
-        /// The time limit in ticks.
+        /// The timeout in ticks.
         ticks: u64,
         /// The condition that was not met.
         missing: String,
@@ -349,7 +349,7 @@ pub enum ViolationKind {
         "no commit within {ticks} ticks, although the voters {connected:?} are connected\n{states}"
     )]
     NoProgressPartitioned {
-        /// The time limit in ticks.
+        /// The timeout in ticks.
         ticks: u64,
         /// The connected voters. They are a quorum.
         connected: Vec<NodeId>,

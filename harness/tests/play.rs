@@ -44,9 +44,9 @@ impl Play {
         (status.to_owned(), body.to_owned())
     }
 
-    fn ask(&self, wish: &Value) -> Value {
+    fn ask(&self, view_request: &Value) -> Value {
         let host = format!("host: {}", self.address);
-        let (status, body) = self.send("POST /view", &host, &wish.to_string());
+        let (status, body) = self.send("POST /view", &host, &view_request.to_string());
         assert_eq!(status, "200", "{body}");
         serde_json::from_str(&body).unwrap()
     }

@@ -27,7 +27,7 @@ use std::time::Duration;
 use almadia_host::{
     Command, Host, HostBuilder, Machine, OpenError, Replicated, State, StateMachine, WriteError,
 };
-use almadia_host_tests::{Counter, PATIENCE, builder, sockets, wait_until};
+use almadia_host_tests::{Counter, TIMEOUT, builder, sockets, wait_until};
 use tempfile::TempDir;
 
 const MIB: u64 = 1 << 20;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use almadia_host::{Command, Host, HostBuilder, Placeable, StateMachine};
 
 /// Far more than anything here takes, also on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Adds up the sizes of its commands.
 #[derive(Default)]
@@ -70,11 +70,11 @@ pub fn builder(directory: &Path, socket: &TcpListener, cluster: &[String]) -> Ho
         .replace_after(Duration::from_secs(1))
 }
 
-/// Waits for a condition, for at most [`PATIENCE`].
+/// Waits for a condition, for at most [`TIMEOUT`].
 pub fn wait_until(condition: impl Fn() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "it takes too long");
+        assert!(start.elapsed() < TIMEOUT, "it takes too long");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 /// An election of etcd takes about a second.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, PartialEq, Message)]
 struct Put {
@@ -110,7 +110,7 @@ impl Servers {
     /// Returns the address of the server that leads.
     pub async fn leader(&self) -> Result<String, Box<dyn Error>> {
         let start = Instant::now();
-        while start.elapsed() < PATIENCE {
+        while start.elapsed() < LEADER_TIMEOUT {
             for server in &self.0 {
                 let status = async {
                     let client = connect(&server.address).await?;

@@ -43,7 +43,7 @@ pub type Node = Raft<Types>;
 const NEVER: u64 = 24 * 60 * 60 * 1000;
 
 /// How long an election may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Some nodes, of which the first one leads.
 pub struct Cluster {
@@ -125,7 +125,7 @@ impl Cluster {
             founded.expect("the cluster is new");
             for node in &self.nodes {
                 // The membership, and the entry that opens the term.
-                let applied = node.wait(Some(PATIENCE)).applied_index(Some(1), "").await;
+                let applied = node.wait(Some(LEADER_TIMEOUT)).applied_index(Some(1), "").await;
                 let metrics = applied.expect("node 1 is elected");
                 assert_eq!(metrics.current_leader, Some(1));
             }

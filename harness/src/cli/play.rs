@@ -63,7 +63,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
 /// The body of a request from the page. The response contains the state of the cluster at `time`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wish {
+struct ViewRequest {
     /// The simulated time to show.
     time: u32,
     /// The index of the scenario to start. `None` continues the current scenario.
@@ -132,7 +132,7 @@ async fn answer(
             let body = Limited::new(request.into_body(), MAX_BYTES).collect().await;
             let body = body.map(|it| it.to_bytes()).unwrap_or_default();
             match serde_json::from_slice(&body) {
-                Ok(wish) => show(&mut history.borrow_mut(), wish),
+                Ok(view_request) => show(&mut history.borrow_mut(), view_request),
                 Err(error) => respond(StatusCode::BAD_REQUEST, "text/plain", error.to_string()),
             }
         }
@@ -144,15 +144,15 @@ async fn answer(
     }
 }
 
-fn show(history: &mut History, wish: Wish) -> Answer {
-    if let Some(scenario) = wish.scenario {
+fn show(history: &mut History, view_request: ViewRequest) -> Answer {
+    if let Some(scenario) = view_request.scenario {
         *history = History::new(scenario);
     }
-    if let Some(action) = wish.action {
-        history.act(wish.time, action);
+    if let Some(action) = view_request.action {
+        history.act(view_request.time, action);
     }
     let scenario = history.scenario;
-    let view = View::new(scenario, history.at(wish.time));
+    let view = View::new(scenario, history.at(view_request.time));
     match serde_json::to_vec(&view) {
         Ok(view) => respond(StatusCode::OK, "application/json", view),
         Err(error) => respond(

@@ -219,7 +219,7 @@ fn command(seed: u64, profile: &str, steps: Option<u64>) -> String {
 }
 
 /// Calls `run` without printing messages about panics. The search for a shorter run repeats the failed run
-/// up to thousands of times, and each repetition can panic.
+/// up to thousands of times, and each of these runs can panic.
 fn quietly<T>(run: impl FnOnce() -> T) -> T {
     let told = panic::take_hook();
     panic::set_hook(Box::new(|_| {}));

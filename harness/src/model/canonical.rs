@@ -34,7 +34,7 @@ struct Text {
 
 /// The current position in the `Debug` output. [`Text`] uses it to find the numbers of `Ready`s, and leaves
 /// these numbers out. It must remember the position, because a derived `Debug` writes a struct in several
-/// pieces. For example, it writes the name `Write`, then `{`, the field name `number`, `:` and the value
+/// chunks. For example, it writes the name `Write`, then `{`, the field name `number`, `:` and the value
 /// `7`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Place {
@@ -48,18 +48,18 @@ enum Place {
 }
 
 impl Write for Text {
-    fn write_str(&mut self, piece: &str) -> fmt::Result {
-        self.place = match (self.place, piece) {
+    fn write_str(&mut self, chunk: &str) -> fmt::Result {
+        self.place = match (self.place, chunk) {
             (_, "Write") => Place::InWrite,
             (_, "last_number") | (Place::InWrite, "number") => Place::BeforeNumber,
-            (Place::BeforeNumber, piece) if piece.starts_with(|it: char| it.is_ascii_digit()) => {
+            (Place::BeforeNumber, chunk) if chunk.starts_with(|it: char| it.is_ascii_digit()) => {
                 self.place = Place::Elsewhere;
                 return Ok(());
             }
-            (Place::InWrite, piece) if piece != " { " => Place::Elsewhere,
+            (Place::InWrite, chunk) if chunk != " { " => Place::Elsewhere,
             (place, _) => place,
         };
-        self.text.push_str(piece);
+        self.text.push_str(chunk);
         Ok(())
     }
 }

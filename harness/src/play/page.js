@@ -15,11 +15,11 @@ let isAsking = false;
 let last = performance.now();
 
 /* Asks for a moment. Returns false if another request is under way. */
-async function ask(wish) {
+async function ask(viewRequest) {
   if (isAsking) return false;
   isAsking = true;
   try {
-    const answer = await fetch("/view", { method: "POST", body: JSON.stringify(wish) });
+    const answer = await fetch("/view", { method: "POST", body: JSON.stringify(viewRequest) });
     if (!answer.ok) throw new Error(await answer.text());
     view = await answer.json();
     latest = Math.max(latest, view.time);
@@ -34,8 +34,8 @@ async function ask(wish) {
 }
 
 /* Does something that must not be lost, as soon as the last request is answered. */
-async function insist(wish) {
-  while (!(await ask(wish()))) await new Promise((done) => setTimeout(done, 5));
+async function insist(viewRequest) {
+  while (!(await ask(viewRequest()))) await new Promise((done) => setTimeout(done, 5));
 }
 
 async function act(action) {

@@ -15,10 +15,10 @@ use super::model::{Model, Shown};
 use crate::dice::Dice;
 
 /// The maximum number of retries if data is temporarily unavailable.
-pub(super) const PATIENCE: u32 = 1000;
+pub(super) const MAX_RETRIES: u32 = 1000;
 
 /// A store under test, and the model with its expected content.
-pub(super) struct Inquiry<'a, S: Subject> {
+pub(super) struct Comparison<'a, S: Subject> {
     pub(super) subject: &'a S,
     pub(super) store: &'a S::Store,
     pub(super) model: &'a Model,
@@ -34,7 +34,7 @@ pub(super) fn peer() -> NodeId {
 
 type Checked<T = ()> = Result<T, Mismatch>;
 
-impl<S: Subject> Inquiry<'_, S> {
+impl<S: Subject> Comparison<'_, S> {
     /// Compares the results of all methods with the model, including requests for data that does not
     /// exist. Returns the first index of the store.
     pub(super) fn check_all(&self, dice: &mut Dice) -> Checked<LogIndex> {
@@ -213,7 +213,7 @@ impl<S: Subject> Inquiry<'_, S> {
             let expected = format!("{} is a prefix of {}", shown(request), Shown(wanted));
             Mismatch::new(clause, expected, found)
         };
-        let found = self.patiently(|store| store.entries(request));
+        let found = self.with_retries(|store| store.entries(request));
         let found = found.map_err(|error| {
             let error = answered::<()>(&Err(error));
             mismatch(Clause::Entries, error)
@@ -299,7 +299,7 @@ impl<S: Subject> Inquiry<'_, S> {
         };
         let reach = wanted.last_included.index;
         for request_index in [LogIndex::ZERO, reach] {
-            let found = self.patiently(|store| store.snapshot(request_index, peer()));
+            let found = self.with_retries(|store| store.snapshot(request_index, peer()));
             let call = format!("snapshot({request_index}) is {}", Shown(wanted));
             match found {
                 Ok(found) => compare_snapshots(&found, wanted, &call)?,
@@ -337,11 +337,11 @@ impl<S: Subject> Inquiry<'_, S> {
         Ok(())
     }
 
-    fn patiently<T>(
+    fn with_retries<T>(
         &self,
         ask: impl Fn(&S::Store) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        for _ in 0..PATIENCE {
+        for _ in 0..MAX_RETRIES {
             match ask(self.store) {
                 Err(StorageError::TemporarilyUnavailable) => self.subject.wait(self.store),
                 answer @ (Ok(_) | Err(_)) => return answer,

@@ -11,7 +11,7 @@ use almadia::{
 
 use super::checked::CheckedStorage;
 use super::clause::Clause;
-use super::compare::PATIENCE;
+use super::compare::MAX_RETRIES;
 use super::failing::FailingReads;
 use super::failure::Mismatch;
 use super::model::{Action, Model, Shown};
@@ -124,7 +124,7 @@ impl<'a, 'b, S: Subject> Machine<'a, 'b, S> {
 
     /// Processes the output of the node until there is none left. Also waits for data that the node needs.
     fn settle(&mut self) -> Result<(), Stop> {
-        for _ in 0..PATIENCE {
+        for _ in 0..MAX_RETRIES {
             let ready = self.node.ready();
             match ready.map_err(|halted| Stop::Storage(halted.error))? {
                 Some(ready) => self.fulfil(ready)?,
@@ -219,7 +219,7 @@ impl<'a, 'b, S: Subject> Machine<'a, 'b, S> {
     }
 
     fn campaign(&mut self, term: u64) -> Result<(), Stop> {
-        for _ in 0..PATIENCE {
+        for _ in 0..MAX_RETRIES {
             match self.node.campaign() {
                 Ok(()) => {
                     self.settle()?;
@@ -284,7 +284,7 @@ impl<'a, 'b, S: Subject> Machine<'a, 'b, S> {
     /// snapshot.
     fn needs_snapshot(&mut self, peer: u64, term: u64) -> Result<(), Stop> {
         self.is_behind(peer, term, LogIndex(9))?;
-        for _ in 0..PATIENCE {
+        for _ in 0..MAX_RETRIES {
             if self.has_sent_snapshot(plan::node(peer)) {
                 return Ok(());
             }

@@ -7,7 +7,7 @@
 use almadia::{ConfState, LogIndex};
 
 use super::clause::Clause;
-use super::compare::Inquiry;
+use super::compare::Comparison;
 use super::failure::{Mismatch, Report};
 use super::model::{Action, Model};
 use super::place::{Place, Unsynced};
@@ -172,7 +172,7 @@ impl<'a, S: Subject> Session<'a, S> {
         } else {
             self.least_first
         };
-        self.least_first = self.inquiry(&self.model, least)?.check_all(dice)?;
+        self.least_first = self.comparison(&self.model, least)?.check_all(dice)?;
         Ok(())
     }
 
@@ -189,12 +189,12 @@ impl<'a, S: Subject> Session<'a, S> {
         Ok(())
     }
 
-    fn inquiry<'b>(
+    fn comparison<'b>(
         &'b self,
         model: &'b Model,
         least_first: LogIndex,
-    ) -> Result<Inquiry<'b, S>, Mismatch> {
-        Ok(Inquiry {
+    ) -> Result<Comparison<'b, S>, Mismatch> {
+        Ok(Comparison {
             subject: self.subject,
             store: self.store()?,
             model,
@@ -206,9 +206,9 @@ impl<'a, S: Subject> Session<'a, S> {
     /// directly after the store was opened.
     pub(super) fn find(&self, candidates: &[Model]) -> Result<usize, Mismatch> {
         let fits = |model: &Model| {
-            let inquiry = self.inquiry(model, LogIndex::ZERO)?;
-            inquiry.check_contents()?;
-            inquiry.check_initial_state()
+            let comparison = self.comparison(model, LogIndex::ZERO)?;
+            comparison.check_contents()?;
+            comparison.check_initial_state()
         };
         let mut mismatches = Vec::new();
         for (position, model) in candidates.iter().enumerate().rev() {

@@ -55,7 +55,7 @@ impl Files {
         }
     }
 
-    /// The state machine in one piece.
+    /// The whole state machine.
     pub(crate) fn state(&self) -> Vec<u8> {
         self.commands.join("\n").into_bytes()
     }

@@ -393,7 +393,7 @@ fn leadership_on_the_move() {
         &["080e100218012005"],
         same_to_peers!(Message),
     );
-    // Whoever forwards the wish is not told: the sender is the node that is to lead.
+    // The message does not name a node that forwards the request. Its sender is the transferee.
     let forwarded = message(
         2,
         1,

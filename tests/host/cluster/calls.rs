@@ -11,7 +11,7 @@ use almadia_host::{Command, Obstacle, StateMachine, WriteError};
 use pollster::block_on;
 use tempfile::TempDir;
 
-use super::{PATIENCE, alone, open, sockets, wait_until};
+use super::{TIMEOUT, alone, open, sockets, wait_until};
 
 #[test]
 fn find_cluster_works_in_an_async_program() {
@@ -67,7 +67,7 @@ impl StateMachine for Gate {
 
     fn apply(&mut self, _: &Command<'_>) -> bool {
         self.0.send(()).unwrap();
-        self.1.get_mut().unwrap().recv_timeout(PATIENCE).is_ok()
+        self.1.get_mut().unwrap().recv_timeout(TIMEOUT).is_ok()
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {

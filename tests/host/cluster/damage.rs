@@ -8,7 +8,7 @@ use pollster::block_on;
 use tempfile::TempDir;
 
 use super::placement::{Edit, Words};
-use super::{Counter, MIB, PATIENCE, alone, files, fill, wait_until};
+use super::{Counter, MIB, TIMEOUT, alone, files, fill, wait_until};
 
 const MARK: &[u8] = b"damaged!";
 
@@ -21,7 +21,7 @@ fn a_host_starts_again_after_all_its_files_were_damaged() {
         let host = builder.scrub_bytes_per_second(512 * MIB);
         host.open(Counter::default())
             .unwrap()
-            .with_timeout(PATIENCE)
+            .with_timeout(TIMEOUT)
     };
     let (host, long) = (open(), "z".repeat(300 << 10));
     let placement = host.placement();

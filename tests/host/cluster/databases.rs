@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::placement::{Edit, Words};
-use super::{PATIENCE, alone};
+use super::{TIMEOUT, alone};
 
 fn start(directory: &TempDir) -> (ServiceHandle<Words>, Placed<Served<Words>>) {
     let host = alone(directory)
         .min_free_bytes(0)
         .kind("words", |_| Served::new(Words::default()));
-    let host = host.serve(Words::default()).unwrap().with_timeout(PATIENCE);
+    let host = host.serve(Words::default()).unwrap().with_timeout(TIMEOUT);
     block_on(host.placement().enable()).unwrap();
     let placed = block_on(host.placement().create("words", "a", Policy::replicas(1))).unwrap();
     block_on(placed.ready()).unwrap();

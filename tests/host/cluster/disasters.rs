@@ -250,7 +250,7 @@ fn backups_under_load_show_one_moment() {
 fn with_default_times(count: usize) -> Cluster {
     let mut cluster = Cluster::new(count);
     for host in &mut cluster.hosts {
-        (host.setup.patience, host.setup.election_timeout) =
+        (host.setup.replace_after, host.setup.election_timeout) =
             (Duration::from_secs(30), Duration::from_secs(1));
     }
     cluster

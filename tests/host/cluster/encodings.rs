@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use almadia_host::{CallError, Context, Problem, Served, Service, ServiceHandle};
-use almadia_host_tests::PATIENCE;
+use almadia_host_tests::TIMEOUT;
 use pollster::block_on;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -81,7 +81,7 @@ impl Service for Odd {
 
 fn pad(host: &ServiceHandle<Odd>, mib: u64) {
     for _ in 0..mib * 8 {
-        host.with_timeout(PATIENCE)
+        host.with_timeout(TIMEOUT)
             .call_blocking(Command::Pad("x".repeat(128 << 10)))
             .unwrap();
     }
@@ -146,7 +146,7 @@ fn a_state_that_cannot_be_saved_is_reported_early_and_can_be_corrected_late() {
     }
     pad(&hosts[0], 4);
     hosts[1]
-        .with_timeout(PATIENCE)
+        .with_timeout(TIMEOUT)
         .call_blocking(Command::Reset)
         .unwrap();
     wait_for(&hosts[2], |it| {
@@ -176,7 +176,7 @@ fn equal_timers_fire_without_a_pause() {
     let host = alone(&directory)
         .serve(Odd::default())
         .unwrap()
-        .with_timeout(PATIENCE);
+        .with_timeout(TIMEOUT);
     host.call_blocking(Command::SetTimers(20_000)).unwrap();
     block_on(host.wait_until(|it| (it.timers == 0).then_some(()))).unwrap();
 }

@@ -14,7 +14,7 @@ use pollster::block_on;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::{Counter, PATIENCE, builder, sockets, wait_until};
+use super::{Counter, TIMEOUT, builder, sockets, wait_until};
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Words(BTreeSet<String>);
@@ -102,7 +102,7 @@ impl Cluster {
         .kind("gated", |_| Served::new(Gated))
         .open(Counter::default())
         .unwrap()
-        .with_timeout(PATIENCE)
+        .with_timeout(TIMEOUT)
     }
 
     fn enable(&self) -> Placement {
@@ -342,10 +342,10 @@ fn a_timeout_does_not_fail_a_complete_recovery() {
     assert_eq!(block_on(group.write("x")), Ok(2));
     // Without this, the group would again need the second host.
     block_on(placement.set_policy("a", Policy::replicas(1))).unwrap();
-    let hasty = placement.with_timeout(Duration::from_millis(700));
+    let short_timeout = placement.with_timeout(Duration::from_millis(700));
     wait_until(|| {
         block_on(cluster.open(1).ready()).unwrap();
-        block_on(hasty.recover("a", ["1"])).is_ok()
+        block_on(short_timeout.recover("a", ["1"])).is_ok()
     });
 }
 
@@ -410,8 +410,8 @@ fn groups_that_hang_stop_no_other_group() {
     for number in 0..8 {
         let group = create(&number.to_string());
         block_on(group.call(Some(Duration::ZERO))).unwrap();
-        let hasty = group.with_timeout(Duration::from_millis(200));
-        assert!(block_on(hasty.call(None)).is_err());
+        let short_timeout = group.with_timeout(Duration::from_millis(200));
+        assert!(block_on(short_timeout.call(None)).is_err());
     }
     let good = create("good");
     block_on(good.call(Some(Duration::ZERO))).unwrap();

@@ -15,7 +15,7 @@ use pollster::block_on;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::{Counter, PATIENCE, builder, sockets};
+use super::{Counter, TIMEOUT, builder, sockets};
 
 pub(super) struct Three(Vec<TcpListener>, Vec<String>, pub(super) [TempDir; 3]);
 
@@ -38,7 +38,7 @@ pub(super) fn wait_for<M: Machine>(
     host: &Replicated<M>,
     condition: impl FnMut(&Status) -> bool,
 ) -> Status {
-    let status = block_on(host.with_timeout(PATIENCE).wait_for_status(condition));
+    let status = block_on(host.with_timeout(TIMEOUT).wait_for_status(condition));
     status.unwrap_or_else(|error| panic!("{error}\n{}", host.status()))
 }
 
@@ -397,7 +397,7 @@ fn commands_are_applied_while_a_snapshot_is_encoded_and_keys_are_in_it() {
         while !IS_ENCODING.load(Relaxed) {
             sleep(Duration::from_millis(5));
         }
-        let second = host.with_timeout(PATIENCE).call_blocking(());
+        let second = host.with_timeout(TIMEOUT).call_blocking(());
         MAY_END.store(true, Relaxed);
         assert_eq!(second, Ok(2));
     });
@@ -420,10 +420,10 @@ fn calls_wait_for_conditions_and_end_at_their_time_limit() {
     let three = Three::new();
     let open = |at| three.host(at).serve(Old::default()).unwrap();
     let first = open(0);
-    let hasty = first.with_timeout(Duration::from_millis(50));
-    assert!(block_on(hasty.ready()).unwrap_err().is_timed_out());
-    assert!(hasty.read_blocking(|_| ()).unwrap_err().is_timed_out());
-    let error = hasty
+    let short_timeout = first.with_timeout(Duration::from_millis(50));
+    assert!(block_on(short_timeout.ready()).unwrap_err().is_timed_out());
+    assert!(short_timeout.read_blocking(|_| ()).unwrap_err().is_timed_out());
+    let error = short_timeout
         .call_blocking(OldCommand::Add { amount: 0 })
         .err()
         .unwrap();

@@ -12,7 +12,7 @@ use almadia_host_tests::{builder, sockets, wait_until};
 use pollster::block_on;
 use tempfile::TempDir;
 
-use super::{PATIENCE, alone};
+use super::{TIMEOUT, alone};
 
 /// The evaluation of this request takes ten election timeouts.
 const SLOW: usize = 77;
@@ -73,7 +73,7 @@ fn open(builder: HostBuilder) -> Replicated<()> {
         .transactional_kind("size", |_| Ok(Size(0)), |_| Ok(()))
         .open(())
         .unwrap()
-        .with_timeout(PATIENCE)
+        .with_timeout(TIMEOUT)
 }
 
 fn create(host: &Replicated<()>, kind: &str, name: &str, replicas: usize) -> Placed<Size> {
@@ -171,10 +171,10 @@ fn requests_for_a_hot_key_are_dropped_when_their_callers_have_given_up() {
     let directory = TempDir::new().unwrap();
     let size = create(&open(alone(&directory)), "size", "a", 1);
     assert_eq!(block_on(size.execute(1)), Ok(0));
-    let hasty = size.with_timeout(Duration::from_millis(500));
+    let short_timeout = size.with_timeout(Duration::from_millis(500));
     scope(|scope| {
         for _ in 0..CALLERS {
-            scope.spawn(|| block_on(hasty.execute(HEAVY)));
+            scope.spawn(|| block_on(short_timeout.execute(HEAVY)));
         }
     });
     // The host notices within an election timeout that its callers have left.

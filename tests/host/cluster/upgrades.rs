@@ -10,7 +10,7 @@ use almadia_host::{
     BackupFile, Notice, Placed, PlacementError, Policy, Problem, Served, ServiceHandle,
     check_backup,
 };
-use almadia_host_tests::{PATIENCE, wait_until};
+use almadia_host_tests::{TIMEOUT, wait_until};
 use pollster::block_on;
 use tempfile::TempDir;
 
@@ -26,7 +26,7 @@ fn with_kind<T: Value, const VERSION: u32>(
 ) -> ServiceHandle<List<T, VERSION>> {
     let host = three.host(at).min_free_bytes(0);
     let host = host.kind("list", |_| Served::new(List::<T, VERSION>::default()));
-    host.serve(List::default()).unwrap().with_timeout(PATIENCE)
+    host.serve(List::default()).unwrap().with_timeout(TIMEOUT)
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_corrected_program_with_the_same_version_condemns_no_replica() {
     }
     let correct = |at| {
         let host = three.host(at).serve(List::<New, 2>::default());
-        host.unwrap().with_timeout(PATIENCE)
+        host.unwrap().with_timeout(TIMEOUT)
     };
     let differ = |host: &ServiceHandle<_>, count| {
         wait_until(|| block_on(host.verify()).unwrap().different.len() == count);
@@ -214,7 +214,7 @@ fn another_first_state_changes_no_group() {
     std::fs::remove_dir_all(three.2[2].path()).unwrap();
     for host in &[0, 1, 2].map(|at| three.host(at).serve(first(2)).unwrap()) {
         assert_eq!(
-            host.with_timeout(PATIENCE)
+            host.with_timeout(TIMEOUT)
                 .read_blocking(|it| it.values.clone()),
             expected
         );

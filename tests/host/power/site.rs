@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use std::{env, mem};
 
 use almadia_harness::Dice;
-use almadia_host_tests::{PATIENCE, sockets};
+use almadia_host_tests::{TIMEOUT, sockets};
 use almadia_processes::Process;
 use tempfile::TempDir;
 
@@ -200,7 +200,7 @@ impl Site {
     fn check(&mut self) -> Result<(), Failure> {
         let count = self.devices.len();
         (0..count).for_each(|at| self.start(at));
-        let is_done = within(PATIENCE, || {
+        let is_done = within(TIMEOUT, || {
             let ledger = self.ledger();
             let works = |it: &Progress| it.groups == GROUPS && it.writes > 5;
             let has_failed = !ledger.violations.is_empty() || !ledger.errors.is_empty();

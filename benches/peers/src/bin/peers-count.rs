@@ -1,7 +1,7 @@
 //! Does one workload so many times, and nothing else, so that its instructions can be counted:
 //! `cargo xtask instructions`.
 //!
-//! Owns the workloads of almadia alone. What is made before the first repetition is made once; the caller
+//! Owns the workloads of almadia alone. What is made before the first iteration is made once; the caller
 //! subtracts it. Every run does exactly the same.
 
 use std::hint::black_box;

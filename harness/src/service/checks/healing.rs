@@ -159,7 +159,7 @@ fn of_service(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Opt
     view.operator
         .sort_of(group)
         .filter(|&it| it == Sort::Service)?;
-    let schedule = view.handle(at, group)?.read_stale(Observed::agenda).ok()?;
+    let schedule = view.handle(at, group)?.read_stale(Observed::schedule).ok()?;
     // Until then, each host has the first state of its own program. Hosts of an earlier release store none.
     if schedule.first_state.is_some() && !view.cluster.config.lacks_features() {
         return Some("the first state is not stored".to_owned());

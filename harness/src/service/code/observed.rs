@@ -156,8 +156,8 @@ impl Observed {
         }
     }
 
-    pub(crate) fn agenda(&self) -> ServiceSchedule {
-        self.subject.agenda()
+    pub(crate) fn schedule(&self) -> ServiceSchedule {
+        self.subject.schedule()
     }
 
     /// From time to time, returns a snapshot of a user's service twice: as bytes, and as a clone that is not encoded yet.
@@ -352,7 +352,11 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
         self.0.subject.leave_cluster();
     }
 
-    fn prepare(&mut self, command: &Command<'_>, timestamp: Option<Timestamp>) -> Result<(), String> {
+    fn prepare(
+        &mut self,
+        command: &Command<'_>,
+        timestamp: Option<Timestamp>,
+    ) -> Result<(), String> {
         if let Some(Timestamp { time, version, .. }) = timestamp {
             let mut facts = self.0.history.lock();
             facts.latest_time = facts.latest_time.max(time);
@@ -364,7 +368,7 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
     }
 
     fn agenda(&self) -> ServiceSchedule {
-        let schedule = self.0.agenda();
+        let schedule = self.0.schedule();
         if let Some(program) = &self.0.program {
             let copy = program.copy(self.0.state());
             self.0
@@ -469,10 +473,17 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
     }
 
     fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
-        let Some(verify_suffix) = self.0.injector.verify_suffix().or(self.0.has_checksums.then_some(0)) else {
+        let Some(verify_suffix) = self
+            .0
+            .injector
+            .verify_suffix()
+            .or(self.0.has_checksums.then_some(0))
+        else {
             return self.0.count_error(self.0.subject.data_to_verify());
         };
-        Ok(Some(Box::new(self.save()?.chain(Cursor::new([verify_suffix])))))
+        Ok(Some(Box::new(
+            self.save()?.chain(Cursor::new([verify_suffix])),
+        )))
     }
 
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {

@@ -24,8 +24,12 @@ pub(crate) trait Subject: Send + Sync {
     fn restore_stream(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
     fn rules(&self) -> Option<ServiceHooks>;
     fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String>;
-    fn prepare(&mut self, command: &Command<'_>, timestamp: Option<Timestamp>) -> Result<(), String>;
-    fn agenda(&self) -> ServiceSchedule;
+    fn prepare(
+        &mut self,
+        command: &Command<'_>,
+        timestamp: Option<Timestamp>,
+    ) -> Result<(), String>;
+    fn schedule(&self) -> ServiceSchedule;
     fn leave_cluster(&mut self);
     fn wants_streams(&self) -> bool;
     fn as_any(&self) -> &dyn Any;
@@ -87,11 +91,15 @@ impl<M: Machine> Subject for M {
         Machine::begin_with(self, first_state)
     }
 
-    fn prepare(&mut self, command: &Command<'_>, timestamp: Option<Timestamp>) -> Result<(), String> {
+    fn prepare(
+        &mut self,
+        command: &Command<'_>,
+        timestamp: Option<Timestamp>,
+    ) -> Result<(), String> {
         Machine::prepare(self, command, timestamp)
     }
 
-    fn agenda(&self) -> ServiceSchedule {
+    fn schedule(&self) -> ServiceSchedule {
         Machine::agenda(self)
     }
 

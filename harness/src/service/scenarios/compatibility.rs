@@ -1,7 +1,7 @@
 //! The scenarios about the end of an upgrade of the library, and about `compatible_with`.
 
-use almadia_host::{HostBuilder, Notice, Problem};
 use almadia_host::host_engine::Features;
+use almadia_host::{HostBuilder, Notice, Problem};
 
 use super::placement::use_group;
 use super::upgrades::install;
@@ -10,14 +10,14 @@ use crate::service::operator::Rollout;
 use crate::service::world::World;
 
 pub(super) fn the_operator_ends_an_upgrade(world: &mut World<'_>) {
-    let hold: fn(HostBuilder) -> HostBuilder = |it| it.compatible_with("c0cd8d3b");
+    let pin_release: fn(HostBuilder) -> HostBuilder = |it| it.compatible_with("c0cd8d3b");
     let ended = |world: &World<'_>| [0, 1, 2].map(|at| world.status(at, FIRST).has_ended_upgrade);
     world
         .cluster
         .config
         .begin_with_release(Features::RELEASED[3]);
     world.operator.rollout = Rollout::Manual;
-    world.cluster.machines[2].adjust = hold;
+    world.cluster.machines[2].adjust = pin_release;
     world.wait_until_healthy();
     // A silent member may be going back.
     world.stop_for_long(2);
@@ -38,7 +38,7 @@ pub(super) fn the_operator_ends_an_upgrade(world: &mut World<'_>) {
     world.wait_until("the upgrade does not end", 10 * SECOND, |it| {
         ended(it) == [true; 3]
     });
-    world.cluster.machines[2].adjust = hold;
+    world.cluster.machines[2].adjust = pin_release;
     install(world, 2, true);
     assert!(world.has_problem(2, |it| matches!(it, Problem::UpgradeEnded { .. })));
 

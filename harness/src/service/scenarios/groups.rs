@@ -236,7 +236,7 @@ pub(super) fn a_panic_at_a_position_is_reported(world: &mut World<'_>) {
     let group = world.second_group();
     (0..8).for_each(|_| world.write(0, group, SMALL_LOG_BYTES / 16));
     world.wait_until_healthy();
-    // The entry of the next term has no command, so the state machine gets its position only when the log is cut.
+    // The entry of the next term has no command, so the state machine gets its position only when the log is compacted.
     world.cluster.crash(0);
     world.wait_until_healthy();
     world.next_look = FOREVER;

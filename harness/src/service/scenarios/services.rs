@@ -310,7 +310,7 @@ pub(super) fn late_clock_does_not_stop_the_time(world: &mut World<'_>) {
     let time = world
         .cluster
         .handle(leader, FIRST)
-        .and_then(|it| it.read_stale(|it| it.agenda().time).ok());
+        .and_then(|it| it.read_stale(|it| it.schedule().time).ok());
     assert!(
         time.is_some_and(|it| it + MAX_OFFSET > world.cluster.true_time()),
         "a late clock stops the time"

@@ -198,22 +198,22 @@ pub(super) fn a_version_belongs_to_the_kind(world: &mut World<'_>) {
     finish(world);
 }
 
-/// The host that holds the version has no replica of the group, and restarts meanwhile.
+/// The host that pins the version has no replica of the group, and restarts meanwhile.
 pub(super) fn a_running_host_holds_the_version_of_a_kind(world: &mut World<'_>) {
     begin(world);
     let id = begin_with_group(world, 4);
-    let hold = |world: &mut World<'_>, version| {
-        let held = world.complete_on(0, |it| async move { it.hold_version(version).await });
-        held.expect("the host runs");
+    let pin = |world: &mut World<'_>, version| {
+        let result = world.complete_on(0, |it| async move { it.hold_version(version).await });
+        result.expect("the host runs");
     };
-    hold(world, Some(1));
+    pin(world, Some(1));
     (0..4).for_each(|at| install(world, at, true));
-    for (held, expected) in [(Some(1), 1), (None, 2)] {
-        hold(world, held);
+    for (pinned, expected) in [(Some(1), 1), (None, 2)] {
+        pin(world, pinned);
         world.pass(5 * SECOND);
         use_group(world, 0, id);
         let versions = [FIRST, id].map(|it| version(world, 1, it));
-        assert_eq!(versions, [Some(expected); 2], "with the hold {held:?}");
+        assert_eq!(versions, [Some(expected); 2], "with the hold {pinned:?}");
     }
     finish(world);
 }
@@ -222,13 +222,13 @@ pub(super) fn a_host_without_a_kind_holds_its_version(world: &mut World<'_>) {
     begin(world);
     world.cluster.config.without_kinds = Some(4);
     let id = begin_with_group(world, 5);
-    for (held, expected) in [(Some(1), 1), (None, 2)] {
-        let result = world.complete_on(4, |it| async move { it.hold_version(held).await });
+    for (pinned, expected) in [(Some(1), 1), (None, 2)] {
+        let result = world.complete_on(4, |it| async move { it.hold_version(pinned).await });
         result.expect("the host runs");
         (0..4).for_each(|at| install(world, at, true));
         world.pass(5 * SECOND);
         use_group(world, 0, id);
-        assert_eq!(version(world, 1, id), Some(expected), "with {held:?}");
+        assert_eq!(version(world, 1, id), Some(expected), "with {pinned:?}");
     }
     finish(world);
 }

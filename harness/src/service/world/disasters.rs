@@ -388,7 +388,7 @@ pub(crate) fn stick_timers(world: &mut World<'_>) -> bool {
         let schedule = world
             .cluster
             .handle(at, FIRST)
-            .and_then(|it| it.read_stale(Observed::agenda).ok());
+            .and_then(|it| it.read_stale(Observed::schedule).ok());
         schedule
             .and_then(|it| it.timer)
             .is_some_and(|it| it.0 > world.cluster.true_time() + 10_000)

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use super::program::{FAULTY, Request, SETUP, Setup};
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) struct HostProcess {
     pub(super) setup: Setup,
@@ -61,7 +61,7 @@ impl HostProcess {
     /// Sends a request. Its answer can be read from the stream.
     pub(super) fn send(&self, request: &Request) -> UnixStream {
         let mut stream = soon("a start", || UnixStream::connect(&self.setup.socket).ok());
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         writeln!(stream, "{}", serde_json::to_string(request).unwrap()).unwrap();
         stream
     }
@@ -92,13 +92,13 @@ pub(super) fn soon<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(result) = attempt() {
             return result;
         }
-        assert!(start.elapsed() < PATIENCE, "the test waits for {what}");
+        assert!(start.elapsed() < TIMEOUT, "the test waits for {what}");
         thread::sleep(Duration::from_millis(200));
     }
 }
 
 impl Cluster {
-    /// Prepares hosts with short time limits, but starts none.
+    /// Prepares hosts with short timeouts, but starts none.
     pub(super) fn new(count: usize) -> Self {
         let (directory, (listeners, addresses)) = (TempDir::new().unwrap(), sockets(count));
         let host = |(at, listener): (usize, _)| HostProcess {
@@ -109,7 +109,7 @@ impl Cluster {
                 cluster: addresses[..count.min(3)].to_vec(),
                 joins: at >= 3,
                 restore: None,
-                patience: Duration::from_secs(3),
+                replace_after: Duration::from_secs(3),
                 election_timeout: Duration::from_millis(500),
             },
             is_faulty: false,

@@ -88,7 +88,7 @@ pub(super) struct Setup {
     /// A backup to restore, and the other members.
     pub(super) restore: Option<(PathBuf, Vec<String>)>,
     /// The time after which hosts and replicas are replaced.
-    pub(super) patience: Duration,
+    pub(super) replace_after: Duration,
     pub(super) election_timeout: Duration,
 }
 
@@ -264,8 +264,8 @@ fn open(setup: &Setup) -> Result<Replicated<()>, Failure> {
         .listener(listener)
         .cluster(&setup.cluster)
         .election_timeout(setup.election_timeout)
-        .replace_after(setup.patience)
-        .repair_after(setup.patience);
+        .replace_after(setup.replace_after)
+        .repair_after(setup.replace_after);
     if setup.joins {
         builder = builder.join();
     }

@@ -7,7 +7,7 @@ use almadia_harness::Dice;
 use almadia_host::{
     CallError, Notice, OpenError, Placed, Policy, Problem, Served, ServiceHandle, State, Status,
 };
-use almadia_host_tests::{PATIENCE, wait_until};
+use almadia_host_tests::{TIMEOUT, wait_until};
 use pollster::block_on;
 
 use super::programs::{CHANGES, Careless, Change, Command, List, New, Old, Value};
@@ -120,7 +120,7 @@ impl Case {
         let host = self.three.host(at).max_log_bytes(MIB).min_free_bytes(0);
         let host = host.kind("list", |_| Served::new(List::<T, VERSION>::default()));
         let limit = if self.plan.is_smooth() {
-            PATIENCE
+            TIMEOUT
         } else {
             Duration::from_millis(700)
         };
@@ -215,7 +215,7 @@ impl Case {
         if !self.plan.is_smooth() {
             (0..3).for_each(|at| self.install::<New, 2>(at));
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let nodes = self
                 .nodes
@@ -258,7 +258,7 @@ fn run(seed: u64) {
         next: 0,
     };
     let hosts = [0, 1, 2].map(|at| case.serve::<Old, 1>(at).unwrap());
-    let placement = hosts[0].0.placement().with_timeout(PATIENCE);
+    let placement = hosts[0].0.placement().with_timeout(TIMEOUT);
     block_on(placement.enable()).unwrap();
     let group: Placed<Served<List<Old, 1>>> =
         block_on(placement.create("list", "list", Policy::replicas(3))).unwrap();
