@@ -303,9 +303,9 @@ impl Storage {
         self.max_bytes() - u64::from(self.cleans_early) * (self.max_bytes() / 4)
     }
 
-    /// Sets a limit above that of the settings. A lower one applies only as fast as the log
-    /// shrinks, so that no write has to wait. With `cleans_early`, cleaning begins at three
-    /// quarters of the limit.
+    /// Sets the limit of the log to `max_bytes`, where that exceeds the limit in the settings. Pass
+    /// 0 for no growth. A raised limit falls again only as fast as the log shrinks, so that no
+    /// write has to wait. With `cleans_early`, cleaning begins at three quarters of the limit.
     pub(crate) fn grow(&mut self, max_bytes: u64, cleans_early: bool) {
         // The earlier limit stays, but only up to nine tenths of the current size.
         let earlier = self.grown_bytes.min(self.state.size_bytes / 10 * 9);
@@ -336,8 +336,9 @@ impl Storage {
         self.report(written);
     }
 
-    /// Lets the job that closes the log store the starts of the other hosts. Other hosts are
-    /// recognized as old copies by these records. Does nothing on a full disk.
+    /// Queues the known starts and last writes of the other hosts, for the job that closes the log.
+    /// With these records, this host later notices if a peer starts from an old copy of its
+    /// directory. Does nothing on a full disk.
     pub(crate) fn store_last_starts(&self, starts: &Starts) {
         if !self.is_disk_full() {
             let mut batch = Batch::default();
@@ -402,9 +403,9 @@ impl Storage {
         self.room_with(2 * self.catalog_reserve_bytes())
     }
 
-    /// Returns the number of further bytes of users' writes that may wait for the disk. The last
-    /// message can exceed it. The limit is a quarter of the reserve, and applies only if the disk
-    /// can fill soon.
+    /// Returns how many further bytes of users' writes may wait for the disk, or `u64::MAX` if the
+    /// disk cannot fill soon. On a nearly full disk, the waiting bytes are limited to a quarter of
+    /// the reserve. The last accepted message can exceed the result.
     pub(crate) fn write_queue_room(&self) -> u64 {
         match self.scarce_bytes {
             Some(_) => (self.state.reserve_bytes / 4).saturating_sub(self.waiting_bytes()),
@@ -438,7 +439,8 @@ impl Storage {
     }
 
     /// Returns how many bytes of writes fit until the log has 1.5 times its limit, plus
-    /// `extra_bytes`.
+    /// `extra_bytes`. Returns `u64::MAX` while a stuck group keeps the log from shrinking, and its
+    /// entries cannot be moved. Writes would then wait forever.
     fn room_with(&self, extra_bytes: u64) -> u64 {
         if !self.is_limited {
             return u64::MAX;

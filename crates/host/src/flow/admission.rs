@@ -50,7 +50,8 @@ impl Deadline {
 }
 
 pub(crate) trait QueuedWrite {
-    /// Includes a constant part, because even an empty command takes time.
+    /// Returns the bytes that this write counts against the windows. They include a constant part,
+    /// because even an empty command takes time.
     fn cost_bytes(&self) -> u64;
     fn deadline(&self) -> Deadline;
     /// Returns whether the caller no longer waits for the result.
@@ -70,9 +71,11 @@ pub(crate) struct GroupState {
 pub(crate) trait WriteSink<K, W> {
     /// Returns whether a group needs no turn while it has no write in flight.
     fn goes_first(&self, key: K) -> bool;
-    /// Returns `None` if the group ends its writes with an error. They need not wait for that.
+    /// Returns the leader of a group and the number of its oldest unfinished write. Returns `None`
+    /// if the group refuses writes. They then bypass the queue, so that their callers get the error
+    /// at once.
     fn state(&self, key: K) -> Option<GroupState>;
-    /// Returns the number that the next write will get.
+    /// Passes a write to its group. Returns the number that the next write will get.
     fn send(&mut self, key: K, write: W) -> u64;
 }
 
@@ -108,8 +111,9 @@ impl InFlightLimit {
         self.progressed = now;
     }
 
-    /// Returns the time that a further write needs, with a margin. Old measurements must not shed
-    /// all writes.
+    /// Returns the expected latency of a further write, with a margin of one half. Returns zero
+    /// while no write is in flight. Otherwise an old, high measurement could shed all writes, and
+    /// no new one would replace it.
     fn needed_time(&self) -> Duration {
         if self.in_flight > 0 {
             self.latency * 3 / 2
@@ -287,7 +291,9 @@ impl<W: QueuedWrite> Flow<W> {
         self.set_pooled(bytes, pool);
     }
 
-    /// Moves this flow to the pool of its leader.
+    /// Records the host that now leads the group of this flow. After a change, the bytes in flight
+    /// leave the pool of the old leader, and the flow no longer waits for a turn there. The next
+    /// `update` adds them to the new pool.
     fn follow<K>(&mut self, leader: Option<HostId>, pools: &mut Pools<K>) {
         if leader != self.leader {
             if let Some(old_pool) = pools.get_mut(&self.leader) {
@@ -342,7 +348,10 @@ impl<W: QueuedWrite> Flow<W> {
         });
     }
 
-    /// Removes the batches before the number `oldest`. Without results, they have failed or their
+    /// Frees the bytes of the batches whose writes have all ended, and adapts the windows to their
+    /// latency. `oldest` is the number of the oldest unfinished write.
+    ///
+    /// `has_results` is true if these writes have got results. Otherwise they have failed, or their
     /// callers have given up.
     fn finish<K>(
         &mut self,
@@ -380,7 +389,10 @@ impl<W: QueuedWrite> Flow<W> {
         self.update(pool);
     }
 
-    /// Takes the writes in flight out of the pool, if none has ended for a long time.
+    /// Marks the writes in flight as overdue if none has ended for three times the `target`
+    /// latency. They then no longer count against the pool, so that a stuck group cannot block the
+    /// other groups of its leader. The flow counts as stalled if later writes of the pool have got
+    /// results.
     fn check_progress<K>(&mut self, pool: &LeaderPool<K>, target: Duration, now: Instant) {
         let Some(oldest) = self.batches.front() else {
             return;
@@ -439,7 +451,9 @@ impl<W: QueuedWrite> Flow<W> {
         }
     }
 
-    /// Also sheds later writes, which can have shorter timeouts.
+    /// Sheds all waiting writes that can no longer succeed, not only those at the front of the
+    /// queue. This is needed only if a later write can time out before an earlier one, which
+    /// `enqueue` records.
     fn shed_all<K>(&mut self, pool: &LeaderPool<K>, rules: &AdmissionRules, now: Instant) {
         if !std::mem::take(&mut self.is_unordered) {
             return;
@@ -470,8 +484,9 @@ impl<W: QueuedWrite> Flow<W> {
         grow_queue(&mut self.waiting).push_back((arrival, write));
     }
 
-    /// Sends the waiting writes that need no turn, and waits for a turn if only the pool is in the
-    /// way.
+    /// Sheds the late writes of this flow, and sends the waiting ones while the windows have room.
+    /// If writes remain although the window of this flow is open, the flow queues for a turn in the
+    /// pool of its leader.
     fn drain<K: Copy>(
         &mut self,
         key: K,
@@ -597,8 +612,12 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         }
     }
 
-    /// Follows the leaders and the failures of the groups. Returns the hosts of the working leaders
-    /// for which writes wait.
+    /// Updates all flows at a tick: follows changes of the leaders, frees the bytes of failed
+    /// writes, sheds late writes, and sends waiting ones. `base_latency` is the estimated latency
+    /// of a write without load.
+    ///
+    /// Returns the hosts whose leaders complete writes, but for which further writes wait. These
+    /// are possible bottlenecks.
     pub(crate) fn tick(
         &mut self,
         base_latency: Duration,

@@ -47,7 +47,8 @@ pub(crate) enum Priority {
 impl Priority {
     const ALL: [Self; 3] = [Self::Control, Self::Quorum, Self::CatchUp];
 
-    /// The shares of a full link are inverse to these numbers.
+    /// Returns the debt that one sent byte adds to this priority. The priority with the least debt
+    /// sends next, so twice the cost means half the share of a full link.
     const fn cost(self) -> u64 {
         match self {
             Self::Control => 1,
@@ -186,12 +187,14 @@ impl Budget {
         self.charge_turn(bytes);
     }
 
-    /// Returns the room that `reserve` has kept, after the read has ended.
+    /// Frees the room that `reserve` has kept for entries, after their read from the disk has
+    /// ended.
     pub(crate) const fn release(&mut self, bytes: u64) {
         self.reserved = self.reserved.saturating_sub(bytes);
     }
 
-    /// Records that a sender has used up its allowance, and has more.
+    /// Queues a sender that has used up its allowance and has more to send. `begin_turn` later lets
+    /// it continue. A sender is queued at most once for each priority.
     pub(crate) fn wait(&mut self, sender: Sender, priority: Priority) {
         if self.is_limited && self.waiting.insert((priority, sender)) {
             self.queues[priority as usize].senders.push_back(sender);
@@ -323,8 +326,12 @@ impl Budget {
         self.round_trip
     }
 
-    /// Advances the clock. While a quorum waits for this link, returns the bytes that snapshots may
-    /// take in this tick.
+    /// Advances the timers of this link by one tick. Returns the number of bytes that snapshot
+    /// transfers may send on the link in this tick.
+    ///
+    /// `None` means that this budget does not limit the transfers. They are limited only if more
+    /// urgent traffic than a catch-up has waited for the link within the last `CONTENTION_TICKS`. A
+    /// snapshot would otherwise delay the commits.
     pub(crate) fn tick(&mut self) -> Option<u64> {
         for ticks in [
             &mut self.reservation_ticks,

@@ -44,7 +44,8 @@ impl DiskPace {
         self.last_times.into_iter().min().unwrap_or_default()
     }
 
-    /// Returns the sync time, if the other hosts have to know it.
+    /// Returns the sync time to announce to the other hosts, or `None` if it is below `FAST_TIME`.
+    /// The peers treat a host without an announcement as fast.
     pub(crate) fn announcement(&self) -> Option<Duration> {
         Some(self.sync_time()).filter(|&it| it >= FAST_TIME)
     }
@@ -132,8 +133,9 @@ impl PeerDisks {
         hosts
     }
 
-    /// Returns the hosts that must not get their leaders back. The lower limit keeps a leadership
-    /// from going back and forth.
+    /// Returns the hosts whose disks are clearly slower than the sync time `own`, so that this host
+    /// does not hand leaderships back to them. The threshold is lower than that of `faster`, which
+    /// keeps a leadership from going back and forth.
     pub(crate) fn slower(&self, own: Duration) -> Vec<HostId> {
         let slower = self
             .times

@@ -42,8 +42,9 @@ impl WriteRun {
         self.index + self.count > index
     }
 
-    /// Adds a write that continues this run. Returns whether the write needs no further run, which
-    /// is also true for a retry.
+    /// Extends this run by `write`, if both its number and its index directly follow the run.
+    /// Returns false if the caller has to begin a new run for the write. Returns true if the write
+    /// was added, or if its number is lower than the end of the run, which makes it a retry.
     fn absorbs(&mut self, write: Self) -> bool {
         let end = self.number + self.count;
         let continues = (end, self.index + self.count) == (write.number, write.index);

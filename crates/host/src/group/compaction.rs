@@ -122,8 +122,11 @@ impl Compaction {
         demand.map_or(0, |it| it.kept_bytes.saturating_sub(it.retained_bytes))
     }
 
-    /// Returns the groups whose entries the log has to move into kept files. `can_wait` is false if
-    /// other groups need the room.
+    /// Returns the groups whose entries the log has to move into kept files, so that it can delete
+    /// its old files. These groups have not removed their entries in time, or keep them on purpose.
+    ///
+    /// With `can_wait`, a group is left out while its large save is worth waiting for. Pass false
+    /// if other groups need the room. The result is empty while kept files are not allowed.
     pub(crate) fn stuck(&self, now: Tick, can_wait: bool) -> BTreeSet<GroupId> {
         if !self.may_keep {
             return BTreeSet::new();

@@ -293,8 +293,13 @@ impl Groups {
         };
     }
 
-    /// Applies what a recovery has decided while a group was closed, and stores what the next one
-    /// has to know about it.
+    /// Prepares a newly opened group for unsafe recoveries. `applied` is the last entry that its
+    /// state machine has applied.
+    ///
+    /// The group waits for a recovery that has begun while it was closed. It fails if it leads
+    /// already, or if it has applied an entry that the log chosen by the recovery lacks. For a
+    /// state machine with its own disk, this also records the position and the members, which a
+    /// later recovery needs.
     fn prepare_recovery(
         &mut self,
         group: &mut RunningGroup,
@@ -339,7 +344,8 @@ impl Groups {
         Some(group)
     }
 
-    /// Returns the value in the result of a call of a group. After an error, the group has to end.
+    /// Returns the value in `result`, which comes from an operation of the group `id`. After an
+    /// error, this marks the group as failed, so that the engine ends it, and returns `None`.
     pub(super) fn check<T>(&mut self, id: GroupId, result: Result<T, impl ToString>) -> Option<T> {
         result.map_err(|error| self.fail(id, &error)).ok()
     }
@@ -408,8 +414,9 @@ impl Groups {
         group.set_disk_full(storage.is_disk_full() && !is_catalog);
     }
 
-    /// Counts commands that a group has stored. When the catalog has used up its room, its disk is
-    /// full like that of all others.
+    /// Subtracts `bytes` that the catalog has just written from its reserve on a full disk. When
+    /// the reserve is used up, the catalog refuses writes like all other groups. Does nothing for
+    /// another group, or while the disk has room.
     fn charge_catalog_reserve(&mut self, id: GroupId, bytes: u64) {
         if id != CATALOG {
             return;

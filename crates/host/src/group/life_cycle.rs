@@ -168,7 +168,8 @@ impl LifeCycle {
         self.published.groups.lock()
     }
 
-    /// Returns at most `limit` groups of that list that the application has created.
+    /// Returns at most `limit` of the groups on all hosts that the application has created. The
+    /// first group and the groups that belong to the catalog are left out.
     pub(crate) fn further_groups(&self, limit: usize) -> Vec<GroupId> {
         let listed = self.listed();
         let ids = listed.iter().copied();
@@ -177,8 +178,9 @@ impl LifeCycle {
             .collect()
     }
 
-    /// Adds a group to that list. Old entries of the first group, and other hosts, can still name a
-    /// group that is placed by now.
+    /// Adds a group to the published list of the groups on all hosts, unless this host has a placed
+    /// replica of it. Old entries of the first group, and other hosts, can still name a group that
+    /// is placed by now.
     fn list(&self, id: GroupId) {
         if !self.placed.contains(&id) {
             self.listed().insert(id);

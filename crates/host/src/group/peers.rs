@@ -40,8 +40,8 @@ impl Peers {
         }
     }
 
-    /// Records that a peer counts as heard at the tick `until`, and has to answer again. It has
-    /// been silent only because it slept.
+    /// Sets the last contact with a peer to the tick `until`, after the peer has slept. Its earlier
+    /// silence then does not count as a failure, but it has to answer again to count as running.
     pub(crate) fn suspect(&mut self, peer: NodeId, until: Tick) {
         self.heard(peer, until);
     }

@@ -388,9 +388,12 @@ impl<F: Files> Group<F> {
         Ok(true)
     }
 
-    /// Returns whether the Raft node gets the current tick. An idle group skips most ticks. This
-    /// also wakes a sleeping leader that has to hand over, a busy group, and a leader with a
-    /// pending membership change. A node that sleeps on misses the tick, so its lease ends.
+    /// Returns whether the Raft node gets the current tick. An idle group skips most ticks. A
+    /// sleeping one skips all, which also ends its lease, because a lease is counted in ticks.
+    ///
+    /// This wakes the group if it needs every tick again. That applies to a sleeping leader that
+    /// has to hand over, an idle group with work, and an idle leader with a pending membership
+    /// change.
     fn is_due(&mut self, hosts: &Liveness) -> bool {
         if self.is_asleep() {
             if self.node.role() != RoleKind::Leader || !self.has_to_yield() {
@@ -427,8 +430,8 @@ impl<F: Files> Group<F> {
         leader.is_some_and(|it| it != self.node.id() && hosts.is_silent(it))
     }
 
-    /// Returns the number of ticks until [`tick`](Self::tick) has work, if the group is idle and
-    /// nothing else happens.
+    /// Returns the number of ticks until the Raft node of an idle group gets its next tick, if
+    /// nothing else happens. Returns `None` if the group needs every tick.
     pub(crate) fn tick_pause(&self, hosts: &Liveness) -> Option<u64> {
         let is_idle = self.slows_when_idle
             && self.is_idle()
@@ -455,8 +458,9 @@ impl<F: Files> Group<F> {
         self.end_lease();
     }
 
-    /// Lets reads ask a majority, until all answers that the Raft node has received until now are
-    /// too old for a lease.
+    /// Stops the use of the lease for one election timeout, so that a majority has to confirm each
+    /// read. After this time, the Raft node can base a lease only on answers that have arrived
+    /// since this call.
     pub(super) fn end_lease(&mut self) {
         self.leases_from = self.now + u64::from(self.node.config().election_timeout_ticks());
     }

@@ -288,9 +288,12 @@ impl RunningGroup {
             .filter(|&child| child != self.id())
     }
 
-    /// Returns whether the state machine waits for the permission to drop the data of
-    /// [`child`](Self::child). Its job can be ahead of its reports, and wait at a later split. That
-    /// does not count, because the engine cannot end such a wait yet.
+    /// Returns whether the state machine waits for the permission to drop the data that the current
+    /// split gives to its new group.
+    ///
+    /// The job of the state machine can be ahead of its reports, and already wait at a later split.
+    /// The result is then false, because the engine does not know that split yet, and cannot give
+    /// the permission.
     pub(crate) fn awaits_child(&self) -> bool {
         self.child()
             .is_some_and(|child| self.applier.awaits_child(child))
@@ -526,8 +529,11 @@ impl RunningGroup {
         is_due
     }
 
-    /// Clears the last failure to save, if this save makes up for it. Only a snapshot file does so
-    /// when a file was needed. `SaveReason::Log` means that the save only had to shorten the log.
+    /// Clears the recorded failure to save after a successful save. `is_file` is true if this save
+    /// has written a snapshot file, which also replaces a missing or damaged one.
+    ///
+    /// A save without a file only lets the log shrink. So it does not clear the failure of a save
+    /// that had to produce a file for another host.
     pub(super) fn save_succeeded(&mut self, is_file: bool) {
         self.save_failure
             .take_if(|failed| is_file || failed.purpose == SaveReason::Log);
@@ -556,7 +562,9 @@ impl RunningGroup {
         self.save_failure = Some(Box::new(SaveFailure { failure, purpose }));
     }
 
-    /// Returns whether the state may be saved now. After a failure, there is a pause.
+    /// Returns whether the state may be saved now. This is false during the backoff after a failed
+    /// save. It is also false if the replica has paused after a divergence, because its state must
+    /// not spread.
     pub(super) fn may_save(&self) -> bool {
         let last = self.save_failure.as_deref();
         !self.is_sealed()
@@ -647,7 +655,7 @@ impl RunningGroup {
     /// Returns whether clearly more committed entries wait than the state machine has applied in
     /// the last election timeout.
     pub(super) fn has_long_apply_lag(&self) -> bool {
-        planted!(BacklogIgnored => return false);
+        planted!(ApplyLagIgnored => return false);
         self.apply_lag.is_long(self.applied, self.committed())
     }
 

@@ -47,7 +47,9 @@ impl CatalogLag {
         ahead.renewed = now;
     }
 
-    /// Returns whether the others have had time to answer, and none of them is ahead.
+    /// Returns whether the local copy of the catalog is current, as far as the other hosts show.
+    /// They must have had half an election timeout to answer, and none may have reported a higher
+    /// index.
     pub(super) fn is_caught_up(&self, now: Tick) -> bool {
         self.hosts_ahead.is_empty()
             && self
@@ -55,10 +57,12 @@ impl CatalogLag {
                 .is_some_and(|it| now - it >= ELECTION_TICKS / 2)
     }
 
-    /// Asks the others, and records in the copy whether it is outdated. The copy is outdated if
-    /// another host has been ahead for an election timeout. Hosts of older releases cannot be
-    /// asked. While one of them runs, the copy is also outdated if the local replica makes no
-    /// progress in applying its entries.
+    /// Asks the other hosts whether their catalogs are ahead, and records in `copy` whether the
+    /// local one is outdated. It is outdated if another host has been ahead for an election
+    /// timeout.
+    ///
+    /// Hosts of older releases cannot be asked. While one of them runs, the copy also counts as
+    /// outdated if the local replica makes no progress in applying its entries.
     pub(crate) fn tick(
         &mut self,
         copy: &mut CatalogCopy,

@@ -223,7 +223,8 @@ impl StopChecks {
         self.follow_up()
     }
 
-    /// Answers the callers, and returns the requests. An incomplete answer counts as none.
+    /// Answers the callers whose stop checks have ended, and returns the requests that have to be
+    /// sent to other hosts. A host whose answer lacks a part counts as not having answered.
     fn follow_up(&mut self) -> HealthOutbox {
         while let Some(((mut replicas, caller), responses)) = self.requests.next_result() {
             for it in responses.into_iter().filter(|it| it.is_complete) {

@@ -36,8 +36,11 @@ pub(crate) struct VoterKeeper {
     pub(crate) problem: Option<Problem>,
 }
 
-/// Returns the next exchange towards `wanted` voters. Unless the members have been stable for a
-/// while, it only replaces lost voters, so that it does not cancel the call of an operator.
+/// Returns the next promotion or demotion that leads to `wanted` voters, spread over the zones.
+/// Returns `None` if none is needed or possible.
+///
+/// `is_stable` means that the members have not changed for a while. Without that, this only
+/// replaces or demotes lost voters, so that it does not undo a change by an operator.
 fn next_exchange(members: &[MemberHealth], wanted: usize, is_stable: bool) -> Option<Exchange> {
     let voters = || members.iter().filter(|it| it.is_voter);
     let sound = || voters().filter(|it| !it.is_lost);
@@ -63,8 +66,9 @@ fn next_exchange(members: &[MemberHealth], wanted: usize, is_stable: bool) -> Op
     Some(Exchange { promoted, demoted })
 }
 
-/// Returns a problem if fewer than `wanted` voters work. Without that number, only if learners
-/// could raise the tolerated failures.
+/// Returns a problem if fewer than `wanted` voters work. `wanted` is `None` if no number of voters
+/// is configured. There is then a problem only if the cluster would tolerate more failures after
+/// promoting working learners.
 fn shortage(members: &[MemberHealth], wanted: Option<usize>) -> Option<Problem> {
     let voters = || members.iter().filter(|it| it.is_voter);
     let count = voters().count();

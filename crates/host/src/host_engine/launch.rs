@@ -96,8 +96,11 @@ fn launch<M: Machine>(
     Ok((engine(settings, directory, replica.clone(), now)?, replica))
 }
 
-/// Creates the engine of a prepared directory. Generic code that owns an engine would make each
-/// program compile its destructor again.
+/// Creates and starts the engine of a prepared directory. Fails with `OpenError::Alone` if the
+/// directory has formed a cluster of one host, but the settings now list several hosts.
+///
+/// This function is not generic, so that each program need not compile the destructor of the engine
+/// again.
 pub(crate) fn engine(
     settings: Settings,
     directory: HostDirectory,

@@ -16,8 +16,9 @@ pub(super) struct Linger {
 }
 
 impl Linger {
-    /// Records that this number of callers have got results, and so will probably write again.
-    /// Opens a new window unless one is in use.
+    /// Records that `callers` callers have got results, and so will probably write again. Rounds
+    /// may wait for these writes for `LINGER_WINDOW`. If earlier callers are still expected within
+    /// their window, the new ones join it without extending it.
     pub(super) fn answered(&mut self, callers: usize, now: Instant) {
         if callers > 0 {
             if self.until < Some(now) || self.expected == 0 {

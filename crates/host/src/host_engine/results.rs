@@ -286,9 +286,12 @@ impl Engine {
         );
     }
 
-    /// Lets compaction move entries out of the shared WAL into kept files, once no member can need
-    /// a release without them. This is never revoked. Otherwise a new member with unknown features,
-    /// or a failure of the first group, would lift the size limit of the WAL.
+    /// Allows compaction to move entries out of the shared WAL into kept files. Old releases cannot
+    /// read these files, so this waits until no member can need such a release.
+    ///
+    /// The permission is never revoked. Without kept files, a stuck group lets the WAL grow beyond
+    /// its limit. A new member with unknown features, or a failure of the first group, must not
+    /// cause that.
     pub(super) fn allow_kept_files(&mut self) {
         let (groups, transport) = (&self.groups, &self.transport);
         // After a recovery, and with placement, no host can go back. Lost members never announce

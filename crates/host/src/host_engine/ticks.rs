@@ -14,9 +14,11 @@ use crate::status::State;
 use crate::tuning::{DETAILS_TICKS, LOGGED_PAUSE};
 
 impl Engine {
-    /// Lets the time pass. The lease of another host begins when that host sends a message, so this
-    /// comes before each event. It also comes before each round, so that reads use only a lease
-    /// that is valid now.
+    /// Sets the time of the engine to `now`, and runs the ticks that are due.
+    ///
+    /// Call this before each event: the lease of another host begins when that host sends a
+    /// message, so the clock must be current when the message is processed. Also call it before
+    /// each round, so that reads use only a lease that is still valid.
     pub(super) fn advance_time(&mut self, now: Instant) {
         if self.is_stopped {
             return;
@@ -175,8 +177,12 @@ impl Engine {
         }
     }
 
-    /// Answers the calls whose membership changes have ended. Fails all groups if the configured
-    /// name conflicts with the recorded one.
+    /// Advances the pending changes of the members, and answers the callers whose changes have
+    /// ended. The statuses are published first, so that a caller finds its change in them.
+    ///
+    /// Also compares the name in the settings of this host with the name that the cluster has
+    /// recorded for it. If they differ and a rename is not allowed, this stops all groups of the
+    /// host with an error.
     fn tick_members(&mut self) {
         let (groups, catalog) = (&mut self.groups, &self.placement.catalog);
         let results = self.members.tick(groups, &self.life_cycle, catalog);

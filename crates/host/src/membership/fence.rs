@@ -32,7 +32,8 @@ pub(crate) struct FenceStatus<'a> {
 }
 
 impl HostFence {
-    /// Returns whether a host with the fence `own` may take over this one. Of two concurrent
+    /// Returns whether this fence may replace `own`, the current fence of a host. That holds if the
+    /// host has no fence, or if `own` is among the predecessors of this fence. Of two concurrent
     /// recoveries, neither follows the other one.
     pub(crate) fn follows(&self, own: Option<&Self>) -> bool {
         own.is_none_or(|it| self.earlier.contains(&it.id))

@@ -124,11 +124,15 @@ impl Members {
             && are(&members.learners, learners.iter().collect())
     }
 
-    /// Returns the goal of a group on all hosts. `candidates` have recently asked to become
-    /// members. A replica that `is_silent` can be replaced. Returns `None` until this host has
-    /// applied the change that names each replica. The goal lists the voters and the learners that
-    /// the group should have. `learners` names the members that do not vote, and `now` is the
-    /// current membership.
+    /// Returns the voters and the learners that a group on all hosts should have. Returns `None`
+    /// until this host knows the name of each current replica.
+    ///
+    /// `now` is the current membership, and `learners` names the members that should not vote.
+    /// `candidates` are the replicas that have recently asked to become members.
+    ///
+    /// A replica for which `is_silent` returns true can be replaced by another one with its name.
+    /// The successor of a voter stays a learner until the old voter is silent, and is dropped if
+    /// that voter `has_just_answered`.
     pub(crate) fn goal(
         &self,
         learners: &BTreeSet<String>,

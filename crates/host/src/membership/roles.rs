@@ -130,9 +130,11 @@ impl Roles {
         true
     }
 
-    /// Adds a member with a role, or changes its role. Returns false and changes nothing if a new
-    /// member already votes, if another one does not exist, or if no voter would remain. A new
-    /// member can also be a draining one, whose removal is then taken back.
+    /// Adds a member with a role if `change.is_new`, and otherwise changes the role of a member.
+    /// Adding a member that is being drained takes back its removal.
+    ///
+    /// Returns false and changes nothing if the member to add is a voter already, if the member to
+    /// change does not exist, or if no voter would remain.
     pub(crate) fn change_role(&mut self, members: &mut Members, change: RoleChange) -> bool {
         let RoleChange {
             name,

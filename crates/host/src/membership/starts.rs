@@ -58,7 +58,9 @@ pub enum Verdict {
 }
 
 impl Starts {
-    /// Decides whether a replica can take part after this start. If so, records the start.
+    /// Decides whether a replica can take part after this start. Returns `Known` for the start that
+    /// is already recorded, and `New` after recording a later one. Returns `Outdated` for an
+    /// earlier start or an old copy of the directory, which must not take part.
     pub fn admit(&mut self, replica: HostId, start: Start) -> Verdict {
         if self.is_last(replica, start) {
             return Verdict::Known;

@@ -149,8 +149,11 @@ impl LogExtent {
         LogId::new(earlier.map_or(0, |&(term, _)| term), index)
     }
 
-    /// Returns the log with which a group continues, by the two rules in the overview. `extent`
-    /// returns the description of an item.
+    /// Returns the item whose log a group continues with in an unsafe recovery, or `None` if there
+    /// is no suitable one. `extent` returns the description of the log of an item.
+    ///
+    /// The log must contain every entry that any of the logs knows to be committed. Among such
+    /// logs, the highest last term wins, and then the greatest length.
     pub(crate) fn latest<T>(logs: &[T], extent: impl Fn(&T) -> &Self) -> Option<&T> {
         let committed = logs.iter().map(|it| extent(it).last_committed()).max()?;
         let complete = logs.iter().filter(|it| !extent(it).lacks(committed));

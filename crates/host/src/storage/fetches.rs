@@ -68,8 +68,9 @@ impl Fetches {
         self.set(purpose, entries.map(EntriesFetch::Arrived));
     }
 
-    /// Passes the new requests to `start`, and drops the entries that the node has had the chance
-    /// to take. It repeats its searches, so their entries stay until they are applied.
+    /// Passes the new read requests to `start`, and drops the fetched entries, which the Raft node
+    /// has had the chance to take. Entries for a scan stay until the state machine has applied
+    /// them, because the node repeats its scans.
     pub(super) fn review(&mut self, applied: LogIndex, mut start: impl FnMut(EntriesRequest)) {
         let stays = |(purpose, fetch): &mut (Purpose, EntriesFetch)| match fetch {
             EntriesFetch::Wanted(request) => {

@@ -101,8 +101,8 @@ pub(crate) struct HostMetadata {
     pub(crate) lease_millis: Option<u64>,
 }
 
-/// Returns the data that a host has stored about itself, and whether the other hosts refuse its
-/// directory.
+/// Returns the data that a host has stored about itself, or `None` if the log has none. The flag is
+/// true if the directory is marked as an old copy, with which the host must not start.
 pub(crate) fn read_host_metadata(log: &Log<AnyFiles>) -> io::Result<Option<(HostMetadata, bool)>> {
     let own = log.group(HOST);
     let metadata = own.value(METADATA).map(|it| serde_json::from_slice(&it));
@@ -251,8 +251,9 @@ pub(super) struct PeerRecordWriter {
 }
 
 impl PeerRecordWriter {
-    /// Adds only what has changed, and at most once in a tick. If it was already called in this
-    /// tick, it only sets `is_due`, and the caller has to call it again.
+    /// Adds the starts and the features of the other hosts to `batch`, each only if it has changed
+    /// since the last write. Writes at most once in a tick. A further call in the same tick only
+    /// sets `is_due`, and the caller has to repeat it later.
     pub(super) fn write(
         &mut self,
         (batch, now): (&mut Batch, Tick),

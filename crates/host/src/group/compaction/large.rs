@@ -77,7 +77,8 @@ pub(super) struct LargeStates {
 }
 
 impl LargeStates {
-    /// Returns the number of bytes that a leader may still append in this tick.
+    /// Returns the number of bytes that the leader of a group may still append in this tick, while
+    /// large saves throttle the writers. `u64::MAX` means that the group is not throttled.
     pub(super) fn allowance_left(&self, id: GroupId, storage: &Storage) -> u64 {
         planted!(WritersUnbraked => return u64::MAX);
         let of_group = self.group_allowances.get(&id).copied();
@@ -105,8 +106,9 @@ impl LargeStates {
     }
 }
 
-/// Returns the largest allowance that a majority has. `saving` contains the hosts that have
-/// reported theirs.
+/// Returns the highest write rate that a majority of `members` accepts, in bytes for each tick.
+/// `saving` contains the limits of the hosts that are saving a large state. All other hosts accept
+/// any rate, so `u64::MAX` means that no throttling is needed.
 fn allowance_of_majority(members: &Membership, saving: &SortedMap<HostId, PeerSave>) -> u64 {
     let of = |id| {
         let host = known_host(ReplicaId::of(id), |it| saving.contains_key(it));
@@ -128,8 +130,9 @@ impl Compaction {
                 .is_some_and(|size| size.bytes > limit)
     }
 
-    /// Records the size of a snapshot. `ticks` are those of its start and its end. Without them,
-    /// the size is only a lower bound.
+    /// Records the size of a snapshot of a group. For a finished save, `ticks` contains the ticks
+    /// of its start and its end. `None` means that the save still runs, so `bytes` can only raise
+    /// the recorded size.
     pub(super) fn note_size(
         &mut self,
         id: GroupId,
@@ -155,7 +158,9 @@ impl Compaction {
         }
     }
 
-    /// Saves a large state that has changed, now or after the pause that follows its last snapshot.
+    /// Requests a save of a large state that has changed, to test whether it can still be encoded.
+    /// During the pause after the last snapshot, this only marks the state, and `review_sizes`
+    /// repeats the call later.
     pub(super) fn try_large(&mut self, group: &RunningGroup, now: Tick) {
         if let Some(size) = self.large.sizes.get_mut(&group.id()) {
             size.is_untried = now < size.next_trial;

@@ -142,8 +142,9 @@ impl Compaction {
             .max(may_probe.into())
     }
 
-    /// Decides whether a follower takes a message from its leader. If not, the leader sends its
-    /// entries again.
+    /// Returns whether a follower may process a message, and counts accepted entries against the
+    /// room of the log. Only a message with users' writes can be refused, when the log or the disk
+    /// lacks room. The caller then drops the message, and the leader sends its entries again.
     pub(crate) fn accepts(
         &mut self,
         id: GroupId,

@@ -106,8 +106,12 @@ impl Saves {
         hanging.map(|(&id, _)| id)
     }
 
-    /// Removes and returns the next group that may begin to save. A further save begins only beside
-    /// saves that have run for `STUCK_TICKS`.
+    /// Removes and returns the first queued group that may begin to save, or `None` if all must
+    /// wait.
+    ///
+    /// Normally, one save runs at a time. A further one begins only when all running saves have
+    /// taken `STUCK_TICKS`, so that a slow save cannot block the other groups. `MAX_SAVES` limits
+    /// the working saves, and `MAX_HANGING_SAVES` all saves including those that hang.
     fn next(&mut self, now: Tick) -> Option<GroupId> {
         let running = &self.running;
         let position = self
@@ -199,8 +203,9 @@ impl Compaction {
             && storage.has_spare_room(self.charged_bytes(id))
     }
 
-    /// Returns whether a group writes a large snapshot that makes progress, or waits for its turn.
-    /// Moving its entries instead would delay all writers.
+    /// Returns whether the log should wait for the save of a group, instead of moving its entries
+    /// into kept files. Moving them would delay all writers. Waiting is better if a large save
+    /// makes progress, or is postponed until another replica has saved.
     pub(super) fn is_worth_waiting(&self, id: GroupId, now: Tick) -> bool {
         let Some(save) = self.saves.running.get(&id) else {
             return self.large.is_waiting(id);
@@ -276,7 +281,9 @@ impl Compaction {
         }
     }
 
-    /// Starts the next step of a snapshot. The last one has taken the time `took`.
+    /// Starts the job that writes the next part of a snapshot. `took` is the duration of the
+    /// previous step. If the save has to yield to the writes of the log, the job pauses after each
+    /// fsync.
     pub(super) fn continue_save(
         &mut self,
         key: ReplicaKey,

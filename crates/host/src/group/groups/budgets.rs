@@ -96,9 +96,13 @@ impl Budgets {
         self.fetched.entry(id).or_default().push((to, bytes));
     }
 
-    /// Returns the budget for a follower that has rejected entries for an election timeout without
-    /// progress, or `None` for any other one. The budget is 1 byte, which permits one entry, or 0
-    /// during the backoff. `is_futile` means that the disk of the follower is full.
+    /// Limits the retries to a follower that has rejected entries for an election timeout without
+    /// progress. Returns the number of bytes that the leader may send to it, or `None` if this
+    /// limit does not apply.
+    ///
+    /// The result is 1, which permits exactly one entry, if the last attempt is answered and the
+    /// backoff has ended. Otherwise it is 0. `is_futile` means that the disk of the follower is
+    /// full, which sets the backoff to `FUTILE_RESEND_TICKS`.
     fn retry_budget(
         &self,
         group: &RunningGroup,

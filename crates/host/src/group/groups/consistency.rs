@@ -135,8 +135,12 @@ impl Groups {
         true
     }
 
-    /// Asks the other replicas of a service about their programs and their losses. Repeat the call
-    /// until it returns true.
+    /// Asks the other replicas of a service which program they run, and which values their states
+    /// have lost in an upgrade. A split needs this to know whether the states can be copied.
+    ///
+    /// Returns true when the replicas on running hosts have answered, or have had an election
+    /// timeout to do so. Repeat the call until then. Also returns true if the group does not run,
+    /// or is not a service.
     pub(crate) fn request_versions(&mut self, id: GroupId) -> bool {
         let service = current(&mut self.view.running, id, self.view.now).filter(|it| it.is_service);
         let Some(group) = service else {
@@ -207,8 +211,9 @@ impl Groups {
         }
     }
 
-    /// Lets a follower that has fallen asleep send the digest of its new results to its leader.
-    /// Returns `None` for any other replica.
+    /// Lets a follower that has fallen asleep send the digest of its new results to its leader,
+    /// which compares them with its own. Does nothing on any other replica. The result only serves
+    /// early returns.
     pub(super) fn offer_results(&mut self, id: GroupId, transport: &mut Transport) -> Option<()> {
         let group = self.view.running.get_mut(&id);
         let group = group.filter(|it| it.is_checking && it.is_asleep_and_applied())?;
@@ -283,8 +288,10 @@ impl Groups {
     }
 
     /// Starts the job that encodes or hashes a copy of the state at the index `last`, for `verify`.
-    /// `is_chosen` means that the state machine has supplied its own data, whose checksum only the
-    /// caller compares.
+    ///
+    /// `is_chosen` means that the state machine has supplied its own data to verify. The job then
+    /// computes a checksum, which only the caller of `verify` compares. The result only serves
+    /// early returns.
     fn read_for_comparison(
         &mut self,
         (key, last): (ReplicaKey, u64),
@@ -343,9 +350,15 @@ impl Groups {
         Some(())
     }
 
-    /// Sends the pending messages of the consistency checks, and answers the calls of `verify` that
-    /// are complete. If the replica differs from a majority, this reports it or pauses it, as
-    /// configured. Returns `Some` only for such a new problem.
+    /// Acts on the outcome of the consistency checks of a group. Sends their pending messages,
+    /// answers the calls of `verify` that are complete, and handles a difference from the majority:
+    ///
+    /// * If that majority runs the same program, this replica has diverged, and reports a problem.
+    ///   With `Divergence::Stop`, it also pauses, and stores a flag that prevents its next opening.
+    /// * If that majority runs another program, this replica only needs an upgrade. With
+    ///   `Divergence::Stop`, it pauses. Otherwise nothing happens.
+    ///
+    /// Returns `Some` if it has found a new problem. The result only serves early returns.
     pub(super) fn act_on_checks(
         &mut self,
         id: GroupId,

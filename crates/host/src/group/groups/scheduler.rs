@@ -227,7 +227,8 @@ impl TickScheduler {
         }
     }
 
-    /// Plans the next tick of a group. Returns whether it does not get the tick after `now`.
+    /// Plans the next tick of a group, and lets it go idle or sleep if it has no work. Returns true
+    /// in this case, and false if the group stays awake and gets every tick.
     pub(super) fn plan(&mut self, group: &mut RunningGroup, hosts: &Liveness, now: Tick) -> bool {
         let activity = match group.tick_pause(hosts) {
             None => {

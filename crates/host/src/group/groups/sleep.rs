@@ -57,9 +57,11 @@ impl Groups {
         }
     }
 
-    /// Wakes the sleeping groups that rely on a host, because messages from it may have been lost.
-    /// `is_lost` means that the host is silent. If it is not, groups with results to compare with
-    /// it wake up too.
+    /// Wakes the sleeping groups that rely on `host`, because messages from this host may have been
+    /// lost.
+    ///
+    /// `is_lost` means that the host is silent. If the host still answers, this also wakes the
+    /// groups whose comparison of results with its replica is unfinished.
     pub(crate) fn suspect(&mut self, host: HostId, is_lost: bool) {
         for group in self.view.running.values_mut() {
             group.catch_up(self.view.now);
@@ -86,8 +88,11 @@ impl Groups {
         }
     }
 
-    /// Wakes the leaders of the groups that a host should lead. A replica that lacks entries does
-    /// this by itself, as soon as it is open.
+    /// Wakes the local leaders of the groups that the host `to` should lead, so that they hand
+    /// over. `is_wanted` selects these groups.
+    ///
+    /// A leader sleeps on if the replica on `to` lacks entries. That replica wakes the leader by
+    /// itself, as soon as it is open.
     pub(crate) fn offer_leadership(&mut self, to: HostId, is_wanted: impl Fn(GroupId) -> bool) {
         self.wake_leaders(|group| {
             let node = group.raft.node();

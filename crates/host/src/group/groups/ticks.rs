@@ -279,8 +279,11 @@ impl Groups {
         self.act_on_checks(id, storage, transport);
     }
 
-    /// Plans the next tick of a group. Returns whether to collect its output at once, like
-    /// [`step`](Self::step).
+    /// Plans the next tick of a group after `tick`, and publishes its status if necessary.
+    ///
+    /// Returns true if the group is idle but has output. The caller must then collect this output
+    /// at once, while the group is in the cache of the processor. The output of an awake group
+    /// waits for the next round.
     pub(crate) fn end_tick(&mut self, id: GroupId, ticked: &Ticked, hosts: &Liveness) -> bool {
         let is_idle = self.plan_next_tick(id, hosts);
         if ticked.needs_publishing {

@@ -186,8 +186,9 @@ impl Attempts {
 }
 
 impl OpenAttempt {
-    /// Takes the caller away, unless a job has the attempt. The attempt itself stays until its
-    /// requests are answered.
+    /// Cancels this attempt to open a group, and returns the refusal for its caller. Returns `None`
+    /// if a job is already opening the group, or if the attempt was cancelled before. The attempt
+    /// itself stays registered until its pending requests are answered.
     fn cancel(&mut self, id: GroupId) -> Option<RefusedOpening> {
         self.beginning.take()?;
         let caller = mem::replace(&mut self.caller, oneshot::channel().0);
@@ -489,9 +490,11 @@ impl LifeCycle {
         }
     }
 
-    /// Queues the job that opens a group with these initial voters, or refuses the opening.
-    /// `voters` is `None` if the first group has stopped, and empty if the group was deleted or
-    /// belongs to the catalog.
+    /// Queues the job that opens a group with these encoded initial voters, or refuses the opening.
+    ///
+    /// `voters` is `None` if the first group has stopped. It is empty if the group was deleted or
+    /// belongs to the catalog. A restore from a backup is also refused unless this host is the only
+    /// member.
     pub(crate) fn created(&mut self, id: GroupId, voters: Option<Bytes>, groups: &GroupsView) {
         let is_placed = self.belongs_to_catalog(id);
         let Some(attempt) = self.attempts.all.get_mut(&id) else {

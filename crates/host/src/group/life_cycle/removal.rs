@@ -83,7 +83,9 @@ impl LifeCycle {
         }
     }
 
-    /// Removes the snapshots of a closed group. With `remove`, [`LifeEvent::FilesRemoved`] follows.
+    /// Queues the removal of the snapshot files of a closed group. For a placed replica, `remove`
+    /// is the function that then removes the data of its state machine, and
+    /// `LifeEvent::FilesRemoved` reports the result. Pass `None` for a deleted group on all hosts.
     pub(crate) fn remove_files(&mut self, id: GroupId, remove: Option<RemoveData>) {
         self.removals.waiting.push((id, remove));
     }

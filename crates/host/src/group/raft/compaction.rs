@@ -135,7 +135,7 @@ impl<F: Files> Group<F> {
         index: LogIndex,
     ) -> Result<bool, StorageError> {
         let is_saved = index <= self.saved.index;
-        planted!(UnsavedCut => let is_saved = true);
+        planted!(UnsavedCompaction => let is_saved = true);
         if !is_saved || self.pipeline.has_snapshot() {
             return Ok(false);
         }
@@ -144,8 +144,9 @@ impl<F: Files> Group<F> {
         Ok(true)
     }
 
-    /// Sets whether new replicas get the last snapshot, although it is older than their addition.
-    /// This is needed while no later snapshot can be written.
+    /// Sets whether the leader may send its last snapshot to a replica that has joined after this
+    /// snapshot was taken. The storage then adds the receiver to the members of the snapshot, as a
+    /// learner. This is needed while the group may write no newer snapshot.
     pub(crate) fn set_final_snapshot(&mut self, is_final: bool) {
         if self.node.storage().has_final_snapshot != is_final {
             self.node.storage_mut().has_final_snapshot = is_final;

@@ -6,8 +6,9 @@ use super::Group;
 use crate::log::Files;
 
 impl<F: Files> Group<F> {
-    /// From now on, the Raft node does not read from the disk itself. The storage reads the
-    /// uncommitted entries first, because a new leader refuses writes until it knows their size.
+    /// Leaves all further reads of log entries to jobs, so that the Raft node never waits for the
+    /// disk. The storage reads the uncommitted entries at once, because a new leader refuses writes
+    /// until it knows their size.
     pub(crate) fn fetch_in_jobs(&mut self) {
         let committed = self.node.commit_index();
         self.node.storage_mut().fetch_in_jobs(committed);

@@ -56,11 +56,14 @@ impl<F: Files> Group<F> {
         !self.is_placed() && self.is_learner_member(id)
     }
 
-    /// Records that a replica is running and wants to be a member of the group.
+    /// Records that the replica on a host is running and asks to be a member of the group.
     ///
-    /// Returns true if the group has removed this replica and does not want it back. In this case,
-    /// the caller has to tell the replica that it was removed, because the members no longer send
-    /// it messages. Only the leader returns true.
+    /// Returns true if the group has removed this replica for good. The caller must then report the
+    /// removal to the replica, because the members no longer send it messages. Only the leader
+    /// returns true.
+    ///
+    /// A removed replica may return if its name is still wanted, and no member that answers has
+    /// this name. The result is then false, as for a new replica or a current member.
     pub fn candidate(&mut self, replica: HostId, member: Member) -> bool {
         let name = member.name.clone();
         self.peers.candidate(replica, member, self.now);
@@ -88,8 +91,9 @@ impl<F: Files> Group<F> {
         self.is_member() || self.past.known.contains_key(&me)
     }
 
-    /// Returns whether a wanted member with this name has no replica that takes part, among those
-    /// that `counts` accepts.
+    /// Returns whether there is a vacancy for a replica with this name: the cluster wants the name,
+    /// and no voter or permanent learner has it. Replicas for which `counts` returns false are
+    /// ignored, so that the caller can treat a silent member as absent.
     fn has_place(&self, name: &str, counts: &dyn Fn(NodeId) -> bool) -> bool {
         let has_name = |id| self.takes_part(id) && self.name(id).is_some_and(|it| it == name);
         let mut members = self.node.membership().members().into_iter();
@@ -215,8 +219,9 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns the next step towards a goal. A new voter needs at least the entries up to the index
-    /// `needed`.
+    /// Returns the next membership change or leadership transfer towards `goal`, or `None` if there
+    /// is nothing to do now. A replica counts as caught up only if it has also stored the entries
+    /// up to the index `needed`. Pass 0 for no such condition.
     pub(super) fn step_towards(&self, goal: &Goal, needed: u64) -> Option<Step> {
         let leader = self.node.id();
         let has_log = |id| {

@@ -62,8 +62,9 @@ impl<F: Files> Group<F> {
         is_new
     }
 
-    /// Takes over what the state machine has applied. Returns whether a split has reached another
-    /// stage. `directed` has the newest target and the last split in the log.
+    /// Stores the newest target and the last split that the state machine has applied. Returns
+    /// whether the split has changed or reached another stage. In this case, the unfinished writes
+    /// are sent again.
     pub(crate) fn set_directed(&mut self, directed: Arc<Directed>) -> bool {
         let has_changed = self.split() != directed.split;
         self.placed.get_or_insert_default().directed = directed;

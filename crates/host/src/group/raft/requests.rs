@@ -86,8 +86,8 @@ struct CountedTime {
 }
 
 impl Timestamping {
-    /// Lets the next timestamp carry the first state again, because the last one may have been
-    /// skipped.
+    /// Lets the next timestamp carry the initial state of the service again. The replicas may have
+    /// skipped the write that has carried it, because a split had frozen the group.
     pub(super) fn begin_again(&mut self) {
         self.leader.iter_mut().for_each(|it| it.carried = None);
     }

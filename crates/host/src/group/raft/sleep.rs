@@ -63,8 +63,9 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Wakes the node for a write or a read. If it has slept through a tick, no further one is
-    /// likely, so it may sleep again as soon as it is done.
+    /// Wakes the node for a write or a read. A leader that has slept for at least one tick probably
+    /// gets no further request soon. So it wakes only briefly, and may sleep again as soon as this
+    /// request is done.
     pub(super) fn wake_for_request(&mut self) {
         if self.is_asleep() && self.now > self.slept_at && self.node.role() == RoleKind::Leader {
             self.end_sleep();
@@ -89,10 +90,13 @@ impl<F: Files> Group<F> {
         (self.node.commit_index() == last && !self.is_busy()).then_some(SleepPoint { term, last })
     }
 
-    /// Makes this node sleep if it is an idle leader, and the followers that run have its whole log
-    /// and form a quorum with it. Returns the position to announce to them after the last
-    /// heartbeats. If `is_announcement_enough` and all followers sleep too, the announcement
-    /// replaces these heartbeats.
+    /// Makes an idle leader sleep, if the running followers have its whole log and form a quorum
+    /// with it. Returns the term and the last index, which the caller must announce to these
+    /// followers after the last heartbeats. Returns `None` if the node has not fallen asleep in
+    /// this call.
+    ///
+    /// `is_announcement_enough` means that followers can take the commit index from the
+    /// announcement. If all followers sleep too, the leader then omits the last heartbeats.
     pub(crate) fn sleep_as_leader(
         &mut self,
         hosts: &Liveness,
@@ -162,8 +166,11 @@ impl<F: Files> Group<F> {
         })
     }
 
-    /// Makes this node sleep if `from` is its leader, and has the same state. With a full disk, it
-    /// can lack entries.
+    /// Makes this follower sleep after the replica `from` has announced its sleep at `sleep_point`.
+    /// The sender must be the leader, and this follower must have committed the same log and have
+    /// no work.
+    ///
+    /// A follower with a full disk gets no new entries, so it may also sleep with a shorter log.
     pub(crate) fn sleep_as_follower(&mut self, from: NodeId, sleep_point: SleepPoint) {
         let is_spared = self.is_disk_full
             && self.node.current_term() == sleep_point.term
@@ -288,9 +295,11 @@ impl<F: Files> Group<F> {
         recipients
     }
 
-    /// Returns whether this replica has unfinished work, or waits for a message from the others. A
-    /// leader waits for all its entries: no caller of its host may do so, and it would otherwise
-    /// begin with the next groups faster than its followers can answer.
+    /// Returns whether this replica has unfinished work, or waits for a message from another
+    /// replica. A woken group keeps its slot in the scheduler for that time.
+    ///
+    /// A leader is occupied until it has applied its whole log, even if no caller on this host
+    /// waits. Otherwise the host would wake further groups faster than the followers can answer.
     pub(crate) fn is_occupied(&self) -> bool {
         let leads = self.node.role() == RoleKind::Leader;
         self.is_busy()
@@ -335,9 +344,13 @@ impl<F: Files> Group<F> {
         wakes
     }
 
-    /// Forgets the leader if this is the replica `gone`. Exactly one of the other voters then
-    /// starts an election at once, if they agree on which hosts run. Returns whether `gone` was the
-    /// leader.
+    /// Reacts to a sign that the replica `gone` no longer leads. If `gone` is the known leader,
+    /// this follower forgets it. Exactly one of the other voters then starts an election at once,
+    /// provided that they agree on which hosts run.
+    ///
+    /// The follower keeps a leader whose lease may be valid, or that was just elected and whose
+    /// host runs. Returns whether `gone` was the known leader. The node is then awake, and may have
+    /// output.
     pub(crate) fn replace_leader(&mut self, gone: NodeId, hosts: &Liveness) -> bool {
         let me = self.node.id();
         if gone == me || self.node.leader() != Some(gone) {

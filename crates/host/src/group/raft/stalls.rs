@@ -29,8 +29,10 @@ pub(super) struct Stall {
 
 impl<F: Files> Group<F> {
     /// Makes an unhealthy leader step down if its commit index has not moved for `STALL_TICKS`,
-    /// although the others have a healthy majority. Afterwards, it forgets the stall when there is
-    /// a new leader, or when the time without own elections is over.
+    /// although the other replicas have a healthy majority.
+    ///
+    /// The record of the stall then keeps this replica from starting an election. Later calls drop
+    /// the record when the group has a new leader, or after `ABSTENTION_TICKS`.
     pub(super) fn step_down_if_stalled(&mut self, hosts: &Liveness) {
         let now = self.now;
         let committed = self.node.commit_index();

@@ -85,7 +85,9 @@ impl RunningGroup {
             && (!self.is_checking || self.is_settling() && !self.has_leader_work())
     }
 
-    /// Returns false if the group gets no ticks although it needs some.
+    /// Returns whether the group can remain in its current activity. Returns false only for a
+    /// sleeping group that needs ticks again, for example because it has a caller or a problem. For
+    /// a group that does not sleep, the result is true.
     pub(crate) fn may_stay_asleep(&self) -> bool {
         let can_sleep = || self.raft.is_asleep() && self.needs_nothing();
         match self.activity {

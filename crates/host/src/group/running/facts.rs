@@ -45,8 +45,9 @@ impl RunningGroup {
         })
     }
 
-    /// Returns the numbers from the oldest unfinished write to the newest one, unless this replica
-    /// refuses writes.
+    /// Returns the range of request numbers from the oldest unfinished write of this host to the
+    /// newest one. Returns `None` if the replica refuses writes, because it is removed or paused,
+    /// or its disk is full.
     pub(crate) fn write_numbers(&self) -> Option<Range<u64>> {
         (!self.is_removed() && !self.is_paused() && !self.raft.is_disk_full())
             .then(|| self.raft.write_numbers())
@@ -89,7 +90,10 @@ impl RunningGroup {
         ReplicaId::of(self.replica())
     }
 
-    /// Returns the id of this host. Only for a group on all hosts.
+    /// Returns the id of this host, which it takes from the id of the local replica.
+    ///
+    /// Call this only for a group on all hosts, such as the first group, where both ids are equal.
+    /// The id of a placed replica also contains an incarnation, so use `host_of` for it.
     pub(crate) fn member_host(&self) -> HostId {
         HostId::of_member(self.replica())
     }

@@ -48,10 +48,13 @@ impl RunningGroup {
         self.raft.log_transaction(id, entry);
     }
 
-    /// Lets the group drop stored results of writes, at most once in an election timeout. If this
-    /// replica is among `origins`, it sends the command for its own results, which would otherwise
-    /// stay until its next write. A leader returns the hosts that it has to ask for the same,
-    /// because they have routed their writes.
+    /// Lets the group drop the results of writes that it stores for retries, at most once in an
+    /// election timeout. `origins` are the senders of the writes with large results. Only a sender
+    /// knows which results it has received, so each must release its own.
+    ///
+    /// If this replica is among `origins`, it sends its release command now, instead of waiting for
+    /// its next write. On a leader, this returns the hosts whose routers are among `origins`. The
+    /// caller must ask these hosts to release their results.
     pub(crate) fn release_results(
         &mut self,
         origins: &[ReplicaId],
@@ -109,8 +112,9 @@ impl RunningGroup {
         has_work
     }
 
-    /// Records that a replica wants to be a member. Returns true if it has to learn that it was
-    /// removed.
+    /// Records that the replica on `host` asks to be a member. Returns true if this replica leads,
+    /// and the group has removed the other one for good. The caller must then report the removal to
+    /// that host.
     pub(crate) fn candidate(&mut self, host: HostId, member: Member) -> bool {
         self.raft.candidate(host, member)
     }

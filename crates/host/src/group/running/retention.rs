@@ -60,9 +60,12 @@ impl RunningGroup {
             .retain_after(self.retentions.values().map(|it| it.after).min());
     }
 
-    /// Records the state of a snapshot transfer, and returns whether it has made progress. One that
-    /// has not begun yet counts as progressing if `do_others_progress`, because it waits behind
-    /// them.
+    /// Records the state of a snapshot transfer to a replica for which this leader keeps entries.
+    /// Returns whether the transfer has made progress, which keeps the retention from timing out.
+    ///
+    /// A transfer that has not begun waits behind other transfers. It counts as progressing if
+    /// those do, which `do_others_progress` states. Returns false if no entries are kept for the
+    /// receiver.
     pub(crate) fn note_transfer(
         &mut self,
         transfer: &SnapshotTransfer,

@@ -73,8 +73,11 @@ impl RunningGroup {
         self.encoding.take_if(|it| it.index == index);
     }
 
-    /// Passes the checksum from a finished job to the checks. If another such job still runs,
-    /// returns `Some`, and watches it unless a job is watched already.
+    /// Passes the checksum of the state at `index` from a finished job to the consistency checks.
+    ///
+    /// Several checksum jobs can run, but only one is watched for hanging. If no job is watched
+    /// now, this begins to watch the latest one that still runs. The result only serves early
+    /// returns.
     pub(crate) fn end_checksum(&mut self, index: u64, checksum: Checksum) -> Option<()> {
         self.end_encoding(index);
         let members = self.raft.node().membership();
@@ -117,8 +120,8 @@ impl RunningGroup {
             .is_none_or(|it| it.are_complete(now) && !it.can_any_program_roll_back(now))
     }
 
-    /// Returns whether the program has applied all entries that this replica had when it was
-    /// opened.
+    /// Returns whether this program has shown that it can read the stored log: it has applied all
+    /// entries that the replica had when it was opened, and has not paused.
     pub(crate) fn has_read(&self) -> bool {
         let opened_with = self.checks.as_ref().map_or(0, |it| it.opened_with);
         !self.is_paused() && self.applied.0 >= opened_with.min(self.last_entry().index.0)
@@ -350,9 +353,9 @@ impl RunningGroup {
         Some(found)
     }
 
-    /// Stops sending the calls with an idempotency key whose callers have given up. They retry them
-    /// on another host. If this one sent them after a long outage, the group would have forgotten
-    /// their keys, and would apply them again.
+    /// Stops sending the calls with an idempotency key whose callers have given up. Such a caller
+    /// retries its call on another host. If this host still sent the call after a long outage, the
+    /// group could have forgotten the key, and would apply the call twice.
     pub(super) fn drop_abandoned_calls(&mut self) {
         let Some(checks) = self.checks.as_ref().filter(|it| it.is_service()) else {
             return;
@@ -405,11 +408,15 @@ impl RunningGroup {
         matches!(self.pause.as_deref(), Some(Pause::Diverged))
     }
 
-    /// Adds a command of the leader itself, unless an earlier one is unfinished.
+    /// Proposes a command that the leader of a service creates itself, such as that of a due timer.
+    /// Does nothing while an earlier one is unfinished, the replica is paused, or its disk is full.
     ///
-    /// Overdue timers fire in growing batches: a replica ignores the commands that find no due
-    /// timer. But a timer may never be removed. So after `max_equal` ones with the same time, and
-    /// for those that are not overdue, the same command comes at most once in a tick.
+    /// For overdue timers, this proposes the command several times, in growing batches, to catch
+    /// up. That is safe, because a replica ignores a command that finds no due timer.
+    ///
+    /// A service may never remove its timer, and the commands would then flood the log. So after
+    /// `max_equal` commands for the same overdue time, the same command is proposed at most once in
+    /// a tick. This limit also applies to a command that is not overdue.
     fn propose_leader_command(&mut self, due: InternalCommand, max_equal: u64) {
         let tick = self.raft.current_tick();
         let last = self.leader_command.as_deref();

@@ -163,9 +163,12 @@ impl ScrubWalk {
         }
     }
 
-    /// Decides whether to retry a failed read in the next job. Returns `None` if the file counts as
-    /// damaged instead. A bad sector causes the same error as a disk that fails for a while, so an
-    /// attempt counts only if other files can be read.
+    /// Decides whether the next job retries a failed read. Returns `Some` with the reason to end
+    /// this job if so, and `None` if the file counts as damaged.
+    ///
+    /// A file is damaged after a permanent error, or after `SCRUB_ATTEMPTS` failed attempts. A bad
+    /// sector causes the same error as a disk that fails for a while, so an attempt counts only if
+    /// another file can be read. If none can, the result contains a message for the status.
     fn retry(&mut self, error: &io::Error) -> Option<Stop> {
         if is_permanent(error) || error.kind() == io::ErrorKind::UnexpectedEof {
             return None;
@@ -238,7 +241,9 @@ impl ScrubWalk {
     }
 }
 
-/// Records the attempt to replace a small file, and returns whether it has failed.
+/// Returns whether a small file stays damaged, because the attempt to replace it has failed.
+/// `replaced` is the result of that attempt. After a success, this logs and counts the original
+/// damage, which `error` describes.
 fn stays(subject: StoredFile, error: &io::Error, replaced: io::Result<()>) -> bool {
     if replaced.is_ok() {
         let file = subject.name();
