@@ -1,8 +1,8 @@
 //! almadia beside its peers: `cargo bench --bench peers`.
 //!
-//! Owns nothing but the call of the programs, which live in a workspace member of their own, so that
-//! nobody builds the peers who does not want to see them. Arguments are names of workloads, or beginnings
-//! of them.
+//! Owns nothing but the call of the programs, which live in a workspace member of their own, so
+//! that nobody builds the peers who does not want to see them. Arguments are names of workloads, or
+//! beginnings of them.
 
 #[path = "common/cargo.rs"]
 mod cargo;

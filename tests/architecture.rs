@@ -183,7 +183,8 @@ fn the_papers_name_only_files_that_exist() {
     }
 }
 
-/// Cargo does not find the tests of these packages by itself, so a file without a `mod` line would never run.
+/// Cargo does not find the tests of these packages by itself, so a file without a `mod` line would
+/// never run.
 #[test]
 fn every_file_of_tests_is_in_a_test_program() {
     for (folder, root_module) in [

@@ -29,7 +29,8 @@ fn clean(cell: &str) -> String {
     cell.trim().to_owned()
 }
 
-/// The number that a source file gives to a constant. If that is a text, the number is its last word.
+/// The number that a source file gives to a constant. If that is a text, the number is its last
+/// word.
 fn constant(file: &str, name: &str) -> u64 {
     let source = read(file);
     let (_, rest) = source

@@ -1,4 +1,5 @@
-//! Runs the example `single_mem_node`, as its reader would. `five_mem_node` has its tests in its own package.
+//! Runs the example `single_mem_node`, as its reader would. `five_mem_node` has its tests in its
+//! own package.
 
 use crate::common::programs::{run, texts};
 

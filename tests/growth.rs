@@ -1,9 +1,9 @@
-//! How memory and reading grow with what a node is given, counted and not timed: allocations, their bytes, what
-//! is asked of the `Storage`.
+//! How memory and reading grow with what a node is given, counted and not timed: allocations, their
+//! bytes, what is asked of the `Storage`.
 //!
-//! Owns the corners in which a cost could grow with the square. Each is taken at two sizes: ten times as much
-//! may cost hardly more than ten times as much. Whoever copies a log for each message of it, a window for each
-//! answer, or reads a log anew for each probe, fails here.
+//! Owns the corners in which a cost could grow with the square. Each is taken at two sizes: ten
+//! times as much may cost hardly more than ten times as much. Whoever copies a log for each message
+//! of it, a window for each answer, or reads a log anew for each probe, fails here.
 
 use std::cell::Cell;
 
@@ -119,7 +119,8 @@ fn tell(node: &mut Node, from: u64, body: Body) -> Vec<Message> {
     work(node)
 }
 
-/// Node 1 leads, and its last entry is the one that opened its term. Returns what it has sent since.
+/// Node 1 leads, and its last entry is the one that opened its term. Returns what it has sent
+/// since.
 fn elect(node: &mut Node) -> Vec<Message> {
     node.campaign().unwrap();
     work(node);
@@ -209,7 +210,8 @@ fn a_run_in_many_messages() {
     assert_allocates_linearly("messages of a run", &of(10 * FEW), &of(10 * MANY));
 }
 
-/// A follower that has nothing is brought up to a log that lies on the disk. Each entry is read once for it.
+/// A follower that has nothing is brought up to a log that lies on the disk. Each entry is read
+/// once for it.
 #[test]
 fn a_log_read_back_in_many_messages() {
     const OF_A_MESSAGE: u64 = 10;
@@ -341,8 +343,8 @@ fn starting_on_a_long_log() {
     assert_eq!(few, many);
 }
 
-/// Two logs that share their first entry alone, in many terms of both: each probe takes both sides back by
-/// a term, and no entry is looked at twice.
+/// Two logs that share their first entry alone, in many terms of both: each probe takes both sides
+/// back by a term, and no entry is looked at twice.
 #[test]
 fn logs_that_differ_in_many_terms() {
     const OF_A_TERM: usize = 10;
@@ -380,8 +382,8 @@ fn logs_that_differ_in_many_terms() {
     }
 }
 
-/// An entry costs a leader at most one allocation for each voter, however many there are: acknowledgements of
-/// more than sixteen voters are put into a list, to find the middle one.
+/// An entry costs a leader at most one allocation for each voter, however many there are:
+/// acknowledgements of more than sixteen voters are put into a list, to find the middle one.
 #[test]
 fn many_voters() {
     let of = |voters: u64| {

@@ -42,8 +42,8 @@ fn buffers_that_grew_are_given_back() {
     assert!(kept < 40_000, "{kept} bytes are kept: {info:?}");
 }
 
-/// What a store has compacted or cut off it lets go, also where it was written in one run with what is
-/// left.
+/// What a store has compacted or cut off it lets go, also where it was written in one run with what
+/// is left.
 #[test]
 fn the_rest_of_a_run_does_not_keep_all_of_it() {
     const WRITTEN: u64 = 10_000;
@@ -68,8 +68,8 @@ fn the_rest_of_a_run_does_not_keep_all_of_it() {
     assert!(all > 50 * replaced, "{replaced} of {all} bytes");
 }
 
-/// A log that is cut again and again grows in the room that it had; if it does not grow as far any more,
-/// the rest is given back.
+/// A log that is cut again and again grows in the room that it had; if it does not grow as far any
+/// more, the rest is given back.
 #[test]
 fn a_store_keeps_the_room_that_its_log_uses_and_no_more() {
     const MANY: u64 = 5_000;

@@ -1,7 +1,8 @@
-//! What a node remembers of its quiet makes no difference: a twin that remembers nothing does the same.
+//! What a node remembers of its quiet makes no difference: a twin that remembers nothing does the
+//! same.
 //!
-//! Owns random lives of a cluster, in which time passes most of the time, or Readies are acknowledged late and
-//! out of order.
+//! Owns random lives of a cluster, in which time passes most of the time, or Readies are
+//! acknowledged late and out of order.
 
 use almadia::{
     Config, LogId, LogIndex, MemStorage, MemberChange, MembershipChange, Message, NodeId, Payload,
@@ -18,7 +19,8 @@ const STEPS: usize = 1500;
 struct Cluster {
     nodes: Vec<Node>,
     mail: Vec<Message>,
-    /// What each node has done of its Readies, and not reported: their numbers, and how far they apply.
+    /// What each node has done of its Readies, and not reported: their numbers, and how far they
+    /// apply.
     unreported: [Vec<(u64, Option<LogIndex>)>; 3],
     random: Xoshiro256PlusPlus,
     /// How often a node had nothing to do, and how often something.

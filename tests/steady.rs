@@ -1,5 +1,5 @@
-//! What a steady load costs, and what is left of it, counted and not timed: allocations, bytes, and reads of
-//! the `Storage`.
+//! What a steady load costs, and what is left of it, counted and not timed: allocations, bytes, and
+//! reads of the `Storage`.
 //!
 //! Owns the counts. They are exact: whoever adds one says here what for.
 
@@ -236,7 +236,8 @@ fn a_part_of_a_batch_takes_none() {
         settings.max_message_bytes(of_two).max_inflight_messages(1)
     });
     for round in 0..=WARM_UP {
-        // Of the first of these two batches one part leaves now, and the next when that is answered.
+        // Of the first of these two batches one part leaves now, and the next when that is
+        // answered.
         for batch in [6, 1] {
             cluster.on(LEADER, |leader, mail| {
                 propose(leader, batch);
@@ -335,8 +336,8 @@ fn a_leader_that_is_alone_gives_its_buffers_back() {
     assert!(given_back > 500, "{given_back} bytes");
 }
 
-/// Three nodes that have done what fills their buffers, and have rested since. Whether there is something
-/// to do is asked after every tick.
+/// Three nodes that have done what fills their buffers, and have rested since. Whether there is
+/// something to do is asked after every tick.
 fn rested() -> Vec<Node> {
     let mut cluster = Cluster::elected_with(|settings| {
         settings

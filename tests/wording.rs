@@ -22,7 +22,8 @@ const PROGRAMS: [&str; 5] = [
     "examples",
 ];
 
-/// Messages that may contain an avoided word: the end of the path, a part of the line, and the reason.
+/// Messages that may contain an avoided word: the end of the path, a part of the line, and the
+/// reason.
 const ALLOWED: [(&str, &str, &str); 1] = [(
     "harness/src/script/scenario/words.rs",
     "follows nobody",
@@ -97,8 +98,8 @@ fn check_words(path: &Path, line: &str, number: usize, found: &mut Vec<String>) 
     }
 }
 
-/// Returns the lines of a source file that can contain messages, with their numbers. Skips comments and
-/// the tests at the end of the file.
+/// Returns the lines of a source file that can contain messages, with their numbers. Skips comments
+/// and the tests at the end of the file.
 fn code(text: &str) -> impl Iterator<Item = (&str, usize)> {
     let (code, _) = text.split_once("#[cfg(test)]").unwrap_or((text, ""));
     let lines = code.lines().zip(1..);
@@ -136,8 +137,8 @@ fn the_documentation_uses_plain_words() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// Checks all code, because an avoided word in a line of code is part of a message: names that contain
-/// such a word also contain an underscore.
+/// Checks all code, because an avoided word in a line of code is part of a message: names that
+/// contain such a word also contain an underscore.
 #[test]
 fn the_messages_use_plain_words() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

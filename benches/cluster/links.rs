@@ -1,4 +1,5 @@
-//! Relays between three processes, which add a delay and limit the bandwidth. They lose nothing and have no slow start.
+//! Relays between three processes, which add a delay and limit the bandwidth. They lose nothing and
+//! have no slow start.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -8,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use crate::processes::HOSTS;
 
-/// The bytes per second from each process to each other one. Their connections share this, and take turns.
+/// The bytes per second from each process to each other one. Their connections share this, and take
+/// turns.
 pub(crate) const BANDWIDTH: u32 = 2 << 20;
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 const QUEUE_TIME: Duration = Duration::from_millis(10);

@@ -1,12 +1,15 @@
-//! What a write costs on three hosts that are processes of this machine, and on three servers of etcd.
+//! What a write costs on three hosts that are processes of this machine, and on three servers of
+//! etcd.
 //!
-//! `cargo bench -p almadia-host --bench cluster [-- NAMES...]`. Each write is durable on two of the three disks. The writers
-//! are in the processes that lead, because a host is a library. The clients of etcd speak gRPC with its leader. Both keep the
-//! last value of 10,000 keys: the hosts in memory, and etcd in its database on the disk. If the program `etcd` is not installed,
-//! only the hosts are measured.
+//! `cargo bench -p almadia-host --bench cluster [-- NAMES...]`. Each write is durable on two of the
+//! three disks. The writers are in the processes that lead, because a host is a library. The
+//! clients of etcd speak gRPC with its leader. Both keep the last value of 10,000 keys: the hosts
+//! in memory, and etcd in its database on the disk. If the program `etcd` is not installed, only
+//! the hosts are measured.
 //!
-//! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `rates`, `snapshots`, `state`,
-//! `many`, `busy`, `overload`, `tenants`, `placement` and `growth` take minutes each.
+//! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `rates`,
+//! `snapshots`, `state`, `many`, `busy`, `overload`, `tenants`, `placement` and `growth` take
+//! minutes each.
 
 mod busy;
 mod etcd;
@@ -39,7 +42,8 @@ use self::etcd::Etcd;
 use self::processes::{Hosts, Load, Report};
 
 const ROUNDS: usize = 5;
-/// The hosts and their peers take turns, because a shared machine is faster at some times than at others.
+/// The hosts and their peers take turns, because a shared machine is faster at some times than at
+/// others.
 const PEER_ROUNDS: usize = 9;
 /// After this time, new groups have elected their leaders, and those without writes are idle.
 const CALM: Duration = Duration::from_secs(20);

@@ -1,4 +1,5 @@
-//! What many plain groups and many placed services cost: to create them, to keep them while they are idle, and to lose and restart a host.
+//! What many plain groups and many placed services cost: to create them, to keep them while they
+//! are idle, and to lose and restart a host.
 
 use std::error::Error;
 use std::io::{self, Read};
@@ -38,7 +39,8 @@ struct Sort {
     program: &'static str,
     /// The command after which the cluster is ready for such groups.
     formation: &'static str,
-    /// The commands that create the groups, each with the number of the hosts that get it. Afterwards, all hosts have opened all replicas.
+    /// The commands that create the groups, each with the number of the hosts that get it.
+    /// Afterwards, all hosts have opened all replicas.
     creation: &'static [(&'static str, usize)],
 }
 
@@ -83,8 +85,8 @@ impl StateMachine for Counter {
     }
 }
 
-/// Answers each line of the input with one line. `open N` opens N groups, `write` writes to each, and `read N` checks that each has N
-/// writes.
+/// Answers each line of the input with one line. `open N` opens N groups, `write` writes to each,
+/// and `read N` checks that each has N writes.
 pub(crate) fn serve(
     directory: &str,
     address: &str,

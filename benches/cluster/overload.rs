@@ -1,6 +1,7 @@
 //! The goodput on limited links, beside etcd: by the offered load, and over time through an outage.
 //!
-//! Writes begin at a fixed rate on the server that leads at first. Each measurement has a new cluster with default settings.
+//! Writes begin at a fixed rate on the server that leads at first. Each measurement has a new
+//! cluster with default settings.
 
 use std::error::Error;
 use std::path::Path;
@@ -77,7 +78,8 @@ async fn offer(
     Ok(successes)
 }
 
-/// Runs a host, whose own relay is the first one in `cluster`. `lead` makes it the leader, and `LOAD SECONDS` returns its successes.
+/// Runs a host, whose own relay is the first one in `cluster`. `lead` makes it the leader, and
+/// `LOAD SECONDS` returns its successes.
 pub(crate) fn serve(directory: &str, address: &str, cluster: &[String]) -> Outcome<()> {
     let builder = Host::builder(directory)
         .listen(address)

@@ -1,4 +1,5 @@
-//! One of the hosts of a cluster with placed groups. It writes to random groups, wherever they live.
+//! One of the hosts of a cluster with placed groups. It writes to random groups, wherever they
+//! live.
 
 use std::error::Error;
 use std::io;

@@ -88,7 +88,8 @@ fn rest(hosts: &mut Hosts, start: Instant) -> Outcome<()> {
     Ok(())
 }
 
-/// Compares the processor time of a write on nine hosts and on three. The calls are spread evenly over all hosts.
+/// Compares the processor time of a write on nine hosts and on three. The calls are spread evenly
+/// over all hosts.
 pub(crate) fn compare(directory: &Path) -> Outcome<()> {
     let mut clusters = Vec::new();
     for count in [3, 9] {
@@ -99,7 +100,8 @@ pub(crate) fn compare(directory: &Path) -> Outcome<()> {
         assert!(hosts.ask(0..count, "find", STEP_TIMEOUT)?);
         clusters.push(hosts);
     }
-    // With writers that wait for their results, the faster cluster gets more writes, and so has larger batches.
+    // With writers that wait for their results, the faster cluster gets more writes, and so has
+    // larger batches.
     for (load, unit) in [
         (900, "writes/s"),
         (4500, "writes/s"),

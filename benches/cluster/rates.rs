@@ -1,4 +1,5 @@
-//! The latency and the processor time at fixed rates of writes, with and without polling, beside openraft.
+//! The latency and the processor time at fixed rates of writes, with and without polling, beside
+//! openraft.
 
 use std::error::Error;
 use std::path::Path;

@@ -43,8 +43,9 @@ impl StateMachine for Values {
     }
 }
 
-/// Answers each line of the input with one line. `lead BYTES` makes this host the leader, with so much ballast in its snapshots. `term`
-/// returns the term. `read READERS HOST`, `rate WRITES BYTES` and a [`Load`] return the latencies of one round.
+/// Answers each line of the input with one line. `lead BYTES` makes this host the leader, with so
+/// much ballast in its snapshots. `term` returns the term. `read READERS HOST`, `rate WRITES BYTES`
+/// and a [`Load`] return the latencies of one round.
 pub(crate) fn serve(
     directory: &str,
     address: &str,

@@ -1,4 +1,5 @@
-//! The speed of the writers while a host takes or receives a large snapshot, and while it catches up afterwards.
+//! The speed of the writers while a host takes or receives a large snapshot, and while it catches
+//! up afterwards.
 
 use std::error::Error;
 use std::path::Path;
@@ -51,7 +52,8 @@ pub(crate) fn measure(directory: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Writes until a host has completed a snapshot file. Returns the rounds before that file began, and those in which it was incomplete.
+/// Writes until a host has completed a snapshot file. Returns the rounds before that file began,
+/// and those in which it was incomplete.
 fn rounds_with_snapshot(
     hosts: &mut Hosts,
     at: usize,

@@ -65,8 +65,9 @@ fn notes(first: u64, count: u64, bytes: usize) -> Notes {
     Notes { first, count, text }
 }
 
-/// Answers each line of the input with one line. `fill N` creates the service with N notes, and lets this host lead it. `write SECONDS`
-/// returns the writes per second, the longest write and the longest clone.
+/// Answers each line of the input with one line. `fill N` creates the service with N notes, and
+/// lets this host lead it. `write SECONDS` returns the writes per second, the longest write and the
+/// longest clone.
 pub(crate) fn serve(
     directory: &str,
     address: &str,

@@ -1,4 +1,5 @@
-//! One of the hosts of a cluster with a placed service for each tenant. Each service has a timer that is never due during the benchmark.
+//! One of the hosts of a cluster with a placed service for each tenant. Each service has a timer
+//! that is never due during the benchmark.
 
 use std::error::Error;
 use std::io;
@@ -73,11 +74,15 @@ fn wait_for_replicas(placement: &Placement, count: usize) {
     }
 }
 
-/// Answers each line of the input with one line. It knows the commands of [`many::serve`](crate::many::serve), and these:
+/// Answers each line of the input with one line. It knows the commands of
+/// [`many::serve`](crate::many::serve), and these:
 ///
-/// * `enable` enables placement. `create N` creates N tenants. `open N` only finds them, and continues like `replicas N`.
-/// * `replicas N` waits until this host has opened N replicas, as the creation of plain groups does.
-/// * `read N` also waits until these replicas have caught up, because a query needs only the leader.
+/// * `enable` enables placement. `create N` creates N tenants. `open N` only finds them, and
+///   continues like `replicas N`.
+/// * `replicas N` waits until this host has opened N replicas, as the creation of plain groups
+///   does.
+/// * `read N` also waits until these replicas have caught up, because a query needs only the
+///   leader.
 /// * `spread N` lets 256 writers choose among the first N tenants at random, on the first host.
 /// * `first N` lets N writers write to the first group, on its leader.
 pub(crate) fn serve(

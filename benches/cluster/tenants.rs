@@ -1,4 +1,5 @@
-//! What it costs to spread writes over many placed services, and what idle ones cost a single writer.
+//! What it costs to spread writes over many placed services, and what idle ones cost a single
+//! writer.
 
 use std::error::Error;
 use std::path::Path;
@@ -23,7 +24,8 @@ pub(crate) fn start(directory: &Path, tenants: usize) -> Result<Hosts, Box<dyn E
     Ok(hosts)
 }
 
-/// Prints both sides, and the median ratio of the second to the first one. Each side has one list of reports for each turn.
+/// Prints both sides, and the median ratio of the second to the first one. Each side has one list
+/// of reports for each turn.
 fn print(name: &str, sides: [(usize, Vec<Vec<Report>>); 2], value: fn(&Report) -> f64) {
     for (count, turns) in &sides {
         println!(
@@ -37,8 +39,8 @@ fn print(name: &str, sides: [(usize, Vec<Vec<Report>>); 2], value: fn(&Report) -
     println!("RATIO {name} {:.2}\n", median(ratios.collect()));
 }
 
-/// A busy host compares the results of a service every five seconds. So a turn lasts twice as long, and its last comparisons end before the
-/// next one.
+/// A busy host compares the results of a service every five seconds. So a turn lasts twice as long,
+/// and its last comparisons end before the next one.
 fn spread(directory: &Path) -> Result<(), Box<dyn Error>> {
     println!(
         "256 writers on one host, each write to a random one of 100 or of all 10,000 services"

@@ -1,4 +1,5 @@
-//! What a `Service` costs compared with the same `StateMachine`, and what the comparison of its replicas costs.
+//! What a `Service` costs compared with the same `StateMachine`, and what the comparison of its
+//! replicas costs.
 //!
 //! Three clusters take turns. The name of the folder of a cluster says what its hosts run.
 
@@ -21,9 +22,11 @@ use crate::{median, writers};
 const KINDS: [&str; 3] = ["state-machine", "service", "service-without-digests"];
 /// The differences are small, so they need many rounds.
 const ROUNDS: usize = 15;
-/// The speed of a disk changes within seconds. So in each round, the clusters take this number of short turns.
+/// The speed of a disk changes within seconds. So in each round, the clusters take this number of
+/// short turns.
 const TURNS: usize = 6;
-/// A cluster can be slightly faster than an equal one for as long as it runs. So new ones begin after this number of rounds.
+/// A cluster can be slightly faster than an equal one for as long as it runs. So new ones begin
+/// after this number of rounds.
 const ROUNDS_OF_CLUSTER: usize = 3;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -1,8 +1,8 @@
 //! What an append costs on its way to bytes and back: this codec, raft-rs's, and one made of
 //! generated types with conversions, in one run.
 //!
-//! Each side goes from what its node works with to bytes and back: the domain types here and for the
-//! generated code, `eraftpb::Message` for raft-rs.
+//! Each side goes from what its node works with to bytes and back: the domain types here and for
+//! the generated code, `eraftpb::Message` for raft-rs.
 #![allow(missing_docs, reason = "a bench")]
 
 #[path = "../../proto/benches/common/append.rs"]

@@ -1,10 +1,12 @@
 //! How a bench has another workspace member do its work.
 //!
-//! Owns the call of cargo, and what of the command line is passed on. Knows nothing of what is measured.
+//! Owns the call of cargo, and what of the command line is passed on. Knows nothing of what is
+//! measured.
 
 use std::process::Command;
 
-/// The arguments that are meant for the bench; `None` if this runs as a test, which has nothing to say.
+/// The arguments that are meant for the bench; `None` if this runs as a test, which has nothing to
+/// say.
 pub(crate) fn arguments() -> Option<Vec<String>> {
     let (ours, meant): (Vec<String>, _) = std::env::args()
         .skip(1)

@@ -1,7 +1,8 @@
-//! The core by itself, for the comparison of two branches: `cargo bench` in the root of the workspace.
+//! The core by itself, for the comparison of two branches: `cargo bench` in the root of the
+//! workspace.
 //!
-//! Owns the list of the benches and their sizes. Each runs nodes in one thread, on logs in memory. Nothing
-//! grows from one iteration to the next. The arguments are those of criterion.
+//! Owns the list of the benches and their sizes. Each runs nodes in one thread, on logs in memory.
+//! Nothing grows from one iteration to the next. The arguments are those of criterion.
 
 use std::hint::black_box;
 use std::time::Duration;

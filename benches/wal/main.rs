@@ -1,7 +1,8 @@
-//! The time of durable writes to a log: that of `almadia-host`, raft-engine as format 1 uses it, and redb.
+//! The time of durable writes to a log: that of `almadia-host`, raft-engine as format 1 uses it,
+//! and redb.
 //!
-//! Each write has one fsync and some entries of 150 bytes. The logs take turns, on the disk for temporary files or on that of the
-//! directory in the arguments.
+//! Each write has one fsync and some entries of 150 bytes. The logs take turns, on the disk for
+//! temporary files or on that of the directory in the arguments.
 //!
 //! ```sh
 //! cargo bench -p almadia-wal-bench --bench log -- [DIRECTORY]

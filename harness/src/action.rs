@@ -1,8 +1,8 @@
 //! The actions of a simulated run.
 //!
-//! Owns the types of all actions. A run is stored as its initial cluster and a list of actions. So the
-//! harness can repeat the run, shorten it or print it. `cluster/perform.rs` carries out the actions.
-//! `simulation.rs` chooses the actions of random runs.
+//! Owns the types of all actions. A run is stored as its initial cluster and a list of actions. So
+//! the harness can repeat the run, shorten it or print it. `cluster/perform.rs` carries out the
+//! actions. `simulation.rs` chooses the actions of random runs.
 
 use almadia::{Bytes, ElectionKind, MembershipChange, Purpose, Window};
 
@@ -10,9 +10,9 @@ use crate::duty::Duty;
 use crate::node::Kind;
 use crate::unreliable::Answers;
 
-/// A reference to an undelivered message. It consists of the link, and the number of messages that are
-/// ahead of this message on the link. Messages on other links do not affect the reference. So it usually
-/// still refers to the same message when other actions are removed from a run.
+/// A reference to an undelivered message. It consists of the link, and the number of messages that
+/// are ahead of this message on the link. Messages on other links do not affect the reference. So
+/// it usually still refers to the same message when other actions are removed from a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct OnLink {
     /// The sender.
@@ -23,13 +23,13 @@ pub struct OnLink {
     pub older: usize,
 }
 
-/// One event of a simulated run. Nodes are named by their ids. An action that is impossible has no effect,
-/// for example if the node is down or the message does not exist.
+/// One event of a simulated run. Nodes are named by their ids. An action that is impossible has no
+/// effect, for example if the node is down or the message does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Action {
-    /// Begins the next step of the run. Steps are the unit of the simulated time. Messages that were
-    /// delayed until this step can now be delivered.
+    /// Begins the next step of the run. Steps are the unit of the simulated time. Messages that
+    /// were delayed until this step can now be delivered.
     Step,
     /// An event on one machine.
     At(u64, MachineAction),
@@ -41,8 +41,8 @@ pub enum Action {
     Lose(OnLink),
     /// Delays a message by the given number of steps.
     Delay(OnLink, u64),
-    /// Duplicates a message. The copy becomes the last message on its link. A message with forwarded
-    /// proposals is never duplicated.
+    /// Duplicates a message. The copy becomes the last message on its link. A message with
+    /// forwarded proposals is never duplicated.
     Duplicate(OnLink),
     /// Cuts a link in one direction.
     Cut {
@@ -51,7 +51,8 @@ pub enum Action {
         /// The receiver.
         to: u64,
     },
-    /// Starts a new machine with an empty disk. Has no effect if a machine with this id already exists.
+    /// Starts a new machine with an empty disk. Has no effect if a machine with this id already
+    /// exists.
     Join {
         /// The id of the new machine.
         node: u64,
@@ -60,14 +61,15 @@ pub enum Action {
     },
     /// Repairs all links, and makes slow links fast again.
     Heal,
-    /// Ends all faults, and checks that the cluster recovers. It must elect a leader, every member must
-    /// apply a new command, and all state machines must be equal.
+    /// Ends all faults, and checks that the cluster recovers. It must elect a leader, every member
+    /// must apply a new command, and all state machines must be equal.
     Recover,
-    /// Ends all faults except cut links. If the remaining links connect a quorum of voters, checks that
-    /// this quorum elects a leader and continues to commit entries.
+    /// Ends all faults except cut links. If the remaining links connect a quorum of voters, checks
+    /// that this quorum elects a leader and continues to commit entries.
     RecoverPartitioned,
-    /// Checks on a copy of the cluster that a minimal quorum elects a leader and commits, if only it continues
-    /// without faults. The number selects the quorum. The cluster itself does not change.
+    /// Checks on a copy of the cluster that a minimal quorum elects a leader and commits, if only
+    /// it continues without faults. The number selects the quorum. The cluster itself does not
+    /// change.
     TryQuorum(u64),
 }
 
@@ -79,8 +81,8 @@ pub enum MachineAction {
     Tick,
     /// Advances the clock by the given number of ticks in one call of the node.
     Ticks(u32),
-    /// Advances the clock by one tick, but does not report this tick to the node yet. The machine reports
-    /// it before the next call of the node.
+    /// Advances the clock by one tick, but does not report this tick to the node yet. The machine
+    /// reports it before the next call of the node.
     OweTick,
     /// Calls the node to report all ticks that it has not received yet.
     SettleClock,
@@ -88,8 +90,8 @@ pub enum MachineAction {
     Run,
     /// Makes the oldest pending write durable.
     Write,
-    /// Lets the state machine do its next job: apply the committed entries of one `Ready`, or restore a
-    /// snapshot.
+    /// Lets the state machine do its next job: apply the committed entries of one `Ready`, or
+    /// restore a snapshot.
     Apply,
     /// Makes the current state of the state machine durable.
     Save,
@@ -97,21 +99,22 @@ pub enum MachineAction {
     Compact,
     /// Stops the machine without warning.
     Crash {
-        /// The number of pending writes that become durable despite the crash. For example, 2 keeps the two
-        /// oldest pending writes, and loses all later ones.
+        /// The number of pending writes that become durable despite the crash. For example, 2 keeps
+        /// the two oldest pending writes, and loses all later ones.
         kept: usize,
         /// Whether completed writes without an fsync also become durable.
         synced: bool,
     },
-    /// Stops the machine forever and deletes its disk. Has no effect if the other machines could then no
-    /// longer form a quorum.
+    /// Stops the machine forever and deletes its disk. Has no effect if the other machines could
+    /// then no longer form a quorum.
     LoseDisk,
     /// Starts the machine if it is down.
     Start,
-    /// Sets whether the node's storage returns correct results, delays them, or fails. After a restart, the
-    /// results are correct again.
+    /// Sets whether the node's storage returns correct results, delays them, or fails. After a
+    /// restart, the results are correct again.
     Answer(Answers),
-    /// Sets whether the node may apply entries before they are persisted. Takes effect at the next start.
+    /// Sets whether the node may apply entries before they are persisted. Takes effect at the next
+    /// start.
     AllowUnpersisted(bool),
     /// Makes the run loop omit this duty from now on.
     Omit(Duty),
@@ -119,14 +122,14 @@ pub enum MachineAction {
     SlowMail,
     /// Restarts the machine as a witness. Has no effect if the machine has already stored any data.
     BecomeWitness,
-    /// Restarts the machine with an empty membership, and with `Config::membership_from_log`. Has no effect
-    /// if the machine has already stored any data.
+    /// Restarts the machine with an empty membership, and with `Config::membership_from_log`. Has
+    /// no effect if the machine has already stored any data.
     ForgetMembers,
-    /// Replaces the running node with a node of the given kind (almadia or raft-rs) on the same disk. All
-    /// writes of the old node become durable first. Has no effect if the machine is down.
+    /// Replaces the running node with a node of the given kind (almadia or raft-rs) on the same
+    /// disk. All writes of the old node become durable first. Has no effect if the machine is down.
     Replace(Kind),
-    /// Sets which kind of node (almadia or raft-rs) the machine runs after its next start. Has no effect if
-    /// the machine is up.
+    /// Sets which kind of node (almadia or raft-rs) the machine runs after its next start. Has no
+    /// effect if the machine is up.
     Install(Kind),
     /// Sets two settings of `Config` for the next start.
     SetSuccession {
@@ -135,14 +138,18 @@ pub enum MachineAction {
         /// The number of ticks that the node adds to each election timeout.
         campaign_delay_ticks: u32,
     },
-    /// The disk of a stopped machine keeps its entries, but loses their commit index. This breaks the contract of
-    /// a log store, but programs for raft-rs have written such logs. A recovery returns the index.
+    /// The disk of a stopped machine keeps its entries, but loses their commit index. This breaks
+    /// the contract of a log store, but programs for raft-rs have written such logs. A recovery
+    /// returns the index.
     LoseCommit,
-    /// From its next start on, the node returns a membership change before its commit is durable, as in `almadia-raft`.
+    /// From its next start on, the node returns a membership change before its commit is durable,
+    /// as in `almadia-raft`.
     ApplyChangesEarly,
-    /// Like `Compact`, but removes all entries before `RawNode::needed_log_start`, and syncs nothing first.
+    /// Like `Compact`, but removes all entries before `RawNode::needed_log_start`, and syncs
+    /// nothing first.
     CompactUnneeded,
-    /// Like `Start`, but with an empty state machine, if `RawNode::drive` can restore it from the snapshot of the log.
+    /// Like `Start`, but with an empty state machine, if `RawNode::drive` can restore it from the
+    /// snapshot of the log.
     StartEmpty,
     /// From now on, the run loop uses the quickest order that `Ready` allows. It applies committed
     /// entries before the write of their `Ready`, and restores a snapshot as soon as it is durable.
@@ -163,11 +170,11 @@ pub enum Request {
         /// The number of additional bytes in the command.
         padding: usize,
     },
-    /// Forward commands to the leader in one message. Has no effect if the node is the leader or knows no
-    /// leader. The node does not report whether the leader has accepted the commands.
+    /// Forward commands to the leader in one message. Has no effect if the node is the leader or
+    /// knows no leader. The node does not report whether the leader has accepted the commands.
     Forward {
-        /// The number of the first command. The other commands are numbered consecutively. All numbers must
-        /// be unique in the run.
+        /// The number of the first command. The other commands are numbered consecutively. All
+        /// numbers must be unique in the run.
         number: u64,
         /// The number of commands.
         count: u64,
@@ -176,8 +183,8 @@ pub enum Request {
     },
     /// Propose a membership change.
     Change(MembershipChange),
-    /// Enable or disable group commit. If group commit is enabled, an entry is committed only when members
-    /// of at least two commit groups have stored it.
+    /// Enable or disable group commit. If group commit is enabled, an entry is committed only when
+    /// members of at least two commit groups have stored it.
     GroupCommit(bool),
     /// Assign a member to a commit group. Group 0 removes the member from its group.
     AssignGroup {
@@ -197,7 +204,8 @@ pub enum Request {
     },
     /// Make the node forget its leader, as if the user knew that the leader has failed.
     ForgetLeader,
-    /// Makes the node a follower, and raises its term by this number. Has no effect on a node of raft-rs.
+    /// Makes the node a follower, and raises its term by this number. Has no effect on a node of
+    /// raft-rs.
     StepDown(u64),
     /// Request a snapshot from the leader.
     RequestSnapshot,
@@ -207,8 +215,8 @@ pub enum Request {
     SetPriority(i64),
     /// Set the flow-control window of a peer.
     SetWindow(u64, Option<Window>),
-    /// Set `skip_commit_broadcast`. If it is true, a leader does not send a new commit index immediately,
-    /// but with the next entries or heartbeat.
+    /// Set `skip_commit_broadcast`. If it is true, a leader does not send a new commit index
+    /// immediately, but with the next entries or heartbeat.
     SetSkipCommitBroadcast(bool),
     /// Report that the storage has fetched the entries that the node had requested.
     EntriesFetched(Purpose),

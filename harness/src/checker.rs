@@ -1,10 +1,11 @@
 //! The checkers of the safety properties of Raft (Figure 3) and of the durability rules.
 //!
-//! Owns the history of a run: all leaders, log entries, commits, applied states and votes. Must not know how
-//! runs are made. It receives every output and every change of a node, and returns the first violation.
+//! Owns the history of a run: all leaders, log entries, commits, applied states and votes. Must not
+//! know how runs are made. It receives every output and every change of a node, and returns the
+//! first violation.
 //!
-//! Log Matching is checked by induction. Entries with the same term and index must have the same content and
-//! the same predecessor on all nodes. So the checker examines each new entry only once.
+//! Log Matching is checked by induction. Entries with the same term and index must have the same
+//! content and the same predecessor on all nodes. So the checker examines each new entry only once.
 
 mod clients;
 mod history;
@@ -38,15 +39,15 @@ use crate::node::Node;
 use crate::stats::Stats;
 use crate::violation::ViolationKind;
 
-/// The optional checks. By default, all of them are enabled. Several checks can find the same fault. Disable
-/// some of them to test that the remaining checks also find it.
+/// The optional checks. By default, all of them are enabled. Several checks can find the same
+/// fault. Disable some of them to test that the remaining checks also find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checks {
-    /// Check that messages are sent, and entries committed, only after the necessary writes are durable.
-    /// Also check the local rules for votes, commit indexes and membership changes.
+    /// Check that messages are sent, and entries committed, only after the necessary writes are
+    /// durable. Also check the local rules for votes, commit indexes and membership changes.
     pub durability: bool,
-    /// Check that no node rejects a message from another node for a reason that is impossible in a correct
-    /// cluster.
+    /// Check that no node rejects a message from another node for a reason that is impossible in a
+    /// correct cluster.
     pub refusals: bool,
 }
 
@@ -65,12 +66,13 @@ struct Seen {
     term: Term,
     commit: LogIndex,
     applied: LogIndex,
-    /// The index up to which the node's committed entries were compared with the entries that leaders have
-    /// committed.
+    /// The index up to which the node's committed entries were compared with the entries that
+    /// leaders have committed.
     checked_commit: LogIndex,
 }
 
-/// An entry that the checker has seen: its term, a hash of its content, and the term of the previous entry.
+/// An entry that the checker has seen: its term, a hash of its content, and the term of the
+/// previous entry.
 #[derive(Clone, Copy, Debug)]
 struct Known {
     term: Term,
@@ -92,16 +94,17 @@ pub(crate) struct Checker {
     leaders: BTreeMap<Term, (NodeId, u64)>,
     /// All entries that any node has ever had, by index.
     entries: Vec<Vec<Known>>,
-    /// The id of the committed entry at each index. The first element is the position before the log, at
-    /// index 0.
+    /// The id of the committed entry at each index. The first element is the position before the
+    /// log, at index 0.
     committed: Vec<LogId>,
-    /// For each committed entry, the term of the leader that committed it. Every leader of a later term
-    /// must have the entry. A leader of an earlier term can lack it, even if it is elected after the
-    /// commit. For example:
+    /// For each committed entry, the term of the leader that committed it. Every leader of a later
+    /// term must have the entry. A leader of an earlier term can lack it, even if it is elected
+    /// after the commit. For example:
     ///
     /// 1. A candidate requests votes in term 3. The votes are delayed.
     /// 2. The leader of term 4 commits an entry.
-    /// 3. The delayed votes arrive. The candidate becomes the leader of term 3, and lacks the entry.
+    /// 3. The delayed votes arrive. The candidate becomes the leader of term 3, and lacks the
+    ///    entry.
     committed_in: Vec<Term>,
     /// The highest commit index of the leader of each term.
     commit_of_term: BTreeMap<Term, LogIndex>,
@@ -166,8 +169,8 @@ impl Checker {
         last.map_or(LogIndex::ZERO, |(&index, _)| index)
     }
 
-    /// Returns the membership that was valid at `index`. Returns `None` if no node has applied any entry up
-    /// to `index`.
+    /// Returns the membership that was valid at `index`. Returns `None` if no node has applied any
+    /// entry up to `index`.
     pub(crate) fn configuration_at(&self, index: LogIndex) -> Option<&ConfState> {
         let last = self.applied.range(..=index).next_back();
         last.map(|(_, applied)| &applied.conf_state)
@@ -179,7 +182,8 @@ impl Checker {
         later.map(|(_, applied)| &applied.conf_state)
     }
 
-    /// Fills in the counters of `stats` that only the checkers know, for example elections and commits.
+    /// Fills in the counters of `stats` that only the checkers know, for example elections and
+    /// commits.
     pub(crate) fn count(&self, stats: Stats) -> Stats {
         Stats {
             elections: self.leaders.len() as u64,
@@ -206,7 +210,8 @@ impl Checker {
 
     // --- Requests ---
 
-    /// Notes that a client is about to request a read. Must be called before the node receives the request.
+    /// Notes that a client is about to request a read. Must be called before the node receives the
+    /// request.
     pub(crate) fn before_read(&mut self, at: usize, context: Bytes, may_use_lease: bool) {
         let committed = self.last_committed();
         self.clients.read_begins(at, context.clone());
@@ -219,8 +224,8 @@ impl Checker {
         self.reads[at].refused();
     }
 
-    /// Notes that a client is about to write the given value. Must be called before the node receives the
-    /// request.
+    /// Notes that a client is about to write the given value. Must be called before the node
+    /// receives the request.
     pub(crate) fn before_write(&mut self, value: u64) {
         self.clients.write_begins(value);
     }
@@ -230,13 +235,14 @@ impl Checker {
         self.clients.write_refused(value);
     }
 
-    /// Notes that the node accepted the write of the given value, and appended it to its log at `id`.
+    /// Notes that the node accepted the write of the given value, and appended it to its log at
+    /// `id`.
     pub(crate) fn on_write(&mut self, at: usize, id: LogId, value: u64) {
         self.clients.write_taken(at, id, value);
     }
 
-    /// Checks that a proposal of `bytes` bytes did not exceed the limit for uncommitted entries when the
-    /// node accepted it. `committed` is the commit index of the node at that time.
+    /// Checks that a proposal of `bytes` bytes did not exceed the limit for uncommitted entries
+    /// when the node accepted it. `committed` is the commit index of the node at that time.
     pub(crate) fn on_proposal<E: Embedder>(
         &mut self,
         host: &Host<E>,
@@ -250,19 +256,20 @@ impl Checker {
         })
     }
 
-    /// Checks linearizability: a single copy of the data could have given all the results that clients have
-    /// seen.
+    /// Checks linearizability: a single copy of the data could have given all the results that
+    /// clients have seen.
     pub(crate) fn check_history(&self) -> Checked {
         Ok(self.clients.check()?)
     }
 
-    /// Notes a leadership transfer that the node has accepted in `term`. `untold` is the number of earlier
-    /// transfers that have ended, but whose results the node has not reported yet.
+    /// Notes a leadership transfer that the node has accepted in `term`. `untold` is the number of
+    /// earlier transfers that have ended, but whose results the node has not reported yet.
     pub(crate) fn on_transfer(&mut self, at: usize, transferee: NodeId, term: Term, untold: usize) {
         self.transfers[at].asked(transferee, term, untold);
     }
 
-    /// Returns a description of a read or transfer that has no result yet, or `None` if there is none.
+    /// Returns a description of a read or transfer that has no result yet, or `None` if there is
+    /// none.
     pub(crate) fn without_end(&self, at: usize) -> Option<String> {
         let transfer = self.transfers[at].without_end();
         transfer.or_else(|| self.reads[at].without_end())
@@ -382,8 +389,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks newly committed entries: a quorum must have stored them. Must be called when a leader reaches
-    /// a higher commit index than all leaders before.
+    /// Checks newly committed entries: a quorum must have stored them. Must be called when a leader
+    /// reaches a higher commit index than all leaders before.
     fn commit<E: Embedder>(&mut self, hosts: &[Host<E>], at: usize, through: LogIndex) -> Checked {
         let host = &hosts[at];
         let log = &self.logs[at];
@@ -426,8 +433,8 @@ impl Checker {
         }
     }
 
-    /// Checks the entries that a node considers committed. They must equal the entries that leaders have
-    /// committed.
+    /// Checks the entries that a node considers committed. They must equal the entries that leaders
+    /// have committed.
     pub(crate) fn check_committed<E: Embedder>(&mut self, host: &Host<E>, at: usize) -> Checked {
         let seen = &mut self.seen[at];
         let log = &self.logs[at];
@@ -532,8 +539,8 @@ impl Checker {
     }
 }
 
-/// Returns the id of the last entry in a storage. If the storage cannot read the index or the term, this
-/// part of the id is zero.
+/// Returns the id of the last entry in a storage. If the storage cannot read the index or the term,
+/// this part of the id is zero.
 pub(crate) fn last_of(storage: &impl Storage) -> LogId {
     let index = storage.last_index().unwrap_or_default();
     let term = storage.term(index).unwrap_or_default();

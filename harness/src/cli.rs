@@ -1,8 +1,8 @@
 //! The commands of the program `almadia-harness`, with one file for each command.
 //!
-//! Owns the exit codes that all commands share, and the handling of errors when a report is written. A
-//! command exits with 0 if it has found no problem, and with 1 if it has found a problem. A command that
-//! could not do its work exits with [`NOTHING_DONE`].
+//! Owns the exit codes that all commands share, and the handling of errors when a report is
+//! written. A command exits with 0 if it has found no problem, and with 1 if it has found a
+//! problem. A command that could not do its work exits with [`NOTHING_DONE`].
 
 #[cfg(unix)]
 pub(crate) mod host;
@@ -18,11 +18,12 @@ pub(crate) mod timeline;
 use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 
-/// The exit code of a command that could not do its work, for example because an input file is missing.
+/// The exit code of a command that could not do its work, for example because an input file is
+/// missing.
 pub(crate) const NOTHING_DONE: u8 = 2;
 
-/// Runs a command that writes its report to standard output, and returns its exit code. If the report cannot
-/// be written, returns the result of [`unwritten`].
+/// Runs a command that writes its report to standard output, and returns its exit code. If the
+/// report cannot be written, returns the result of [`unwritten`].
 pub(crate) fn reporting(run: impl FnOnce(&mut dyn Write) -> io::Result<ExitCode>) -> ExitCode {
     let mut out = io::stdout().lock();
     let result = run(&mut out);
@@ -32,11 +33,11 @@ pub(crate) fn reporting(run: impl FnOnce(&mut dyn Write) -> io::Result<ExitCode>
     }
 }
 
-/// Returns the exit code of a command whose report could not be written. Prints `error`, unless the reader
-/// of the report has closed the pipe.
+/// Returns the exit code of a command whose report could not be written. Prints `error`, unless the
+/// reader of the report has closed the pipe.
 pub(crate) fn unwritten(error: &io::Error) -> ExitCode {
-    /// The exit code if the reader of the output has exited, for example `head`. By default, the signal
-    /// SIGPIPE ends a program that continues to write. A shell then reports this exit code.
+    /// The exit code if the reader of the output has exited, for example `head`. By default, the
+    /// signal SIGPIPE ends a program that continues to write. A shell then reports this exit code.
     const NOBODY_READS: u8 = 141;
     if error.kind() == ErrorKind::BrokenPipe {
         return ExitCode::from(NOBODY_READS);

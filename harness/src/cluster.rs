@@ -1,8 +1,8 @@
-//! A simulated cluster in one process, without threads or real clocks. Nothing happens by itself: each event
-//! is a method call.
+//! A simulated cluster in one process, without threads or real clocks. Nothing happens by itself:
+//! each event is a method call.
 //!
-//! Owns the API for scenario tests, and the hosts, network and checkers behind it. `cluster/drive.rs`
-//! processes the output of nodes. `simulation.rs` uses this API for random runs.
+//! Owns the API for scenario tests, and the hosts, network and checkers behind it.
+//! `cluster/drive.rs` processes the output of nodes. `simulation.rs` uses this API for random runs.
 
 mod ask;
 mod compaction;
@@ -46,7 +46,8 @@ use crate::violation::{Violation, ViolationKind};
 pub(crate) use self::driven::PowerFailure;
 pub(crate) use self::tracing::Tap;
 
-/// A snapshot message whose delivery or loss the simulated transport will report to the sender later.
+/// A snapshot message whose delivery or loss the simulated transport will report to the sender
+/// later.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingReport {
     pub(crate) due: u64,
@@ -76,8 +77,8 @@ pub struct Outcomes {
 /// * Writes go to the disk, unless it is [stalled](Self::stall_disk).
 /// * Committed entries go to the state machine.
 ///
-/// The checkers run after every call. If a safety property of Raft is violated, the call panics with a
-/// description.
+/// The checkers run after every call. If a safety property of Raft is violated, the call panics
+/// with a description.
 ///
 /// ```
 /// use almadia_harness::Cluster;
@@ -111,17 +112,18 @@ pub struct Cluster<E: Embedder = Simulated> {
     pub(crate) now: u64,
     /// The results of reads and transfers, or `None` if they are not collected.
     outcomes: Option<Vec<Outcomes>>,
-    /// The number of commands that the cluster itself has proposed, to check that it makes progress.
+    /// The number of commands that the cluster itself has proposed, to check that it makes
+    /// progress.
     own_commands: u64,
-    /// Whether each call on a node also completes all its writes and applies all its committed entries. This
-    /// is false while a random run injects faults. During that time, separate actions of the run complete
-    /// writes and apply entries.
+    /// Whether each call on a node also completes all its writes and applies all its committed
+    /// entries. This is false while a random run injects faults. During that time, separate actions
+    /// of the run complete writes and apply entries.
     pub(crate) is_instant: bool,
     /// Whether a violation causes a panic.
     pub(crate) panics: bool,
     pub(crate) violation: Option<Violation>,
-    /// Whether each message is encoded to bytes and decoded again. This is true if the cluster contains
-    /// nodes of raft-rs.
+    /// Whether each message is encoded to bytes and decoded again. This is true if the cluster
+    /// contains nodes of raft-rs.
     #[cfg(feature = "raft-rs")]
     talks_in_bytes: bool,
     mixing: Mixing,
@@ -129,8 +131,8 @@ pub struct Cluster<E: Embedder = Simulated> {
     driven_power_failures: u64,
     /// The memberships that leaders have proposed. Each has the log index of its membership change.
     proposed_configurations: Vec<(LogIndex, ConfState)>,
-    /// Whether the nodes do not know yet which members are witnesses. In some runs, they learn this only
-    /// after all faults have ended.
+    /// Whether the nodes do not know yet which members are witnesses. In some runs, they learn this
+    /// only after all faults have ended.
     hides_witnesses: bool,
     /// The recorder, if the run is recorded.
     recorder: Option<TraceRecorder>,
@@ -146,8 +148,8 @@ impl Cluster {
         Self::with_settings(voters, 0, seed, Settings::default())
     }
 
-    /// Creates a cluster of `voters` nodes. Also starts `others` additional nodes, which are not members
-    /// yet.
+    /// Creates a cluster of `voters` nodes. Also starts `others` additional nodes, which are not
+    /// members yet.
     #[must_use]
     pub fn with_settings(voters: u64, others: u64, seed: u64, settings: Settings) -> Self {
         Self::of(voters, others, seed, settings)
@@ -155,8 +157,8 @@ impl Cluster {
 }
 
 impl<E: Embedder> Cluster<E> {
-    /// Creates a cluster like [`with_settings`](Cluster::with_settings), but with your own store and state
-    /// machine.
+    /// Creates a cluster like [`with_settings`](Cluster::with_settings), but with your own store
+    /// and state machine.
     ///
     /// ```
     /// use almadia_harness::{Cluster, Settings, Simulated};
@@ -190,7 +192,8 @@ impl<E: Embedder> Cluster<E> {
         cluster
     }
 
-    /// Creates the cluster of a scenario, and records its nodes if `recording` is set. No node runs yet.
+    /// Creates the cluster of a scenario, and records its nodes if `recording` is set. No node runs
+    /// yet.
     pub(crate) fn of_machines(scenario: &Scenario, recording: Option<Options>) -> Self {
         let ids = |range: std::ops::RangeInclusive<u64>| range.filter_map(NodeId::new);
         let Scenario {
@@ -253,31 +256,31 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Makes the node start an election immediately. Returns false if no election started, for example
-    /// because the node is not a voter.
+    /// Makes the node start an election immediately. Returns false if no election started, for
+    /// example because the node is not a voter.
     pub fn campaign(&mut self, id: u64) -> bool {
         let at = self.position(id);
         self.call(at, Node::campaign) == Some(true)
     }
 
-    /// Proposes a command to the given node. Returns the command's position in the log, or `None` if the
-    /// node rejected the command.
+    /// Proposes a command to the given node. Returns the command's position in the log, or `None`
+    /// if the node rejected the command.
     pub fn propose(&mut self, id: u64, data: impl Into<Vec<u8>>) -> Option<LogId> {
         let at = self.position(id);
         let data = data.into();
         self.call(at, |node| node.propose("", data)).flatten()
     }
 
-    /// Proposes a membership change to the given node. Returns the position of the change in the log, or
-    /// `None` if the node rejected the change.
+    /// Proposes a membership change to the given node. Returns the position of the change in the
+    /// log, or `None` if the node rejected the change.
     pub fn propose_conf_change(&mut self, id: u64, change: MembershipChange) -> Option<LogId> {
         let at = self.position(id);
         self.call(at, |node| node.propose_conf_change(&change))
             .flatten()
     }
 
-    /// Returns the results of reads and transfers that were reported since the last call of this method, in
-    /// order. Request reads and transfers with [`perform`](Self::perform).
+    /// Returns the results of reads and transfers that were reported since the last call of this
+    /// method, in order. Request reads and transfers with [`perform`](Self::perform).
     pub fn take_outcomes(&mut self) -> Vec<Outcomes> {
         let outcomes = self.outcomes.as_mut().map(std::mem::take);
         outcomes.unwrap_or_default()
@@ -313,8 +316,8 @@ impl<E: Embedder> Cluster<E> {
         self.hosts[self.position(id)].node.is_some()
     }
 
-    /// Returns the running node that is the leader. If several nodes consider themselves the leader, returns
-    /// the node with the highest term.
+    /// Returns the running node that is the leader. If several nodes consider themselves the
+    /// leader, returns the node with the highest term.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         let nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
@@ -324,8 +327,8 @@ impl<E: Embedder> Cluster<E> {
             .map(|node| node.id().get())
     }
 
-    /// Returns the node's state machine. If the node is down, returns the state machine as it was when the
-    /// node stopped.
+    /// Returns the node's state machine. If the node is down, returns the state machine as it was
+    /// when the node stopped.
     #[must_use]
     pub fn state_machine(&self, id: u64) -> &StateMachine<E::Machine> {
         &self.hosts[self.position(id)].machine
@@ -345,15 +348,15 @@ impl<E: Embedder> Cluster<E> {
 
     // --- Crashes and disks ---
 
-    /// Stops the node without warning. All its pending writes are lost. If its disk was stalled, the stall
-    /// ends.
+    /// Stops the node without warning. All its pending writes are lost. If its disk was stalled,
+    /// the stall ends.
     pub fn crash(&mut self, id: u64) {
         let at = self.position(id);
         self.crash_at(at, 0, false);
     }
 
-    /// Stops the node without warning. The first `kept` pending writes become durable, but the messages that
-    /// wait for them are lost.
+    /// Stops the node without warning. The first `kept` pending writes become durable, but the
+    /// messages that wait for them are lost.
     pub fn crash_keeping(&mut self, id: u64, kept: usize) {
         let at = self.position(id);
         self.crash_at(at, kept, false);
@@ -367,8 +370,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Sets whether the run loop of the given node waits for each write, or continues while writes are
-    /// pending.
+    /// Sets whether the run loop of the given node waits for each write, or continues while writes
+    /// are pending.
     pub fn set_disk_mode(&mut self, id: u64, mode: DiskMode) {
         let at = self.position(id);
         self.hosts[at].mode = mode;
@@ -420,8 +423,8 @@ impl<E: Embedder> Cluster<E> {
         self.hosts[self.position(id)].disk.pending.len()
     }
 
-    /// Saves a snapshot of the node's state machine, and compacts the log up to this snapshot. Returns the
-    /// last compacted index, or `None` if there was nothing to compact.
+    /// Saves a snapshot of the node's state machine, and compacts the log up to this snapshot.
+    /// Returns the last compacted index, or `None` if there was nothing to compact.
     pub fn compact(&mut self, id: u64) -> Option<LogIndex> {
         let at = self.position(id);
         self.compact_at(at)
@@ -447,8 +450,8 @@ impl<E: Embedder> Cluster<E> {
         panic!("the nodes still send messages after {LIMIT} deliveries");
     }
 
-    /// Delivers the oldest message for which `wanted` returns true. Returns whether there was such a
-    /// message.
+    /// Delivers the oldest message for which `wanted` returns true. Returns whether there was such
+    /// a message.
     pub fn deliver_one(&mut self, wanted: impl Fn(&Message) -> bool) -> bool {
         let message = self.network.take_first(wanted);
         message.map(|message| self.deliver(message)).is_some()
@@ -499,8 +502,8 @@ impl<E: Embedder> Cluster<E> {
         self.network.heal();
     }
 
-    /// Advances the clocks and delivers all messages, until there is a leader and every running member has
-    /// applied its whole log.
+    /// Advances the clocks and delivers all messages, until there is a leader and every running
+    /// member has applied its whole log.
     ///
     /// # Panics
     ///
@@ -539,8 +542,8 @@ impl<E: Embedder> Cluster<E> {
         self.checker.count(self.stats)
     }
 
-    /// Returns the reason why the cluster is not settled, or `None` if it is settled. A settled cluster has
-    /// a leader, and every running member has applied the whole log.
+    /// Returns the reason why the cluster is not settled, or `None` if it is settled. A settled
+    /// cluster has a leader, and every running member has applied the whole log.
     pub(crate) fn unsettled(&self) -> Option<String> {
         let Some(leader) = self.leader() else {
             return Some("there is no leader".into());
@@ -568,8 +571,8 @@ impl<E: Embedder> Cluster<E> {
         })
     }
 
-    /// Returns a running node that has not reported the result of a read or transfer yet, with a description
-    /// of the request.
+    /// Returns a running node that has not reported the result of a read or transfer yet, with a
+    /// description of the request.
     pub(crate) fn without_end(&self) -> Option<(NodeId, String)> {
         let mut running = (0..self.hosts.len()).filter(|&at| self.hosts[at].node.is_some());
         running.find_map(|at| Some((self.hosts[at].id, self.checker.without_end(at)?)))

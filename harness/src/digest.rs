@@ -1,12 +1,13 @@
-//! A hash function with the same result on every machine and in every version of the standard library.
+//! A hash function with the same result on every machine and in every version of the standard
+//! library.
 //!
 //! Owns the function, which is used for entries, state machines and traces. Must not know what is
 //! hashed.
 
 use std::hash::{Hash, Hasher};
 
-/// A [`Hasher`] that returns the same hash for the same input on every machine and in every version of
-/// Rust. Do not use it for untrusted input: an attacker could create collisions.
+/// A [`Hasher`] that returns the same hash for the same input on every machine and in every version
+/// of Rust. Do not use it for untrusted input: an attacker could create collisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest(u64);
 
@@ -20,8 +21,8 @@ impl Digest {
         Self::fold(Self::EMPTY, value)
     }
 
-    /// Returns the hash of `value` together with earlier values. `before` is the hash of these earlier
-    /// values.
+    /// Returns the hash of `value` together with earlier values. `before` is the hash of these
+    /// earlier values.
     #[must_use]
     pub fn fold(before: u64, value: &impl Hash) -> u64 {
         let mut digest = Self(before);

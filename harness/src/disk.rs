@@ -1,7 +1,8 @@
 //! The simulated disk of one node: durable state and pending writes.
 //!
-//! Owns the durable copy of the log, the hard state and the state machine, and the queue of pending writes.
-//! Must not know the node. The run loop in `cluster/drive.rs` adds writes and completes them.
+//! Owns the durable copy of the log, the hard state and the state machine, and the queue of pending
+//! writes. Must not know the node. The run loop in `cluster/drive.rs` adds writes and completes
+//! them.
 
 use std::collections::VecDeque;
 
@@ -11,14 +12,15 @@ use crate::embedder::{Embedder, Store};
 use crate::node::Batch;
 use crate::state_machine::StateMachine;
 
-/// A fault that is injected into the run loop or the disk. The checkers must detect every such fault.
+/// A fault that is injected into the run loop or the disk. The checkers must detect every such
+/// fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum EmbedderFault {
     /// No fault.
     #[default]
     None,
-    /// Acknowledges writes and sends `messages_after_persist` when a write begins, instead of when it is
-    /// durable.
+    /// Acknowledges writes and sends `messages_after_persist` when a write begins, instead of when
+    /// it is durable.
     AcknowledgesEarly,
     /// Persists the term and the commit index, but not the vote.
     ForgetsVote,
@@ -35,8 +37,8 @@ pub(crate) struct Write {
     pub(crate) hard_state: Option<HardState>,
     pub(crate) must_sync: bool,
     pub(crate) messages_after_persist: Vec<Message>,
-    /// Whether the write is already acknowledged. Only a faulty run loop acknowledges a write before it
-    /// is durable.
+    /// Whether the write is already acknowledged. Only a faulty run loop acknowledges a write
+    /// before it is durable.
     pub(crate) is_acknowledged: bool,
 }
 
@@ -71,19 +73,20 @@ impl Write {
 pub(crate) struct Disk<E: Embedder> {
     /// The log, snapshot and hard state that remain after a crash.
     pub(crate) durable: E::Store,
-    /// The state machine that remains after a crash. The state machine and the log are written separately.
-    /// If entries are applied before they are persisted, the state machine can be ahead of the log.
+    /// The state machine that remains after a crash. The state machine and the log are written
+    /// separately. If entries are applied before they are persisted, the state machine can be ahead
+    /// of the log.
     pub(crate) machine: StateMachine<E::Machine>,
     pub(crate) pending: VecDeque<Write>,
-    /// Completed writes without an fsync, oldest first. The next fsync makes them durable. A crash may lose
-    /// them.
+    /// Completed writes without an fsync, oldest first. The next fsync makes them durable. A crash
+    /// may lose them.
     unsynced: Vec<Write>,
     pub(crate) is_stalled: bool,
     /// The highest commit index that `MachineAction::LoseCommit` has removed.
     pub(crate) lost_commit: LogIndex,
     pub(crate) fault: EmbedderFault,
-    /// The content of the disk before the last write of entries. [`EmbedderFault::LosesEntries`] restores
-    /// this content in a crash.
+    /// The content of the disk before the last write of entries. [`EmbedderFault::LosesEntries`]
+    /// restores this content in a crash.
     before_last_entries: Option<(E::Store, StateMachine<E::Machine>)>,
 }
 
@@ -102,9 +105,9 @@ impl<E: Embedder> Disk<E> {
         }
     }
 
-    /// Completes a write. If the node requests an fsync, this write and all earlier writes become durable. If
-    /// the node fails to request a necessary fsync, data is missing on the disk, and the checkers report
-    /// this.
+    /// Completes a write. If the node requests an fsync, this write and all earlier writes become
+    /// durable. If the node fails to request a necessary fsync, data is missing on the disk, and
+    /// the checkers report this.
     pub(crate) fn complete(&mut self, write: &Write) -> Result<(), <E::Store as Store>::Error> {
         if !write.must_sync {
             self.unsynced.push(write.clone());
@@ -150,9 +153,9 @@ impl<E: Embedder> Disk<E> {
         }
     }
 
-    /// Simulates the effect of a crash on the disk. The first `kept` pending writes become durable, and the
-    /// other pending writes are lost. If `synced` is true, completed writes without an fsync also become
-    /// durable.
+    /// Simulates the effect of a crash on the disk. The first `kept` pending writes become durable,
+    /// and the other pending writes are lost. If `synced` is true, completed writes without an
+    /// fsync also become durable.
     pub(crate) fn crash(
         &mut self,
         kept: usize,
@@ -172,8 +175,8 @@ impl<E: Embedder> Disk<E> {
         Ok(())
     }
 
-    /// Removes the last write with entries from the disk, although it was acknowledged. The term and the vote
-    /// do not change.
+    /// Removes the last write with entries from the disk, although it was acknowledged. The term
+    /// and the vote do not change.
     fn lose_entries(&mut self) {
         let Some((mut log, machine)) = self.before_last_entries.take() else {
             return;
@@ -188,9 +191,9 @@ impl<E: Embedder> Disk<E> {
         self.machine = machine;
     }
 
-    /// Saves a snapshot of the state machine. Returns the last index up to which the log may be compacted.
-    /// This index is at most the durable commit index, because a node cannot start if entries after its
-    /// commit index are compacted.
+    /// Saves a snapshot of the state machine. Returns the last index up to which the log may be
+    /// compacted. This index is at most the durable commit index, because a node cannot start if
+    /// entries after its commit index are compacted.
     pub(crate) fn save_snapshot(&mut self, machine: &StateMachine<E::Machine>) -> Option<LogIndex> {
         self.sync().ok()?;
         self.keep_machine(machine);

@@ -1,7 +1,7 @@
 //! The traits that connect your own log store and state machine to the simulator.
 //!
-//! Owns these traits, and their implementations for the default store and state machine. Must not depend on
-//! the order in which the simulator calls the methods.
+//! Owns these traits, and their implementations for the default store and state machine. Must not
+//! depend on the order in which the simulator calls the methods.
 
 use std::fmt::{self, Debug};
 
@@ -13,8 +13,8 @@ use almadia::{
 use crate::checker::{REGISTERS, register_of};
 use crate::digest::Digest;
 
-/// The log store and the state machine of the nodes in a simulated cluster. Implement this trait to test
-/// your own types.
+/// The log store and the state machine of the nodes in a simulated cluster. Implement this trait to
+/// test your own types.
 ///
 /// ```
 /// use almadia::{Bytes, LogId, MemStorage};
@@ -55,9 +55,9 @@ pub trait Embedder: Copy + Debug + 'static {
 
 /// A log store that the simulator can use.
 ///
-/// For each node, the simulator keeps a second copy of the store, which receives only durable writes. After
-/// a simulated crash, the node starts from this copy. To test how a store with its own files behaves in a
-/// crash, use the [storage suite](crate::storage).
+/// For each node, the simulator keeps a second copy of the store, which receives only durable
+/// writes. After a simulated crash, the node starts from this copy. To test how a store with its
+/// own files behaves in a crash, use the [storage suite](crate::storage).
 pub trait Store: Storage + Clone + Debug + PartialEq {
     /// The error of a failed write.
     type Error: fmt::Display;
@@ -65,15 +65,16 @@ pub trait Store: Storage + Clone + Debug + PartialEq {
     /// Creates an empty log. `conf_state` contains the initial members of the cluster.
     fn of_members(conf_state: ConfState) -> Self;
 
-    /// Replaces the log by the snapshot of a [`Ready`](almadia::Ready). The snapshot comes from the leader.
+    /// Replaces the log by the snapshot of a [`Ready`](almadia::Ready). The snapshot comes from the
+    /// leader.
     ///
     /// # Errors
     ///
     /// Returns an error if the write fails. In this case, the run also fails.
     fn install_snapshot(&mut self, snapshot: Snapshot) -> Result<(), Self::Error>;
 
-    /// Appends the entries of a [`Ready`](almadia::Ready) to the log. They replace all entries in the log
-    /// from the first new index on.
+    /// Appends the entries of a [`Ready`](almadia::Ready) to the log. They replace all entries in
+    /// the log from the first new index on.
     ///
     /// # Errors
     ///
@@ -86,9 +87,9 @@ pub trait Store: Storage + Clone + Debug + PartialEq {
     /// Returns the last stored hard state.
     fn hard_state(&self) -> HardState;
 
-    /// Sets the membership that [`Storage::initial_state`] returns. The simulator calls this method before
-    /// each start of a node. `conf_state` is the membership after the last entry that the state machine has
-    /// applied.
+    /// Sets the membership that [`Storage::initial_state`] returns. The simulator calls this method
+    /// before each start of a node. `conf_state` is the membership after the last entry that the
+    /// state machine has applied.
     fn set_conf_state(&mut self, conf_state: ConfState);
 
     /// Stores a snapshot that was created from the node's own state machine.
@@ -117,27 +118,28 @@ pub trait Machine: Clone + Debug + Default + PartialEq {
     /// Returns the complete state as bytes, for a snapshot.
     fn save(&self) -> Bytes;
 
-    /// Restores the state from the result of [`save`](Self::save). Returns `None` if the bytes are invalid.
+    /// Restores the state from the result of [`save`](Self::save). Returns `None` if the bytes are
+    /// invalid.
     fn restore(saved: &[u8]) -> Option<Self>;
 
-    /// Returns a hash of the state. Different states should have different hashes. By default, this is a
-    /// hash of the result of [`save`](Self::save).
+    /// Returns a hash of the state. Different states should have different hashes. By default, this
+    /// is a hash of the result of [`save`](Self::save).
     fn digest(&self) -> u64 {
         Digest::of(&self.save())
     }
 
-    /// Creates a command for random runs, and returns its context and its data. `number` is different for
-    /// each command of a run. The command should contain about `padding` additional bytes, so that commands
-    /// have different sizes.
+    /// Creates a command for random runs, and returns its context and its data. `number` is
+    /// different for each command of a run. The command should contain about `padding` additional
+    /// bytes, so that commands have different sizes.
     fn command(number: u64, padding: usize) -> (Bytes, Bytes) {
         let mut data = number.to_be_bytes().to_vec();
         data.resize(data.len() + padding, 0);
         (Bytes::from_static(b"write"), data.into())
     }
 
-    /// Returns the value of a register, or `None` if this state machine has no registers. With registers,
-    /// the simulator also checks that reads are linearizable. For this check, there must be four registers.
-    /// The command with the number `n` must write `n` to the register `n % 4`.
+    /// Returns the value of a register, or `None` if this state machine has no registers. With
+    /// registers, the simulator also checks that reads are linearizable. For this check, there must
+    /// be four registers. The command with the number `n` must write `n` to the register `n % 4`.
     fn register(&self, register: usize) -> Option<u64> {
         let _ = register;
         None
@@ -191,7 +193,8 @@ impl Store for MemStorage {
     }
 }
 
-/// A state machine with four registers. Each register contains the last number that was written to it.
+/// A state machine with four registers. Each register contains the last number that was written to
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Registers([u64; REGISTERS]);
 

@@ -1,8 +1,8 @@
-//! One simulated machine: a node, its disk, its state machine, and the work that the state machine still
-//! has to do.
+//! One simulated machine: a node, its disk, its state machine, and the work that the state machine
+//! still has to do.
 //!
-//! Owns the decision which data a crash loses, and which data a node reads when it starts. Must not depend
-//! on the network or on other machines. The run loop is in `cluster/drive.rs`.
+//! Owns the decision which data a crash loses, and which data a node reads when it starts. Must not
+//! depend on the network or on other machines. The run loop is in `cluster/drive.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
@@ -30,26 +30,26 @@ use crate::unreliable::Unreliable;
 /// Whether the run loop waits for each write to the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum DiskMode {
-    /// Processes one `Ready` at a time and then calls `advance`. While the disk writes, the run loop does
-    /// not call the node.
+    /// Processes one `Ready` at a time and then calls `advance`. While the disk writes, the run
+    /// loop does not call the node.
     #[default]
     Synchronous,
-    /// Processes the next `Ready` while earlier writes are still pending. Reports completed work with
-    /// `persisted` and `applied`.
+    /// Processes the next `Ready` while earlier writes are still pending. Reports completed work
+    /// with `persisted` and `applied`.
     Asynchronous,
 }
 
 /// Pending work of a state machine.
 #[derive(Clone, Debug)]
 pub(crate) enum ApplyJob {
-    /// Apply all entries in `runs`, and then report to the node that the entries up to `through` are
-    /// applied. Each element of `runs` is a sequence of consecutive entries.
+    /// Apply all entries in `runs`, and then report to the node that the entries up to `through`
+    /// are applied. Each element of `runs` is a sequence of consecutive entries.
     Entries {
         runs: Vec<Entries>,
         through: LogIndex,
     },
-    /// Restore the state machine from the snapshot. This must wait until the write of the `Ready` with this
-    /// number is durable.
+    /// Restore the state machine from the snapshot. This must wait until the write of the `Ready`
+    /// with this number is durable.
     Restore { snapshot: Snapshot, number: u64 },
 }
 
@@ -66,17 +66,17 @@ pub(crate) struct Host<E: Embedder> {
     pub(crate) disk: Disk<E>,
     pub(crate) machine: StateMachine<E::Machine>,
     pub(crate) mode: DiskMode,
-    /// Whether the machine should run its node with `RawNode::drive`, the run loop of almadia. `can_drive`
-    /// returns whether that is possible.
+    /// Whether the machine should run its node with `RawNode::drive`, the run loop of almadia.
+    /// `can_drive` returns whether that is possible.
     pub(crate) prefers_drive: bool,
     /// Whether the machine runs its current node with `RawNode::drive`.
     pub(crate) is_driven: bool,
     /// A simulated power failure that will interrupt one of the next writes, if one is planned.
     pub(crate) power_failure: Option<PowerFailure>,
-    /// The memberships that the node has used during the current call of `RawNode::drive`. In one call, the
-    /// node can commit entries with one membership, and then apply a change to another membership. The
-    /// checker runs only after the call. So it accepts a committed entry if a quorum of any of these
-    /// memberships has stored the entry.
+    /// The memberships that the node has used during the current call of `RawNode::drive`. In one
+    /// call, the node can commit entries with one membership, and then apply a change to another
+    /// membership. The checker runs only after the call. So it accepts a committed entry if a
+    /// quorum of any of these memberships has stored the entry.
     pub(crate) earlier_memberships: Vec<Membership>,
     /// The `Ready` that the synchronous run loop is processing.
     pub(crate) busy: Option<Batch>,
@@ -86,15 +86,15 @@ pub(crate) struct Host<E: Embedder> {
     /// The number of ticks that have passed, but that the node has not received yet.
     pub(crate) owed_ticks: u32,
     pub(crate) settings: Settings,
-    /// Whether the machine has lost its disk. Such a machine must never start again, because the node would
-    /// not know its earlier votes. The simulator keeps the old data in `disk` for the checker. If an
-    /// acknowledgement from before the loss reaches the leader later, the checker looks for the
-    /// acknowledged entries there.
+    /// Whether the machine has lost its disk. Such a machine must never start again, because the
+    /// node would not know its earlier votes. The simulator keeps the old data in `disk` for the
+    /// checker. If an acknowledgement from before the loss reaches the leader later, the checker
+    /// looks for the acknowledged entries there.
     pub(crate) is_lost: bool,
     /// Whether the machine started with an empty disk while the cluster was already running.
     pub(crate) has_joined: bool,
-    /// The duty that the run loop omits on purpose, if there is one. The tests check that such an omission
-    /// is detected.
+    /// The duty that the run loop omits on purpose, if there is one. The tests check that such an
+    /// omission is detected.
     pub(crate) omits: Option<Duty>,
     /// Whether the run loop does each part of a `Ready` as early as the contract allows.
     pub(crate) has_quickest_order: bool,
@@ -106,8 +106,8 @@ pub(crate) struct Host<E: Embedder> {
     pub(crate) lead_until_replaced: bool,
     pub(crate) campaign_delay_ticks: u32,
     pub(crate) sync_commit_of_changes: bool,
-    /// Membership changes that the state machine has applied, but that the node has not received yet. Only
-    /// a run loop that omits `Duty::ApplyChangeFirst` delays these changes.
+    /// Membership changes that the state machine has applied, but that the node has not received
+    /// yet. Only a run loop that omits `Duty::ApplyChangeFirst` delays these changes.
     pub(crate) late_changes: VecDeque<MembershipChange>,
     /// The commit groups that the run loop has reported to the current node.
     pub(crate) groups: Groups,
@@ -129,9 +129,9 @@ pub(crate) struct Host<E: Embedder> {
 pub(crate) struct Groups {
     pub(crate) in_force: bool,
     of: BTreeMap<NodeId, u64>,
-    /// The witnesses that the node of this machine knows. Each key is a witness, and each value is the id
-    /// of the node itself. The node counts a witness in the same commit group as itself, so `of(witness)`
-    /// returns the group of the node.
+    /// The witnesses that the node of this machine knows. Each key is a witness, and each value is
+    /// the id of the node itself. The node counts a witness in the same commit group as itself, so
+    /// `of(witness)` returns the group of the node.
     witnesses: BTreeMap<NodeId, NodeId>,
 }
 
@@ -141,8 +141,8 @@ impl Groups {
         self.of.insert(member, group);
     }
 
-    /// Records that the node `own` knows `witness` as a witness. The node then counts `witness` in the same
-    /// commit group as itself.
+    /// Records that the node `own` knows `witness` as a witness. The node then counts `witness` in
+    /// the same commit group as itself.
     pub(crate) fn note_witness(&mut self, witness: NodeId, own: NodeId) {
         self.witnesses.insert(witness, own);
     }
@@ -193,8 +193,8 @@ pub struct Settings {
     pub heartbeat_interval_ticks: u32,
     /// The minimum election timeout in ticks. The default is 10.
     pub election_timeout_ticks: u32,
-    /// The exclusive upper bound of the election timeout in ticks. The default is `None`, which means twice
-    /// the minimum.
+    /// The exclusive upper bound of the election timeout in ticks. The default is `None`, which
+    /// means twice the minimum.
     pub max_election_timeout_ticks: Option<u32>,
     /// Whether pre-vote is enabled. The default is `true`.
     pub pre_vote: bool,
@@ -206,25 +206,27 @@ pub struct Settings {
     pub max_inflight_messages: usize,
     /// The maximum size of the unacknowledged entries to one peer, in bytes. The default is 16 MiB.
     pub max_inflight_bytes: u64,
-    /// The maximum size of the uncommitted entries in a leader's log, in bytes. The default is 64 MiB.
+    /// The maximum size of the uncommitted entries in a leader's log, in bytes. The default is 64
+    /// MiB.
     pub max_uncommitted_bytes: u64,
     /// The maximum size of the committed entries in one `Ready`, in bytes. The default is 16 MiB.
     pub max_committed_bytes_per_ready: u64,
-    /// The maximum size of the persisted entries that stay in memory, in bytes. The default is 16 MiB.
+    /// The maximum size of the persisted entries that stay in memory, in bytes. The default is 16
+    /// MiB.
     pub max_tail_bytes: u64,
     /// The priority of the node in elections, which is set at each start. The default is 0.
     pub priority: i64,
     /// Whether leaders may use leases to answer reads. The default is `false`.
     pub lease_reads: bool,
-    /// The safety margin of a lease, in ticks. A lease lasts for the minimum election timeout minus this
-    /// margin. The default is 2.
+    /// The safety margin of a lease, in ticks. A lease lasts for the minimum election timeout minus
+    /// this margin. The default is 2.
     pub lease_margin_ticks: u32,
     /// The maximum number of pending reads. The default is 4096.
     pub max_pending_reads: usize,
     /// The number of entries that may be applied before they are persisted. The default is 0.
     pub max_apply_unpersisted_entries: u64,
-    /// Whether a leader sends a new commit index only together with the next entries or heartbeat. The
-    /// default is `false`, which means that the leader sends a new commit index immediately.
+    /// Whether a leader sends a new commit index only together with the next entries or heartbeat.
+    /// The default is `false`, which means that the leader sends a new commit index immediately.
     pub skip_commit_broadcast: bool,
 }
 
@@ -260,8 +262,8 @@ impl Settings {
         self.max_election_timeout_ticks.unwrap_or(double)
     }
 
-    /// Combines two `Settings`: takes the timing and the election settings from `self`, and all other
-    /// settings from `others`.
+    /// Combines two `Settings`: takes the timing and the election settings from `self`, and all
+    /// other settings from `others`.
     pub(crate) fn with_limits_of(self, others: &Self) -> Self {
         Self {
             heartbeat_interval_ticks: self.heartbeat_interval_ticks,
@@ -298,8 +300,8 @@ impl Settings {
 }
 
 impl<E: Embedder> Host<E> {
-    /// Creates a machine that has never been started. `conf_state` contains the initial members of the
-    /// cluster.
+    /// Creates a machine that has never been started. `conf_state` contains the initial members of
+    /// the cluster.
     pub(crate) fn new(
         id: NodeId,
         conf_state: &ConfState,
@@ -362,7 +364,8 @@ impl<E: Embedder> Host<E> {
         }
     }
 
-    /// Returns a copy of a machine with almadia, which is not recorded. Its node reports to the same observer.
+    /// Returns a copy of a machine with almadia, which is not recorded. Its node reports to the
+    /// same observer.
     pub(crate) fn copy(&self) -> Self {
         let mut node = self
             .node
@@ -395,10 +398,10 @@ impl<E: Embedder> Host<E> {
         }
     }
 
-    /// Starts a node from the durable state of this machine. If `max_apply_unpersisted_entries` was not 0,
-    /// the previous node may have applied entries that were then lost in a crash. A new node accepts this
-    /// state only if its own setting is not 0. So if it refuses to start, this method changes the setting
-    /// to 1 and tries again.
+    /// Starts a node from the durable state of this machine. If `max_apply_unpersisted_entries` was
+    /// not 0, the previous node may have applied entries that were then lost in a crash. A new node
+    /// accepts this state only if its own setting is not 0. So if it refuses to start, this method
+    /// changes the setting to 1 and tries again.
     pub(crate) fn start(&mut self) -> Result<(), String> {
         let result = match self.kind {
             Kind::Almadia => self.start_almadia().map_err(|error| error.to_string()),
@@ -429,7 +432,8 @@ impl<E: Embedder> Host<E> {
         }
     }
 
-    /// Returns a copy of the durable log for the next start. Resets the state machine to its durable state.
+    /// Returns a copy of the durable log for the next start. Resets the state machine to its
+    /// durable state.
     fn storage(&mut self) -> Unreliable<E::Store> {
         self.machine = self.disk.machine.clone();
         let mut storage = self.disk.durable.clone();
@@ -485,8 +489,8 @@ impl<E: Embedder> Host<E> {
         self.node.as_ref().is_some_and(Node::has_halted)
     }
 
-    /// Stops the node, and discards all data that is only in memory. If the node was recorded, keeps it
-    /// with its recording.
+    /// Stops the node, and discards all data that is only in memory. If the node was recorded,
+    /// keeps it with its recording.
     pub(crate) fn stop(&mut self) {
         self.disk.is_stalled = false;
         let node = self.node.take().and_then(Node::into_almadia);

@@ -1,23 +1,23 @@
-//! Tests for software that uses almadia. This crate runs whole clusters in one process, injects faults,
-//! and checks the safety properties of Raft.
+//! Tests for software that uses almadia. This crate runs whole clusters in one process, injects
+//! faults, and checks the safety properties of Raft.
 //!
-//! * [`Cluster`] runs nodes step by step, for scenario tests. Its nodes use a [`Store`] that can be cloned.
-//!   After a simulated crash, a node starts from a copy of its store that contains only durable writes. To
-//!   test a store that has its own files, use [`storage`] instead.
-//! * [`run`] makes a random run from a seed and a [`Profile`]. It returns the first violation, if there is
-//!   one.
-//! * [`Trace`] is the record of a run, and [`timeline`](timeline()) creates a page that shows the run
-//!   in a browser. [`Cluster::record`] records a cluster of this crate. A [`TraceRecorder`] records any
-//!   other cluster.
+//! * [`Cluster`] runs nodes step by step, for scenario tests. Its nodes use a [`Store`] that can be
+//!   cloned. After a simulated crash, a node starts from a copy of its store that contains only
+//!   durable writes. To test a store that has its own files, use [`storage`] instead.
+//! * [`run`] makes a random run from a seed and a [`Profile`]. It returns the first violation, if
+//!   there is one.
+//! * [`Trace`] is the record of a run, and [`timeline`](timeline()) creates a page that shows the
+//!   run in a browser. [`Cluster::record`] records a cluster of this crate. A [`TraceRecorder`]
+//!   records any other cluster.
 //! * [`storage`] tests any log store. It can also check a store at run time.
 //! * [`recorder`] records all calls on a node, and replays them.
-//! * `service`, with the feature `host`, runs whole services of `almadia-host`. Use it to test your own state
-//!   machine.
+//! * `service`, with the feature `host`, runs whole services of `almadia-host`. Use it to test your
+//!   own state machine.
 //! * [`script`] runs files of directives, and compares their output with the expected output.
 //!
-//! The same seed always produces the same run, because no result depends on threads, clocks or unordered
-//! maps. After every call, the checkers verify the five properties of Raft's Figure 3 and the durability
-//! rules.
+//! The same seed always produces the same run, because no result depends on threads, clocks or
+//! unordered maps. After every call, the checkers verify the five properties of Raft's Figure 3 and
+//! the durability rules.
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

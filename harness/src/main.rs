@@ -1,7 +1,7 @@
 //! The program `almadia-harness`.
 //!
-//! Owns the list of commands. Each command has its own file in `cli/`. All commands use only the public API
-//! of the library, so an embedder can run the same tests with its own store.
+//! Owns the list of commands. Each command has its own file in `cli/`. All commands use only the
+//! public API of the library, so an embedder can run the same tests with its own store.
 
 mod cli;
 

@@ -1,45 +1,47 @@
 //! The model checker: explores every possible order of events in small clusters of real nodes.
 //!
-//! A [`Preset`] defines a cluster, its initial steps and the possible events, within [`Bounds`]. [`explore`]
-//! tries all events in every order, and checks every state of the cluster.
+//! A [`Preset`] defines a cluster, its initial steps and the possible events, within [`Bounds`].
+//! [`explore`] tries all events in every order, and checks every state of the cluster.
 //!
 //! # Possible events
 //!
-//! * Any undelivered message may arrive next, or never. So messages can be delayed, reordered and lost. A
-//!   loss needs no separate event, because a lost message is the same as a message that never arrives. Some
-//!   messages may arrive twice.
+//! * Any undelivered message may arrive next, or never. So messages can be delayed, reordered and
+//!   lost. A loss needs no separate event, because a lost message is the same as a message that
+//!   never arrives. Some messages may arrive twice.
 //! * Writes become durable immediately or later, as [`DiskKind`] defines.
-//! * A crash keeps all durable data, and any number of the oldest pending writes. Data that was written
-//!   without fsync (a commit index, the state machine) may be kept or lost.
-//! * Elections and heartbeats start at any time, or when the clock of the node reaches the timeout. The
-//!   preset decides this.
+//! * A crash keeps all durable data, and any number of the oldest pending writes. Data that was
+//!   written without fsync (a commit index, the state machine) may be kept or lost.
+//! * Elections and heartbeats start at any time, or when the clock of the node reaches the timeout.
+//!   The preset decides this.
 //!
 //! # Checks
 //!
 //! In every state, these properties must hold:
 //!
-//! * The five properties of Raft's Figure 3. If a node crashes and then leads its previous term again, it
-//!   counts as a second leader of that term.
+//! * The five properties of Raft's Figure 3. If a node crashes and then leads its previous term
+//!   again, it counts as a second leader of that term.
 //! * A committed entry is durable on a quorum.
-//! * When a node sends a message, the state that the message depends on is durable on the node's disk.
-//! * The entries that a leader counts as acknowledged are on the peer's disk, and equal the leader's
-//!   entries.
+//! * When a node sends a message, the state that the message depends on is durable on the node's
+//!   disk.
+//! * The entries that a leader counts as acknowledged are on the peer's disk, and equal the
+//!   leader's entries.
 //! * No node votes for two candidates in one term. Reads are linearizable.
 //! * Term, commit index, applied index and the match index of a peer never decrease.
 //! * A leader commits every entry that a quorum has acknowledged, if the rules of Raft allow this.
 //! * No node panics, halts, fails to start, or rejects a message from another node.
 //!
-//! To reduce the number of states, the search removes messages that their receiver will always ignore.
-//! Before that, it verifies that the receiver really ignores such a message. So it still detects a faulty
-//! node that processes the message.
+//! To reduce the number of states, the search removes messages that their receiver will always
+//! ignore. Before that, it verifies that the receiver really ignores such a message. So it still
+//! detects a faulty node that processes the message.
 //!
 //! # Implementation
 //!
-//! A node can be copied and compared like any value, so the search uses real nodes in its states. The effect
-//! of an event on one machine depends only on that machine, so this effect is computed only once. Each
-//! different state of a machine has a number, and so has each different message. A state of the cluster is a
-//! short list of these numbers. A few thousand states of single machines combine to millions of states of
-//! the cluster. Visited states are stored as hashes of 64 bits; see [`Exploration::states`].
+//! A node can be copied and compared like any value, so the search uses real nodes in its states.
+//! The effect of an event on one machine depends only on that machine, so this effect is computed
+//! only once. Each different state of a machine has a number, and so has each different message. A
+//! state of the cluster is a short list of these numbers. A few thousand states of single machines
+//! combine to millions of states of the cluster. Visited states are stored as hashes of 64 bits;
+//! see [`Exploration::states`].
 
 mod actions;
 mod canonical;
@@ -65,12 +67,13 @@ use crate::violation::ViolationKind;
 pub struct Exploration {
     /// The number of different states of the cluster, up to the first violation.
     ///
-    /// States are distinguished by hashes of 64 bits. For n states, the probability that two have the same
-    /// hash is below n² / 2⁶⁵.
+    /// States are distinguished by hashes of 64 bits. For n states, the probability that two have
+    /// the same hash is below n² / 2⁶⁵.
     pub states: u64,
     /// The number of tried events. This includes events that led to an already known state.
     pub actions: u64,
-    /// The depth of the search: the number of events on the shortest path to the most distant state.
+    /// The depth of the search: the number of events on the shortest path to the most distant
+    /// state.
     pub depth: u64,
     /// The number of different states of single machines.
     pub machines: u64,
@@ -126,7 +129,8 @@ struct Explorer<'a> {
 }
 
 impl Explorer<'_> {
-    /// Explores all states that follow `first`. Returns the depth of the search and the first violation.
+    /// Explores all states that follow `first`. Returns the depth of the search and the first
+    /// violation.
     fn run(&mut self, first: &Situation, mut steps: Vec<String>) -> (u64, Option<Finding>) {
         let mut bytes = Vec::new();
         first.write(&mut bytes);

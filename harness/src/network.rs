@@ -21,7 +21,8 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Adds a message to the network. If the link is cut, the message is lost later, at its delivery.
+    /// Adds a message to the network. If the link is cut, the message is lost later, at its
+    /// delivery.
     pub(crate) fn send(&mut self, message: Message) {
         self.in_flight.push(message);
     }
@@ -79,8 +80,8 @@ impl Network {
         self.take(self.position(place)?)
     }
 
-    /// Sends a copy of the message with the given reference. Has no effect on forwarded proposals: a
-    /// transport must never duplicate them, because Raft cannot detect a duplicate proposal.
+    /// Sends a copy of the message with the given reference. Has no effect on forwarded proposals:
+    /// a transport must never duplicate them, because Raft cannot detect a duplicate proposal.
     pub(crate) fn duplicate(&mut self, place: OnLink) {
         let original = self.position(place).map(|at| &self.in_flight[at]);
         let original = original.filter(|it| !matches!(it.body, Body::Propose(_)));

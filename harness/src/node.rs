@@ -1,8 +1,8 @@
 //! One running node: either the core of almadia or raft-rs 0.7.
 //!
-//! Owns the common interface of both implementations. If raft-rs does not support a call, the call has no
-//! effect or returns a neutral result. Must not know the purpose of the calls. The run loop is in
-//! `cluster/drive.rs`.
+//! Owns the common interface of both implementations. If raft-rs does not support a call, the call
+//! has no effect or returns a neutral result. Must not know the purpose of the calls. The run loop
+//! is in `cluster/drive.rs`.
 
 use std::num::NonZeroU64;
 
@@ -32,8 +32,8 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns the other implementation. If the result is raft-rs, its run loop works as `embedding`
-    /// defines.
+    /// Returns the other implementation. If the result is raft-rs, its run loop works as
+    /// `embedding` defines.
     pub(crate) const fn other(self, embedding: Embedding) -> Self {
         match self {
             Self::Almadia => Self::RaftRs(embedding),
@@ -48,8 +48,8 @@ pub enum Embedding {
     /// The run loop avoids the known defects of raft-rs.
     #[default]
     Careful,
-    /// The run loop does only what the documentation of raft-rs requires. So the known defects of raft-rs
-    /// can cause violations.
+    /// The run loop does only what the documentation of raft-rs requires. So the known defects of
+    /// raft-rs can cause violations.
     Trusting,
 }
 
@@ -109,10 +109,12 @@ pub(crate) struct Refusal {
     pub(crate) error: String,
     /// Whether a node in a correct cluster may reject messages for this reason.
     pub(crate) is_expected: bool,
-    /// Whether the node rejected the message with the reason that the sender is not a member. If the node's
-    /// membership contains the sender, this reason is wrong, and the rejection is not expected.
+    /// Whether the node rejected the message with the reason that the sender is not a member. If
+    /// the node's membership contains the sender, this reason is wrong, and the rejection is not
+    /// expected.
     pub(crate) is_for_strangers: bool,
-    /// Whether the rejected message is a forwarded request that has returned to its original sender.
+    /// Whether the rejected message is a forwarded request that has returned to its original
+    /// sender.
     pub(crate) is_relayed: bool,
     /// Whether the node has halted.
     pub(crate) has_halted: bool,
@@ -180,10 +182,10 @@ impl<S: Store> Node<S> {
         })
     }
 
-    /// Advances the clock by `ticks` in one call. Returns the result of the call, and whether `ticks`
-    /// separate calls of `tick` would have the same effect. To find this out, first makes the separate calls
-    /// on a clone of the node. The clone reports its events to the observer of the real node. So this method
-    /// then calls `forget`, which must discard these events.
+    /// Advances the clock by `ticks` in one call. Returns the result of the call, and whether
+    /// `ticks` separate calls of `tick` would have the same effect. To find this out, first makes
+    /// the separate calls on a clone of the node. The clone reports its events to the observer of
+    /// the real node. So this method then calls `forget`, which must discard these events.
     pub(crate) fn tick_many(
         &mut self,
         ticks: u32,
@@ -234,8 +236,8 @@ impl<S: Store> Node<S> {
         })
     }
 
-    /// Returns whether the implementation itself forwards proposals from a follower to its leader. This is
-    /// true for raft-rs. With almadia, the embedder forwards them.
+    /// Returns whether the implementation itself forwards proposals from a follower to its leader.
+    /// This is true for raft-rs. With almadia, the embedder forwards them.
     pub(crate) const fn forwards(&self) -> bool {
         on!(self, _node => false, _node => true)
     }
@@ -254,7 +256,8 @@ impl<S: Store> Node<S> {
         )
     }
 
-    /// Applies the membership change at `index` of the log. `before` is the membership before this change.
+    /// Applies the membership change at `index` of the log. `before` is the membership before this
+    /// change.
     pub(crate) fn apply_conf_change(
         &mut self,
         change: &MembershipChange,
@@ -277,8 +280,8 @@ impl<S: Store> Node<S> {
         on!(self, node => node.read_index(context).is_ok(), node => node.read_index(&context))
     }
 
-    /// Requests a read that a lease may answer. In raft-rs, the configuration determines for all reads
-    /// whether leases are used.
+    /// Requests a read that a lease may answer. In raft-rs, the configuration determines for all
+    /// reads whether leases are used.
     pub(crate) fn lease_read(&mut self, context: Bytes) -> bool {
         on!(self, node => node.lease_read(context).is_ok(), node => node.read_index(&context))
     }
@@ -338,8 +341,8 @@ impl<S: Store> Node<S> {
         on!(self, node => node.on_entries_fetched(purpose), node => node.on_entries_fetched());
     }
 
-    /// Sets the window for a peer. Has no effect on raft-rs: it limits only the number of messages, and
-    /// panics if the new limit is below the number of unacknowledged messages.
+    /// Sets the window for a peer. Has no effect on raft-rs: it limits only the number of messages,
+    /// and panics if the new limit is below the number of unacknowledged messages.
     pub(crate) fn set_window(&mut self, peer: NodeId, window: Option<Window>) {
         on!(self, node => drop(node.set_window(peer, window)), _node => {});
     }
@@ -391,8 +394,9 @@ impl<S: Store> Node<S> {
         on!(self, node => text(node.drive(duties)), _node => Ok(()))
     }
 
-    /// Makes a durable write readable in the node's storage. Has no effect on raft-rs: there, the storage
-    /// already contains the write, because it must be readable as soon as the node has returned it.
+    /// Makes a durable write readable in the node's storage. Has no effect on raft-rs: there, the
+    /// storage already contains the write, because it must be readable as soon as the node has
+    /// returned it.
     pub(crate) fn make_readable(&mut self, write: &Write) -> Result<(), String> {
         on!(self, node => {
             let store = node.storage_mut().inner_mut();
@@ -491,8 +495,8 @@ impl<S: Store> Node<S> {
         on!(self, node => format!("{:?}", node.status()), node => format!("{node:?}"))
     }
 
-    /// Returns the number of transfers that have ended, but whose results the node has not reported yet.
-    /// Returns 0 for raft-rs, which never reports such results.
+    /// Returns the number of transfers that have ended, but whose results the node has not reported
+    /// yet. Returns 0 for raft-rs, which never reports such results.
     pub(crate) fn untold_transfers(&self) -> usize {
         on!(self, node => {
             let untold = (***node).clone().ready().ok().flatten();
@@ -506,9 +510,9 @@ impl<S: Store> Node<S> {
         halted.is_some_and(|halted| matches!(halted.error, StorageError::Other(_)))
     }
 
-    /// Returns the last index up to which the log may be compacted. An almadia node sets no limit. A raft-rs
-    /// node needs all entries that it considers unapplied, because it reads them again before it becomes a
-    /// candidate.
+    /// Returns the last index up to which the log may be compacted. An almadia node sets no limit.
+    /// A raft-rs node needs all entries that it considers unapplied, because it reads them again
+    /// before it becomes a candidate.
     pub(crate) fn compacts_to(&self) -> LogIndex {
         on!(self, _node => LogIndex::MAX, node => node.last_applied())
     }

@@ -1,6 +1,7 @@
 //! The faults and requests of a random run, and their rates.
 //!
-//! Owns the rates, in thousandths. Must not know how faults are injected, because `simulation.rs` does that.
+//! Owns the rates, in thousandths. Must not know how faults are injected, because `simulation.rs`
+//! does that.
 
 mod directed;
 mod hurried;
@@ -36,24 +37,24 @@ pub enum Membership {
 /// The way in which the clocks of the nodes advance while faults are injected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ticking {
-    /// A node ticks in most steps, but not while it waits for its disk. So two clocks can differ by any
-    /// number of ticks. All functions except leases must tolerate this.
+    /// A node ticks in most steps, but not while it waits for its disk. So two clocks can differ by
+    /// any number of ticks. All functions except leases must tolerate this.
     #[default]
     Random,
-    /// Time consists of rounds, and each clock ticks once per round. A round has at most `max_steps` steps,
-    /// and most rounds are short. If a node is busy, it receives the tick later, but before its next call. In
-    /// any period, the numbers of ticks on two nodes differ by at most two. If `lease_margin_ticks` is 1, the
-    /// clocks tick in the same order in each round, and the numbers differ by at most one. Leases tolerate
-    /// these differences.
+    /// Time consists of rounds, and each clock ticks once per round. A round has at most
+    /// `max_steps` steps, and most rounds are short. If a node is busy, it receives the tick later,
+    /// but before its next call. In any period, the numbers of ticks on two nodes differ by at most
+    /// two. If `lease_margin_ticks` is 1, the clocks tick in the same order in each round, and the
+    /// numbers differ by at most one. Leases tolerate these differences.
     ///
-    /// A stopped node misses the ticks of its clock. Leases tolerate this too, because a node grants no votes
-    /// for one election timeout after its start.
+    /// A stopped node misses the ticks of its clock. Leases tolerate this too, because a node
+    /// grants no votes for one election timeout after its start.
     Lockstep {
         /// The maximum number of steps in one round.
         max_steps: u64,
     },
-    /// Each clock ticks once per round of `steps` steps, always at the same point. In a long round, all
-    /// messages and writes that follow a tick can be completed before the node ticks again.
+    /// Each clock ticks once per round of `steps` steps, always at the same point. In a long round,
+    /// all messages and writes that follow a tick can be completed before the node ticks again.
     Even {
         /// The number of steps in each round.
         steps: u64,
@@ -69,7 +70,8 @@ pub struct Calls {
     pub read: u64,
     /// The share of runs in which several reads use the same context, in thousandths.
     pub shared_contexts: u64,
-    /// The rate at which every node that considers itself the leader receives a request for a lease read.
+    /// The rate at which every node that considers itself the leader receives a request for a lease
+    /// read.
     pub lease_read: u64,
     /// The rate at which an operator reports to a node that its leader is gone.
     pub forget_leader: u64,
@@ -87,15 +89,15 @@ pub struct Calls {
     pub entries_fetched: u64,
     /// The rate at which a node receives the report that a peer cannot be reached.
     pub report_unreachable: u64,
-    /// How often, per 1000 steps with proposals, a random node also forwards one to three commands to its
-    /// leader.
+    /// How often, per 1000 steps with proposals, a random node also forwards one to three commands
+    /// to its leader.
     pub forward: u64,
     /// The rate at which all nodes get new commit groups, or group commit is disabled.
     pub group_commit: u64,
     /// The share of ticks, in thousandths, that a node does not receive as one call of `tick`. With
-    /// [`Ticking::Random`], the node receives 0 to 11 ticks in one call instead. With other clocks, the tick
-    /// is held back. The node receives it together with a later tick, or immediately before the next call of
-    /// any other method.
+    /// [`Ticking::Random`], the node receives 0 to 11 ticks in one call instead. With other clocks,
+    /// the tick is held back. The node receives it together with a later tick, or immediately
+    /// before the next call of any other method.
     pub tick_many: u64,
 }
 
@@ -120,7 +122,8 @@ impl Calls {
     };
 }
 
-/// The faults, requests and settings of a kind of random run. Most rates are in thousandths of all steps.
+/// The faults, requests and settings of a kind of random run. Most rates are in thousandths of all
+/// steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Profile {
     /// The name, for reports.
@@ -147,8 +150,8 @@ pub struct Profile {
     pub delay: u64,
     /// The rate of new partitions. A partition can be of any kind.
     pub partition: u64,
-    /// The rate at which the leader is cut off. This happens only if there is a leader, and no link in the
-    /// cluster is already cut.
+    /// The rate at which the leader is cut off. This happens only if there is a leader, and no link
+    /// in the cluster is already cut.
     pub coup: u64,
     /// The rate at which most nodes except the leader crash at the same time.
     pub blackout: u64,
@@ -188,7 +191,8 @@ pub struct Profile {
     pub ticking: Ticking,
     /// The kinds of membership changes.
     pub membership: Membership,
-    /// The settings of the nodes. Each run replaces the limits in these settings with random values.
+    /// The settings of the nodes. Each run replaces the limits in these settings with random
+    /// values.
     pub settings: Settings,
     /// The fault that is injected into all run loops.
     pub fault: EmbedderFault,
@@ -274,8 +278,8 @@ impl Profile {
         ]
     }
 
-    /// Returns profiles with an injected fault in the run loops. The checkers must detect this fault. Use
-    /// these profiles to see how a failure is reported.
+    /// Returns profiles with an injected fault in the run loops. The checkers must detect this
+    /// fault. Use these profiles to see how a failure is reported.
     #[must_use]
     pub fn planted() -> [Self; 3] {
         let planted = |name, fault| Self {
@@ -299,9 +303,10 @@ impl Profile {
         ]
     }
 
-    /// Returns the default profile of a seed. Most seeds use the [`named`](Self::named) profiles in turn. The
-    /// other seeds use [`unrepaired`](Self::unrepaired), [`with_witness`](Self::with_witness),
-    /// [`hurried`](Self::hurried) or [`anything`](Self::anything).
+    /// Returns the default profile of a seed. Most seeds use the [`named`](Self::named) profiles in
+    /// turn. The other seeds use [`unrepaired`](Self::unrepaired),
+    /// [`with_witness`](Self::with_witness), [`hurried`](Self::hurried) or
+    /// [`anything`](Self::anything).
     #[must_use]
     pub fn of_seed(seed: u64) -> Self {
         const IN_ALL: u64 = 40;
@@ -318,8 +323,8 @@ impl Profile {
         chosen.unwrap_or_else(|| Self::anything(seed))
     }
 
-    /// Returns a random mixture of all faults and calls, with one to seven voters. The mixture depends on
-    /// `seed`.
+    /// Returns a random mixture of all faults and calls, with one to seven voters. The mixture
+    /// depends on `seed`.
     #[must_use]
     pub fn anything(seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0xa11);
@@ -466,9 +471,10 @@ impl Profile {
         }
     }
 
-    /// Enables leases, with synchronized clocks, and tries to make a lease fail. Leaders are cut off for a
-    /// long time, and other nodes start elections early. Nodes that consider themselves the leader receive
-    /// many reads. Other faults are rare. Messages are fast enough for an election within one tick.
+    /// Enables leases, with synchronized clocks, and tries to make a lease fail. Leaders are cut
+    /// off for a long time, and other nodes start elections early. Nodes that consider themselves
+    /// the leader receive many reads. Other faults are rare. Messages are fast enough for an
+    /// election within one tick.
     #[must_use]
     pub const fn leasing(self) -> Self {
         Self {
@@ -520,8 +526,8 @@ impl Profile {
         }
     }
 
-    /// Adds many leadership transfers. With leases, adds fewer transfers, because each transfer ends the
-    /// lease.
+    /// Adds many leadership transfers. With leases, adds fewer transfers, because each transfer
+    /// ends the lease.
     #[must_use]
     pub const fn transferring(self) -> Self {
         Self {

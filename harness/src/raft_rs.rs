@@ -1,8 +1,8 @@
 //! A simulated node that runs raft-rs 0.7.0, with the code that raft-rs needs around it.
 //!
-//! Owns the node, and the work that almadia does itself but raft-rs leaves to the embedder. Must not
-//! depend on almadia's own node: `node.rs` uses both kinds of nodes, and they exchange messages as
-//! bytes.
+//! Owns the node, and the work that almadia does itself but raft-rs leaves to the embedder. Must
+//! not depend on almadia's own node: `node.rs` uses both kinds of nodes, and they exchange messages
+//! as bytes.
 //!
 //! Some defects of raft-rs would break a cluster in which both kinds of nodes run. With
 //! [`Embedding::Careful`], this file avoids these defects, and a comment at each place gives the
@@ -40,8 +40,8 @@ pub(crate) struct Start<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) embedding: Embedding,
     pub(crate) applied: LogIndex,
-    /// The number of earlier starts of the machine. The election timeouts depend on it, so they differ
-    /// after each start.
+    /// The number of earlier starts of the machine. The election timeouts depend on it, so they
+    /// differ after each start.
     pub(crate) incarnation: u64,
 }
 
@@ -54,8 +54,8 @@ pub(crate) struct RaftRs<S: Store> {
     /// The seed of the node's random election timeouts.
     seed: u64,
     timeouts: std::ops::Range<u32>,
-    /// The last index in a snapshot that the node has returned, if the state machine has not restored
-    /// this snapshot yet.
+    /// The last index in a snapshot that the node has returned, if the state machine has not
+    /// restored this snapshot yet.
     restoring: Option<LogIndex>,
 }
 
@@ -108,13 +108,13 @@ impl<S: Store> RaftRs<S> {
         Ok(node)
     }
 
-    /// Sets the next election timeout and updates the membership. Must be called after each call of the
-    /// raft-rs node. With `Embedding::Careful`, also makes a leader step down if it is no longer a
-    /// voter, because raft-rs does not do this.
+    /// Sets the next election timeout and updates the membership. Must be called after each call of
+    /// the raft-rs node. With `Embedding::Careful`, also makes a leader step down if it is no
+    /// longer a voter, because raft-rs does not do this.
     fn called(&mut self) {
-        // raft-rs chooses its timeouts with a thread-local random generator, so a seed cannot reproduce
-        // them. raft-rs reads the timeout only during a tick, so the embedder can replace the timeout
-        // before the tick.
+        // raft-rs chooses its timeouts with a thread-local random generator, so a seed cannot
+        // reproduce them. raft-rs reads the timeout only during a tick, so the embedder can replace
+        // the timeout before the tick.
         let spread = u64::from(self.timeouts.end - self.timeouts.start).max(1);
         let drawn = Dice::new(Digest::of(&(self.seed, self.node.raft.term))).below(spread);
         let timeout = u64::from(self.timeouts.start) + drawn;
@@ -132,12 +132,12 @@ impl<S: Store> RaftRs<S> {
         }
     }
 
-    /// Makes a leader step down if it is no longer a voter. This avoids a known defect of raft-rs: such
-    /// a leader remains the leader.
+    /// Makes a leader step down if it is no longer a voter. This avoids a known defect of raft-rs:
+    /// such a leader remains the leader.
     fn take_care(&mut self) {
         let raft = &mut self.node.raft;
-        // In raft-rs, a leader that is no longer a member remains the leader, and panics when the next
-        // entry is acknowledged. A leader that has become a learner also remains the leader.
+        // In raft-rs, a leader that is no longer a member remains the leader, and panics when the
+        // next entry is acknowledged. A leader that has become a learner also remains the leader.
         if raft.state == StateRole::Leader && !self.membership.is_voter(self.id) {
             let term = raft.term;
             raft.become_follower(term, raft::INVALID_ID);
@@ -159,7 +159,8 @@ impl<S: Store> RaftRs<S> {
 
     /// Returns whether the node may start an election. When an election starts, raft-rs reads all
     /// entries that it has not applied. It panics if a snapshot has replaced them. So with
-    /// `Embedding::Careful`, the node first waits until the state machine has restored the snapshot.
+    /// `Embedding::Careful`, the node first waits until the state machine has restored the
+    /// snapshot.
     fn may_campaign(&self) -> bool {
         self.restoring.is_none() || !self.is_careful()
     }
@@ -169,8 +170,8 @@ impl<S: Store> RaftRs<S> {
     fn breaks(&self, message: &Message) -> bool {
         match &message.body {
             Body::TimeoutNow => !self.may_campaign(),
-            // A node in term 0 panics if it has to reject a pre-vote because of the candidate's lower
-            // priority (issue #511 of raft-rs).
+            // A node in term 0 panics if it has to reject a pre-vote because of the candidate's
+            // lower priority (issue #511 of raft-rs).
             Body::PreVote(request) => {
                 self.node.raft.term == 0 && request.priority < self.node.raft.priority
             }
@@ -212,8 +213,8 @@ impl<S: Store> RaftRs<S> {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// Proposes a command, and returns its position in the log. Returns `None` if the node is not the
-    /// leader. A follower would forward the proposal, and would not learn its position.
+    /// Proposes a command, and returns its position in the log. Returns `None` if the node is not
+    /// the leader. A follower would forward the proposal, and would not learn its position.
     pub(crate) fn propose(&mut self, context: &Bytes, data: &Bytes) -> Option<LogId> {
         if !self.leads() {
             return None;
@@ -223,7 +224,8 @@ impl<S: Store> RaftRs<S> {
         result.ok().map(|()| self.last_log())
     }
 
-    /// Makes a follower forward proposals to its leader. Sends a separate message for each proposal.
+    /// Makes a follower forward proposals to its leader. Sends a separate message for each
+    /// proposal.
     pub(crate) fn forward(&mut self, proposals: &[Proposal]) {
         for Proposal { payload, context } in proposals {
             if let Payload::Data(data) = payload {
@@ -251,9 +253,9 @@ impl<S: Store> RaftRs<S> {
         result.ok().map(|()| self.last_log())
     }
 
-    /// Applies a membership change, and returns the new membership. With `Embedding::Careful`, does not
-    /// pass the change to raft-rs if raft-rs has accepted a snapshot that contains it. In this case,
-    /// raft-rs already uses the new membership.
+    /// Applies a membership change, and returns the new membership. With `Embedding::Careful`, does
+    /// not pass the change to raft-rs if raft-rs has accepted a snapshot that contains it. In this
+    /// case, raft-rs already uses the new membership.
     pub(crate) fn apply_conf_change(
         &mut self,
         change: &MembershipChange,
@@ -287,8 +289,8 @@ impl<S: Store> RaftRs<S> {
         result.is_ok()
     }
 
-    /// Requests a linearizable read. Returns `false` if there is no leader, because raft-rs would drop
-    /// the read without an error.
+    /// Requests a linearizable read. Returns `false` if there is no leader, because raft-rs would
+    /// drop the read without an error.
     pub(crate) fn read_index(&mut self, context: &Bytes) -> bool {
         if self.leader().is_none() {
             return false;
@@ -314,8 +316,8 @@ impl<S: Store> RaftRs<S> {
     /// Requests a snapshot from the leader. With `Embedding::Careful`, does this only if the node's
     /// whole log is already committed. Otherwise, the leader and the node could wait for each other
     /// forever. The leader can create the snapshot only after the node's whole log is committed,
-    /// because the snapshot must contain this log. The node acknowledges no entries until the snapshot
-    /// arrives, but the leader may need these acknowledgements to commit the log.
+    /// because the snapshot must contain this log. The node acknowledges no entries until the
+    /// snapshot arrives, but the leader may need these acknowledgements to commit the log.
     pub(crate) fn request_snapshot(&mut self) -> bool {
         if self.is_careful() && self.commit_index() < self.last_log().index {
             return false;
@@ -325,7 +327,8 @@ impl<S: Store> RaftRs<S> {
         result.is_ok()
     }
 
-    /// Reports to the node that entries are now available that the storage could not return earlier.
+    /// Reports to the node that entries are now available that the storage could not return
+    /// earlier.
     pub(crate) fn on_entries_fetched(&mut self) {
         let fetched = std::mem::take(&mut *self.node.store().to_fetch.borrow_mut());
         for context in fetched {
@@ -511,8 +514,8 @@ impl<S: Store> RaftRs<S> {
     }
 }
 
-/// Encodes and decodes an almadia message. Returns the message that a receiver in another process would
-/// get.
+/// Encodes and decodes an almadia message. Returns the message that a receiver in another process
+/// would get.
 pub(crate) fn carried(message: &Message) -> Message {
     wire::carried(message)
 }

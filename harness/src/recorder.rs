@@ -1,8 +1,8 @@
 //! A flight recorder for nodes. It records all inputs of a node, so that you can replay them.
 //!
-//! Owns [`Recorded`], a node with the same methods as [`RawNode`]. `tape.rs` and `ring.rs` store the
-//! recording. `call.rs` and `witness.rs` define its content, and `format.rs` and `coding.rs` define its
-//! bytes. `replay.rs` replays the recording. Must not know clusters.
+//! Owns [`Recorded`], a node with the same methods as [`RawNode`]. `tape.rs` and `ring.rs` store
+//! the recording. `call.rs` and `witness.rs` define its content, and `format.rs` and `coding.rs`
+//! define its bytes. `replay.rs` replays the recording. Must not know clusters.
 //!
 //! ```
 //! use almadia::{Config, MemStorage, NodeId};
@@ -33,35 +33,37 @@
 //! * Every result of the storage during a call.
 //! * A short form of each call's result. For a [`Ready`], this form contains the counts and a hash.
 //!
-//! So a replay needs no disk, and finds the first call with a different result. It also compares the complete
-//! state of the node at regular intervals, which [`Options::hash_every`] defines.
+//! So a replay needs no disk, and finds the first call with a different result. It also compares
+//! the complete state of the node at regular intervals, which [`Options::hash_every`] defines.
 //!
 //! **A recording contains all commands and snapshots. Protect it like the log.**
 //!
-//! If the recording cannot be written, it stops, and the node continues without a recording. [`Tape::flush`]
-//! returns the error. If a crash damages the end of a recording, you can still use the part before the
-//! damage. `format.rs` describes the format.
+//! If the recording cannot be written, it stops, and the node continues without a recording.
+//! [`Tape::flush`] returns the error. If a crash damages the end of a recording, you can still use
+//! the part before the damage. `format.rs` describes the format.
 //!
 //! # Limiting the size
 //!
-//! A recording in a file must begin at a start of the node, because the recorder cannot write the state of a
-//! running node to a file. There are two ways to limit the size. The recording stops at
-//! [`Options::max_bytes`], and [`Tape::in_folder`] keeps only the recordings of the last starts. To begin a
-//! new file while the process runs, start the node again with the storage from [`Recorded::into_storage`].
+//! A recording in a file must begin at a start of the node, because the recorder cannot write the
+//! state of a running node to a file. There are two ways to limit the size. The recording stops at
+//! [`Options::max_bytes`], and [`Tape::in_folder`] keeps only the recordings of the last starts. To
+//! begin a new file while the process runs, start the node again with the storage from
+//! [`Recorded::into_storage`].
 //!
-//! A [`Tape::ring`] records in memory, and keeps only the last calls. It also contains a copy of the node
-//! from before these calls. This copy exists only in memory, so you can replay the calls only in the same
-//! process. [`Tape::report`] replays the calls and writes a text. The text contains the node before the
-//! calls, each call with its result, and the node after the calls. You can call this method in a panic hook,
-//! which also runs if a panic aborts the process.
+//! A [`Tape::ring`] records in memory, and keeps only the last calls. It also contains a copy of
+//! the node from before these calls. This copy exists only in memory, so you can replay the calls
+//! only in the same process. [`Tape::report`] replays the calls and writes a text. The text
+//! contains the node before the calls, each call with its result, and the node after the calls. You
+//! can call this method in a panic hook, which also runs if a panic aborts the process.
 //!
-//! With [`Flush::WhenFull`], a file can lose up to the last 64 KiB of the recording if the process aborts.
+//! With [`Flush::WhenFull`], a file can lose up to the last 64 KiB of the recording if the process
+//! aborts.
 //!
 //! # Performance
 //!
-//! This table contains the time per call in nanoseconds, and the size of the recording per call in bytes. All
-//! numbers are from one run. The leader sends to two peers, all storage is in memory, and the file is not
-//! synced.
+//! This table contains the time per call in nanoseconds, and the size of the recording per call in
+//! bytes. All numbers are from one run. The leader sends to two peers, all storage is in memory,
+//! and the file is not synced.
 //!
 //! | | plain | file | file, [each call](Flush::EachCall) | ring | bytes |
 //! |---|---|---|---|---|---|
@@ -71,8 +73,8 @@
 //! | a leader, 64 proposals of 16 bytes | 68 | 141 | 1757 | 140 | 24 |
 //! | a leader, 64 proposals of 1024 bytes | 72 | 514 | 3385 | 188 | 921 |
 //!
-//! So a recorded call takes about 40 to 80 ns longer, plus the time to copy its data. Hashing the complete
-//! node takes longer if the node has many entries in memory: see [`Options::hash_every`].
+//! So a recorded call takes about 40 to 80 ns longer, plus the time to copy its data. Hashing the
+//! complete node takes longer if the node has many entries in memory: see [`Options::hash_every`].
 
 mod call;
 mod coding;
@@ -111,8 +113,8 @@ use crate::digest::Digest;
 
 /// A node whose inputs are recorded.
 ///
-/// It has the same methods as [`RawNode`], with the same effects. Methods that do not change the node are
-/// available through `Deref`.
+/// It has the same methods as [`RawNode`], with the same effects. Methods that do not change the
+/// node are available through `Deref`.
 pub struct Recorded<S> {
     node: RawNode<Witness<S>>,
     tape: Option<Closing<S>>,
@@ -138,8 +140,8 @@ impl<S: Storage> Recorded<S> {
     }
 
     /// Starts a recorded node with an observer, for example a logger (`almadia::SlogObserver`). See
-    /// [`RawNode::with_observer`]. The recording does not contain the events that the observer receives. If
-    /// `tape` is `None`, the node is not recorded, and is as fast as a [`RawNode`].
+    /// [`RawNode::with_observer`]. The recording does not contain the events that the observer
+    /// receives. If `tape` is `None`, the node is not recorded, and is as fast as a [`RawNode`].
     ///
     /// # Errors
     ///
@@ -440,8 +442,8 @@ impl<S: Storage> Recorded<S> {
         self.run(call::TakeReady {})
     }
 
-    /// See [`RawNode::drive`]. The recording contains a hash of the data that `duties` received, and the
-    /// errors that `duties` returned.
+    /// See [`RawNode::drive`]. The recording contains a hash of the data that `duties` received,
+    /// and the errors that `duties` returned.
     ///
     /// # Errors
     ///
@@ -497,8 +499,8 @@ impl<S: Storage> Recorded<S> {
         disk.unwrap_or_else(|| unreachable!("a recorded node has a disk"))
     }
 
-    /// See [`RawNode::storage_mut`]. The recording does not contain your writes to the storage. It contains
-    /// only the results of the node's reads.
+    /// See [`RawNode::storage_mut`]. The recording does not contain your writes to the storage. It
+    /// contains only the results of the node's reads.
     pub fn storage_mut(&mut self) -> &mut S {
         disk(self.node.storage_mut())
     }

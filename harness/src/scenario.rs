@@ -1,7 +1,7 @@
 //! A run as data: the initial cluster and all actions.
 //!
-//! Owns the setup of a cluster and the replay of actions on it. `simulation.rs` creates random scenarios, and
-//! `shrink.rs` shortens them.
+//! Owns the setup of a cluster and the replay of actions on it. `simulation.rs` creates random
+//! scenarios, and `shrink.rs` shortens them.
 
 use std::any::Any;
 use std::panic::{self, AssertUnwindSafe};
@@ -71,8 +71,8 @@ pub struct Scenario {
     pub voters: u64,
     /// The number of learners at the start. Their ids follow the ids of the voters.
     pub learners: u64,
-    /// The machines of all nodes, in the order of their ids: first the voters, then the learners. All further
-    /// nodes are not members at the start.
+    /// The machines of all nodes, in the order of their ids: first the voters, then the learners.
+    /// All further nodes are not members at the start.
     pub machines: Vec<MachineSetup>,
     /// The enabled checks.
     pub checks: Checks,
@@ -129,8 +129,8 @@ impl Scenario {
         (cluster.and_then(|mut it| it.take_trace()), result)
     }
 
-    /// Runs all actions, and records all nodes. Each recording begins when a node starts, and ends when this
-    /// node stops or crashes. Returns the recordings with the result.
+    /// Runs all actions, and records all nodes. Each recording begins when a node starts, and ends
+    /// when this node stops or crashes. Returns the recordings with the result.
     pub fn play_recorded<E: Embedder>(
         &self,
         options: Options,
@@ -167,8 +167,8 @@ impl Scenario {
     }
 }
 
-/// Calls `make`, which creates a cluster with the embedder's stores and state machines. Their code can
-/// already panic at this time. Converts such a panic into a violation at step 0.
+/// Calls `make`, which creates a cluster with the embedder's stores and state machines. Their code
+/// can already panic at this time. Converts such a panic into a violation at step 0.
 pub(crate) fn caught<T>(seed: u64, make: impl FnOnce() -> T) -> Result<T, Violation> {
     let result = panic::catch_unwind(AssertUnwindSafe(make));
     result.map_err(|payload| Violation {

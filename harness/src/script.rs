@@ -1,8 +1,8 @@
-//! Runs scripts. A script is a text file with directives. Each directive contains a command, and the output
-//! that is expected from it.
+//! Runs scripts. A script is a text file with directives. Each directive contains a command, and
+//! the output that is expected from it.
 //!
-//! Owns the execution of a file and the comparison of outputs. Must not depend on the meaning of the
-//! commands. Each family of scripts has its own implementation of [`Commands`]:
+//! Owns the execution of a file and the comparison of outputs. Must not depend on the meaning of
+//! the commands. Each family of scripts has its own implementation of [`Commands`]:
 //!
 //! * [`QuorumCommands`] for the scripts of etcd/raft about majorities and votes
 //! * [`ConfChangeCommands`] for the scripts of etcd/raft about membership changes
@@ -40,15 +40,16 @@ pub use self::scenario::ScenarioCommands;
 
 /// The commands of one family of scripts.
 ///
-/// The implementation keeps its state from one directive to the next. Use a new value for each file.
+/// The implementation keeps its state from one directive to the next. Use a new value for each
+/// file.
 pub trait Commands {
-    /// Executes a directive and returns its output. If the command fails in a way that a script can expect,
-    /// the output contains the error message.
+    /// Executes a directive and returns its output. If the command fails in a way that a script can
+    /// expect, the output contains the error message.
     ///
     /// # Errors
     ///
-    /// Returns an error if the directive is invalid, for example because an argument is missing. Such a
-    /// directive always counts as failed.
+    /// Returns an error if the directive is invalid, for example because an argument is missing.
+    /// Such a directive always counts as failed.
     fn execute(&mut self, directive: &Directive) -> Result<String, BadDirective>;
 }
 
@@ -85,8 +86,8 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Runs a script. Returns the result of each directive, in order. If a directive fails, the script continues
-/// with the next one.
+/// Runs a script. Returns the result of each directive, in order. If a directive fails, the script
+/// continues with the next one.
 ///
 /// # Errors
 ///
@@ -105,9 +106,9 @@ pub fn run(text: &str, commands: &mut impl Commands) -> Result<Vec<Outcome>, Par
     Ok(outcomes.collect())
 }
 
-/// Replaces the expected outputs in a script by the actual outputs, and returns the new text. An invalid
-/// directive has no actual output, so its expected output remains. `outcomes` must be the result of [`run`]
-/// for the same text.
+/// Replaces the expected outputs in a script by the actual outputs, and returns the new text. An
+/// invalid directive has no actual output, so its expected output remains. `outcomes` must be the
+/// result of [`run`] for the same text.
 ///
 /// # Errors
 /// Returns an error if the text is not a valid script.

@@ -1,15 +1,18 @@
 //! Simulated runs of whole services that use `almadia-host`.
 //!
-//! Each run has up to nine hosts with several groups. They run the shipped engine and the shipped handles of `almadia-host`, on
-//! simulated disks, clocks and connections. Processes crash at any disk operation, connections stall and die, and members change.
-//! Disks hang, become full or damaged, and directories are deleted. No result depends on the real time or on threads, so a seed
-//! always produces the same run.
+//! Each run has up to nine hosts with several groups. They run the shipped engine and the shipped
+//! handles of `almadia-host`, on simulated disks, clocks and connections. Processes crash at any
+//! disk operation, connections stall and die, and members change. Disks hang, become full or
+//! damaged, and directories are deleted. No result depends on the real time or on threads, so a
+//! seed always produces the same run.
 //!
-//! Each run checks that reads and writes are linearizable, that each write is applied once, and that everything heals when the
-//! faults end. [`check_world`] tests `almadia-host` itself in this way.
+//! Each run checks that reads and writes are linearizable, that each write is applied once, and
+//! that everything heals when the faults end. [`check_world`] tests `almadia-host` itself in this
+//! way.
 //!
-//! Use [`simulate_service`] and [`simulate_upgrade`] to test a `Service`, and [`simulate_placed`] and [`simulate_placed_upgrade`] if it
-//! is placed. Use [`simulate_engine`] to test a placed `DiskStateMachine`, and [`simulate`] to test a `StateMachine`:
+//! Use [`simulate_service`] and [`simulate_upgrade`] to test a `Service`, and [`simulate_placed`]
+//! and [`simulate_placed_upgrade`] if it is placed. Use [`simulate_engine`] to test a placed
+//! `DiskStateMachine`, and [`simulate`] to test a `StateMachine`:
 //!
 //! ```
 //! use std::io::{self, Read};
@@ -48,8 +51,10 @@
 // * `plan` draws the properties of a run from its seed.
 // * `cluster` runs the hosts, with the state machines of `code`. `faults` breaks it.
 // * `operator` and `clients` use the cluster through its public calls, and see nothing else.
-// * `checks` reads everything, and changes nothing. `history` is the order of the commands on which it relies.
-// * `world` holds these parts together, and makes the random runs. `scenarios` contains the runs with fixed steps.
+// * `checks` reads everything, and changes nothing. `history` is the order of the commands on which
+//   it relies.
+// * `world` holds these parts together, and makes the random runs. `scenarios` contains the runs
+//   with fixed steps.
 // * `totals` and `pairs` count what has happened. `bootstrap` tests only how hosts form a cluster.
 mod background_clients;
 mod bootstrap;
@@ -92,16 +97,17 @@ use crate::Dice;
 
 /// Tests a state machine on simulated hosts, with one random run for each seed.
 ///
-/// `new` creates an empty state machine, and `command` creates a random command. More seeds find rarer faults. 100
-/// seeds take a few seconds.
+/// `new` creates an empty state machine, and `command` creates a random command. More seeds find
+/// rarer faults. 100 seeds take a few seconds.
 ///
-/// The runs compare the results of commands and the snapshots. So they cannot find a field that `snapshot` omits if only reads
-/// use this field.
+/// The runs compare the results of commands and the snapshots. So they cannot find a field that
+/// `snapshot` omits if only reads use this field.
 ///
 /// # Panics
 ///
-/// Panics if two hosts have different states or results. The message describes the error in the state machine, and
-/// contains the seed and the events of the run. To repeat a run, pass only this seed.
+/// Panics if two hosts have different states or results. The message describes the error in the
+/// state machine, and contains the seed and the events of the run. To repeat a run, pass only this
+/// seed.
 pub fn simulate<M: StateMachine>(
     seeds: Range<u64>,
     new: impl Fn() -> M,
@@ -112,16 +118,19 @@ pub fn simulate<M: StateMachine>(
 
 /// Tests a state machine that keeps its state on a disk, with one random run for each seed.
 ///
-/// `open` receives the number of a disk, and opens the state machine on this disk. For example, use one directory for each
-/// number. Each disk must be empty at first. When a simulated host crashes, its state machine is dropped, and opened again
-/// with the same number. No written data is lost, so these runs do not test a power failure. [`simulate_engine`] does that, and also
-/// splits and moves groups.
+/// `open` receives the number of a disk, and opens the state machine on this disk. For example, use
+/// one directory for each number. Each disk must be empty at first. When a simulated host crashes,
+/// its state machine is dropped, and opened again with the same number. No written data is lost, so
+/// these runs do not test a power failure. [`simulate_engine`] does that, and also splits and moves
+/// groups.
 ///
-/// The runs compare `data_to_verify` if the state machine has such data, and otherwise the snapshots.
+/// The runs compare `data_to_verify` if the state machine has such data, and otherwise the
+/// snapshots.
 ///
 /// # Panics
 ///
-/// Panics if two hosts have different states or results, or if a method breaks its duty. The message names that duty.
+/// Panics if two hosts have different states or results, or if a method breaks its duty. The
+/// message names that duty.
 pub fn simulate_on_disk<M: DiskStateMachine>(
     seeds: Range<u64>,
     open: impl Fn(u64) -> M,
@@ -137,10 +146,12 @@ pub fn simulate_on_disk<M: DiskStateMachine>(
 
 /// Tests a storage engine under placed groups, with one random run for each seed.
 ///
-/// Each seed first tests the duties of the single methods, for example with snapshot readers that fail. It then runs a cluster whose groups
-/// split, move, and are restored and deleted, with the faults of [`simulate`]. With [`Engine::lose_unflushed`], restarts also lose data.
+/// Each seed first tests the duties of the single methods, for example with snapshot readers that
+/// fail. It then runs a cluster whose groups split, move, and are restored and deleted, with the
+/// faults of [`simulate`]. With [`Engine::lose_unflushed`], restarts also lose data.
 ///
-/// Snapshots may be copies of files that differ between equal replicas. The runs then need `data_to_verify`.
+/// Snapshots may be copies of files that differ between equal replicas. The runs then need
+/// `data_to_verify`.
 ///
 /// # Panics
 ///
@@ -173,10 +184,12 @@ fn run_engine(seeds: Range<u64>, engine: &Arc<dyn AnyEngine + Send + Sync>) -> T
 
 /// Tests a [`Service`] on simulated hosts, with one random run for each seed.
 ///
-/// `new` creates the first state. `command` creates a random command, and receives the current state of the host that will send it.
+/// `new` creates the first state. `command` creates a random command, and receives the current
+/// state of the host that will send it.
 ///
-/// The runs have the faults of [`simulate`]. In addition, clients repeat calls with their keys, one clock goes wrong,
-/// and all clocks jump ahead by up to ten minutes, so that timers fire. The runs compare the replies and the states with `PartialEq`.
+/// The runs have the faults of [`simulate`]. In addition, clients repeat calls with their keys, one
+/// clock goes wrong, and all clocks jump ahead by up to ten minutes, so that timers fire. The runs
+/// compare the replies and the states with `PartialEq`.
 ///
 /// ```
 /// use almadia_harness::service::simulate_service;
@@ -200,8 +213,9 @@ fn run_engine(seeds: Range<u64>, engine: &Arc<dyn AnyEngine + Send + Sync>) -> T
 ///
 /// # Panics
 ///
-/// Panics if two hosts have different states or replies, if a timer stays due, or if clones of the state share memory. The message contains the seed, the last commands and
-/// the events of the run. To repeat a run, pass only this seed.
+/// Panics if two hosts have different states or replies, if a timer stays due, or if clones of the
+/// state share memory. The message contains the seed, the last commands and the events of the run.
+/// To repeat a run, pass only this seed.
 pub fn simulate_service<S: Service<Command: Debug>>(
     seeds: Range<u64>,
     new: impl Fn() -> S,
@@ -213,13 +227,14 @@ pub fn simulate_service<S: Service<Command: Debug>>(
 
 /// Tests the rolling upgrade of a [`Service`], with one random run for each seed.
 ///
-/// `old` and `new` each have the two functions of [`simulate_service`]. A run begins with the old program. Hosts then change between
-/// the two programs under load and faults, until all have the new one.
+/// `old` and `new` each have the two functions of [`simulate_service`]. A run begins with the old
+/// program. Hosts then change between the two programs under load and faults, until all have the
+/// new one.
 ///
 /// # Panics
 ///
-/// Panics in the same cases as [`simulate_service`]. If the new program has a higher [`VERSION`](Service::VERSION), also panics if a host
-/// pauses.
+/// Panics in the same cases as [`simulate_service`]. If the new program has a higher
+/// [`VERSION`](Service::VERSION), also panics if a host pauses.
 pub fn simulate_upgrade<Old: Service<Command: Debug>, New: Service<Command: Debug>>(
     seeds: Range<u64>,
     (old, old_command): (impl Fn() -> Old, impl Fn(&Old, &mut Dice) -> Old::Command),
@@ -232,9 +247,10 @@ pub fn simulate_upgrade<Old: Service<Command: Debug>, New: Service<Command: Debu
 
 /// Tests a [`Service`] in placed groups, with one random run for each seed.
 ///
-/// `new` and `command` are the functions of [`simulate_service`]. `question` creates a random question. Both receive a recent state of the
-/// group. In addition to the faults of [`simulate_service`], groups are created, moved, split, restored and deleted. A split applies two
-/// random commands.
+/// `new` and `command` are the functions of [`simulate_service`]. `question` creates a random
+/// question. Both receive a recent state of the group. In addition to the faults of
+/// [`simulate_service`], groups are created, moved, split, restored and deleted. A split applies
+/// two random commands.
 ///
 /// ```
 /// use almadia_harness::service::simulate_placed;
@@ -283,12 +299,14 @@ pub fn simulate_placed<S: Service<Command: Debug> + Placeable>(
 
 /// Tests the rolling upgrade of a [`Service`] in placed groups, with one random run for each seed.
 ///
-/// `old` and `new` each have the three functions of [`simulate_placed`]. Hosts change between the two programs while groups move. In some
-/// runs, all hosts go back before they are upgraded for good.
+/// `old` and `new` each have the three functions of [`simulate_placed`]. Hosts change between the
+/// two programs while groups move. In some runs, all hosts go back before they are upgraded for
+/// good.
 ///
 /// # Panics
 ///
-/// Panics in the same cases as [`simulate_upgrade`] and [`simulate_placed`]. A program may refuse the question of the other one.
+/// Panics in the same cases as [`simulate_upgrade`] and [`simulate_placed`]. A program may refuse
+/// the question of the other one.
 pub fn simulate_placed_upgrade<Old, New>(
     seeds: Range<u64>,
     old: (
@@ -327,8 +345,8 @@ fn upgrade_of(old: u32, new: u32) -> Upgrade {
 
 type Open<'a> = &'a dyn Fn(u64) -> Box<dyn Subject>;
 
-/// Calls `open` with a different number for each new disk. This function is not generic, so the world is compiled with the settings of
-/// this crate.
+/// Calls `open` with a different number for each new disk. This function is not generic, so the
+/// world is compiled with the settings of this crate.
 fn run_machine(
     seeds: Range<u64>,
     sort: Sort,
@@ -396,15 +414,17 @@ fn run(
     (totals, world.pairs)
 }
 
-/// Tests `almadia-host` itself with one random run of the simulated world. Returns its numbers, and the faults and operations that
-/// have overlapped.
+/// Tests `almadia-host` itself with one random run of the simulated world. Returns its numbers, and
+/// the faults and operations that have overlapped.
 ///
-/// The seed draws the cluster, the groups, the faults and the tasks of the operator, within the selection. It also gives one run of the
-/// decisions with which hosts form a cluster. With the default selection, every fourth seed also runs a [collision](check_collision).
+/// The seed draws the cluster, the groups, the faults and the tasks of the operator, within the
+/// selection. It also gives one run of the decisions with which hosts form a cluster. With the
+/// default selection, every fourth seed also runs a [collision](check_collision).
 ///
 /// # Panics
 ///
-/// Panics if a check fails. The message contains the events of the run, and the command that repeats it.
+/// Panics if a check fails. The message contains the events of the run, and the command that
+/// repeats it.
 #[must_use]
 pub fn check_world(seed: u64, selection: &Selection) -> (Totals, Pairs) {
     let mut dice = Dice::new(seed);
@@ -426,7 +446,8 @@ pub fn check_world(seed: u64, selection: &Selection) -> (Totals, Pairs) {
 
 /// Like [`check_world`], for a short run in which one fault begins in the middle of one operation.
 ///
-/// Consecutive seeds go through the pairs that seldom meet by chance, such as the loss of a majority while a member is replaced.
+/// Consecutive seeds go through the pairs that seldom meet by chance, such as the loss of a
+/// majority while a member is replaced.
 ///
 /// # Panics
 ///
@@ -453,8 +474,9 @@ pub fn check_engine(seed: u64) -> Totals {
     check_world(seed, &Selection::default().services(false).placement(false)).0
 }
 
-/// Like [`check_world`], for the runs with services: versions, time, timers, keys, and the comparison of replicas. Every tenth seed
-/// also runs a scenario for an event that is rare in random runs.
+/// Like [`check_world`], for the runs with services: versions, time, timers, keys, and the
+/// comparison of replicas. Every tenth seed also runs a scenario for an event that is rare in
+/// random runs.
 ///
 /// # Panics
 ///
@@ -475,7 +497,8 @@ pub fn check_services(seed: u64) -> Totals {
     totals
 }
 
-/// Like [`check_world`], for the runs with placed groups. They are created, moved, split, restored, adopted and deleted.
+/// Like [`check_world`], for the runs with placed groups. They are created, moved, split, restored,
+/// adopted and deleted.
 ///
 /// # Panics
 ///

@@ -1,7 +1,7 @@
 //! A search for a shorter scenario that still causes the same kind of violation.
 //!
-//! Owns the order in which steps, nodes and actions are removed. Must not know the effect of actions. It only
-//! runs each shorter scenario, and compares the violation.
+//! Owns the order in which steps, nodes and actions are removed. Must not know the effect of
+//! actions. It only runs each shorter scenario, and compares the violation.
 
 use std::marker::PhantomData;
 use std::mem::discriminant;
@@ -22,9 +22,9 @@ struct Shrinking<E> {
 }
 
 impl Scenario {
-    /// Searches for the shortest scenario that causes the same kind of violation as this scenario. Returns
-    /// the shortest one that was found, with its violation. Returns `None` if this scenario causes no
-    /// violation.
+    /// Searches for the shortest scenario that causes the same kind of violation as this scenario.
+    /// Returns the shortest one that was found, with its violation. Returns `None` if this scenario
+    /// causes no violation.
     #[must_use]
     pub fn shrink<E: Embedder>(&self) -> Option<(Self, Violation)> {
         let violation = self.play_with::<E>().err()?;
@@ -48,8 +48,8 @@ impl Scenario {
 }
 
 impl<E: Embedder> Shrinking<E> {
-    /// Runs a shorter scenario. If it causes the same kind of violation, it becomes the best scenario.
-    /// Returns whether this is the case.
+    /// Runs a shorter scenario. If it causes the same kind of violation, it becomes the best
+    /// scenario. Returns whether this is the case.
     fn try_out(&mut self, scenario: Scenario) -> bool {
         if self.plays_left == 0 {
             return false;
@@ -72,8 +72,8 @@ impl<E: Embedder> Shrinking<E> {
         }
     }
 
-    /// Removes all actions after the step in which the violation was found, because they cannot have caused
-    /// it.
+    /// Removes all actions after the step in which the violation was found, because they cannot
+    /// have caused it.
     fn end_with_the_violation(&mut self) {
         let mut steps = 0;
         let last = self.violation.step;
@@ -86,9 +86,9 @@ impl<E: Embedder> Shrinking<E> {
         self.try_out(self.with(actions));
     }
 
-    /// Removes nodes from the cluster, beginning with the last one, as long as the violation remains. Then
-    /// tries to keep each remaining machine down. To do this, crashes the machine at the beginning of the
-    /// scenario, and removes all other actions that affect it.
+    /// Removes nodes from the cluster, beginning with the last one, as long as the violation
+    /// remains. Then tries to keep each remaining machine down. To do this, crashes the machine at
+    /// the beginning of the scenario, and removes all other actions that affect it.
     fn leave_out_nodes(&mut self) {
         while self.best.voters > 1 {
             let gone = self.best.machines.len() as u64;
@@ -123,8 +123,8 @@ impl<E: Embedder> Shrinking<E> {
         }
     }
 
-    /// Removes groups of consecutive actions. A group begins at each action for which `begins` returns true.
-    /// First tries to remove many groups together, and then fewer.
+    /// Removes groups of consecutive actions. A group begins at each action for which `begins`
+    /// returns true. First tries to remove many groups together, and then fewer.
     fn leave_out(&mut self, begins: impl Fn(&Action) -> bool) {
         let mut length = self.groups(&begins).len() / 2;
         while length > 0 && self.plays_left > 0 {

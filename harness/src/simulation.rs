@@ -30,8 +30,8 @@ use crate::stats::Stats;
 use crate::violation::Violation;
 
 /// Makes the random run of the given seed. In each phase of the run, there are faults for
-/// [`Profile::steps`] steps. Then the cluster must recover: every member must apply a new proposal, and
-/// all states must be equal.
+/// [`Profile::steps`] steps. Then the cluster must recover: every member must apply a new proposal,
+/// and all states must be equal.
 ///
 /// # Errors
 /// The first violation of a safety or progress property of Raft.
@@ -48,7 +48,8 @@ pub fn run_with<E: Embedder>(seed: u64, profile: &Profile) -> Result<Stats, Viol
     record::<E>(seed, profile).1
 }
 
-/// Makes the same run as [`run_with`], and also returns its actions, so that you can repeat the run.
+/// Makes the same run as [`run_with`], and also returns its actions, so that you can repeat the
+/// run.
 pub fn record<E: Embedder>(seed: u64, profile: &Profile) -> (Scenario, Result<Stats, Violation>) {
     let (scenario, _, result) = simulate::<E>(seed, profile, false);
     (scenario, result)
@@ -91,9 +92,9 @@ fn opening(seed: u64, profile: &Profile, settings: Settings, dice: &mut Dice) ->
         let settings = match is_own {
             false => settings,
             true if profile.mix == Mix::default() => varied(profile.settings, dice),
-            // A raft-rs node restarts its election timeout after each vote request that it rejects. If
-            // this node always has the longer timeout, it never becomes a candidate, even if no other node
-            // can win an election.
+            // A raft-rs node restarts its election timeout after each vote request that it rejects.
+            // If this node always has the longer timeout, it never becomes a candidate, even if no
+            // other node can win an election.
             true => settings.with_limits_of(&varied(profile.settings, dice)),
         };
         MachineSetup::random(settings, profile, dice)
@@ -126,8 +127,8 @@ fn mix(voters: &mut [MachineSetup], embedding: Embedding, dice: &mut Dice) {
     voters[at].kind = kind;
 }
 
-/// The speed and the pauses of a machine. The whole machine is paused until `paused_until`, and its disk
-/// until `stalled_until`.
+/// The speed and the pauses of a machine. The whole machine is paused until `paused_until`, and its
+/// disk until `stalled_until`.
 struct Pace {
     /// The rate at which the disk completes pending writes.
     disk: u64,
@@ -166,7 +167,8 @@ struct Simulation<'a, E: Embedder> {
     replaced: u64,
     /// The number of the next read. The context of this read is derived from the number.
     next_read: u64,
-    /// The number of different contexts for reads. If it is small, several reads have the same context.
+    /// The number of different contexts for reads. If it is small, several reads have the same
+    /// context.
     read_contexts: u64,
 }
 
@@ -306,13 +308,14 @@ impl<'a, E: Embedder> Simulation<'a, E> {
         self.dice.position(self.cluster.hosts.len())
     }
 
-    /// Returns the leader or a random node. `Profile::aim` is the rate at which the leader is chosen.
+    /// Returns the leader or a random node. `Profile::aim` is the rate at which the leader is
+    /// chosen.
     fn likely_leader(&mut self) -> usize {
         self.leader_or_any(self.profile.aim)
     }
 
-    /// Returns the leader with a probability of `aim` / 1000, if there is a leader. Otherwise returns a
-    /// random node.
+    /// Returns the leader with a probability of `aim` / 1000, if there is a leader. Otherwise
+    /// returns a random node.
     fn leader_or_any(&mut self, aim: u64) -> usize {
         let leader = self.cluster.leader().filter(|_| self.dice.chance(aim));
         let position = leader.and_then(|id| usize::try_from(id - 1).ok());
@@ -344,8 +347,8 @@ impl<'a, E: Embedder> Simulation<'a, E> {
         }
     }
 
-    /// Returns whether there is a candidate. If another node started an election now, the two candidates
-    /// would usually prevent each other from winning.
+    /// Returns whether there is a candidate. If another node started an election now, the two
+    /// candidates would usually prevent each other from winning.
     fn is_electing(&self) -> bool {
         let nodes = self
             .cluster
@@ -356,8 +359,9 @@ impl<'a, E: Embedder> Simulation<'a, E> {
         roles.any(|role| role == RoleKind::Candidate)
     }
 
-    /// Proposes a different command on each node. Nodes that are not the leader reject their command.
-    /// Sometimes a random node also forwards up to three additional commands to the leader.
+    /// Proposes a different command on each node. Nodes that are not the leader reject their
+    /// command. Sometimes a random node also forwards up to three additional commands to the
+    /// leader.
     fn propose(&mut self) {
         let padding = self.dice.position(40);
         for at in 0..self.cluster.hosts.len() {
@@ -387,7 +391,8 @@ impl<'a, E: Embedder> Simulation<'a, E> {
         let change = match self.profile.membership {
             Membership::Fixed => return,
             Membership::OneStep => MembershipChange::of([self.member_change()]),
-            // Propose to leave a joint configuration only if the leader does not leave it automatically.
+            // Propose to leave a joint configuration only if the leader does not leave it
+            // automatically.
             Membership::Joint if self.is_explicitly_joint() && self.dice.chance(500) => {
                 MembershipChange::leave_joint()
             }
@@ -442,8 +447,8 @@ impl<'a, E: Embedder> Simulation<'a, E> {
     }
 
     fn deliver(&mut self) {
-        /// The maximum number of messages in the network. If there are more, the oldest messages are
-        /// lost.
+        /// The maximum number of messages in the network. If there are more, the oldest messages
+        /// are lost.
         const CAPACITY: usize = 150;
         /// The maximum delay in steps. It is long enough for an election.
         const MAX_DELAY: u64 = 60;

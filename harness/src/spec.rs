@@ -1,8 +1,9 @@
 //! Translates a random run into actions of the specification in `spec/`.
 //!
-//! The cluster reports each call of a node, each write and each message. [`Translator`] names the actions that
-//! explain them, and adds the real values. It checks nothing: the program `check-trace` runs the actions, and
-//! compares the values. `spec/lines.rs` owns the text of the trace.
+//! The cluster reports each call of a node, each write and each message. [`Translator`] names the
+//! actions that explain them, and adds the real values. It checks nothing: the program
+//! `check-trace` runs the actions, and compares the values. `spec/lines.rs` owns the text of the
+//! trace.
 
 mod disk;
 mod lines;
@@ -20,8 +21,8 @@ use crate::node::Node;
 use crate::profile::Profile;
 use crate::simulation::translate;
 
-/// Makes the random run of a seed, without the checks of the simulator. Returns its trace for the program
-/// `check-trace` of the specification. The text can change in each release.
+/// Makes the random run of a seed, without the checks of the simulator. Returns its trace for the
+/// program `check-trace` of the specification. The text can change in each release.
 ///
 /// Without a profile, the seed chooses one whose nodes and embedders are correct.
 #[must_use]
@@ -67,7 +68,8 @@ struct Known {
     awaits_commit: bool,
     /// The terms that the node has led since its start, by the indexes of their first entries.
     led: Vec<(LogIndex, Term)>,
-    /// The last entry that was handed out to apply, and the end of the last snapshot that has replaced the log.
+    /// The last entry that was handed out to apply, and the end of the last snapshot that has
+    /// replaced the log.
     handed_out: LogIndex,
     installed: LogIndex,
     reads: Reads,
@@ -78,7 +80,8 @@ struct Known {
     unsynced: usize,
     /// The message that the next call receives.
     received: Option<Message>,
-    /// The last line after which the node had a term, was or was not the leader, and had a commit index.
+    /// The last line after which the node had a term, was or was not the leader, and had a commit
+    /// index.
     marks: BTreeMap<(Term, bool, LogIndex), usize>,
     /// The last line with its real state. Empty after an action.
     compared: String,

@@ -1,8 +1,8 @@
-//! The state machine of a simulated node. It wraps the embedder's state machine, and adds the state that
-//! the simulator needs.
+//! The state machine of a simulated node. It wraps the embedder's state machine, and adds the state
+//! that the simulator needs.
 //!
-//! Owns the last applied entry, the membership and a rolling hash, and the format of these values in a
-//! snapshot. Must not know nodes, disks or the network.
+//! Owns the last applied entry, the membership and a rolling hash, and the format of these values
+//! in a snapshot. Must not know nodes, disks or the network.
 
 use almadia::{Bytes, ConfState, Entry, LogId, LogIndex, Payload, Snapshot};
 
@@ -99,7 +99,8 @@ impl<M: Machine> StateMachine<M> {
         }
     }
 
-    /// Restores a snapshot. Returns `None` if the snapshot does not contain a state machine of type `M`.
+    /// Restores a snapshot. Returns `None` if the snapshot does not contain a state machine of type
+    /// `M`.
     #[must_use]
     pub fn restored(snapshot: &Snapshot) -> Option<Self> {
         if snapshot.is_data_removed() {

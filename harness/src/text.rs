@@ -1,7 +1,7 @@
 //! A reader for text files, in all forms in which editors save them.
 //!
-//! Owns the properties that an editor can change although the text stays the same: a byte-order mark,
-//! UTF-16, and the ends of lines.
+//! Owns the properties that an editor can change although the text stays the same: a byte-order
+//! mark, UTF-16, and the ends of lines.
 
 use std::io::{self, BufReader, Read};
 
@@ -14,8 +14,8 @@ enum Encoding {
     Utf16(fn([u8; 2]) -> u16),
 }
 
-/// A reader that accepts text in UTF-8 or UTF-16, with any ends of lines. It returns UTF-8 without a
-/// byte-order mark, with a line feed at the end of each line.
+/// A reader that accepts text in UTF-8 or UTF-16, with any ends of lines. It returns UTF-8 without
+/// a byte-order mark, with a line feed at the end of each line.
 ///
 /// Invalid UTF-8 stays unchanged, so that the caller can report the line that contains it. Invalid
 /// UTF-16 characters are replaced with U+FFFD.
@@ -60,8 +60,8 @@ impl<R: Read> Text<R> {
         Ok(read > 0 || !self.ready.get_ref().is_empty())
     }
 
-    /// Converts a chunk of UTF-16 text to UTF-8. If the chunk ends within a character, keeps the bytes
-    /// of this character in `rest` for the next call.
+    /// Converts a chunk of UTF-16 text to UTF-8. If the chunk ends within a character, keeps the
+    /// bytes of this character in `rest` for the next call.
     fn decode(&mut self, bytes: &[u8], decode: fn([u8; 2]) -> u16, is_end: bool) -> Vec<u8> {
         let mut units: Vec<u16> = bytes
             .chunks_exact(2)

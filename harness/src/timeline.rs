@@ -1,8 +1,9 @@
 //! A page that shows the trace of a run in a browser.
 //!
-//! Owns the creation of the page, and the escaping of the trace's content. The page itself is in `timeline/`:
-//! `common.js` contains colors and names, `model.js` reads the trace, `layout.js` computes the positions,
-//! `picture.js` draws the events, and `page.js` does the rest. `trace.rs` defines the content of a trace.
+//! Owns the creation of the page, and the escaping of the trace's content. The page itself is in
+//! `timeline/`: `common.js` contains colors and names, `model.js` reads the trace, `layout.js`
+//! computes the positions, `picture.js` draws the events, and `page.js` does the rest. `trace.rs`
+//! defines the content of a trace.
 
 use serde::Serialize;
 
@@ -19,16 +20,16 @@ const SCRIPTS: [&str; 5] = [
     include_str!("timeline/page.js"),
 ];
 
-/// The trace in the HTML page, as a single JSON value. A trace file has a different format: each of its lines
-/// is a JSON value.
+/// The trace in the HTML page, as a single JSON value. A trace file has a different format: each of
+/// its lines is a JSON value.
 #[derive(Serialize)]
 struct Embedded<'a> {
     header: &'a TraceHeader,
     events: &'a [TraceEvent],
 }
 
-/// Creates an HTML page that shows the run. Each node has a lane, each term has a color, and messages are
-/// arrows. The page also shows the first violation.
+/// Creates an HTML page that shows the run. Each node has a lane, each term has a color, and
+/// messages are arrows. The page also shows the first violation.
 ///
 /// The page is a single file that loads no other files, so you can attach it to a bug report.
 #[must_use]
@@ -43,15 +44,15 @@ pub fn timeline(trace: &Trace) -> String {
         ("{{title}}", escaped(trace.name())),
         ("{{style}}", STYLE.trim_end().into()),
         ("{{script}}", SCRIPTS.join("\n").trim_end().into()),
-        // No text may end the element that contains the trace, so escape every `<`. JSON uses `<` only in
-        // strings.
+        // No text may end the element that contains the trace, so escape every `<`. JSON uses `<`
+        // only in strings.
         ("{{trace}}", json.replace('<', "\\u003c")),
     ];
     fill(PAGE, &parts)
 }
 
-/// Replaces the placeholders in the page. If an inserted part contains the text of a placeholder, this text
-/// stays unchanged.
+/// Replaces the placeholders in the page. If an inserted part contains the text of a placeholder,
+/// this text stays unchanged.
 fn fill(page: &str, parts: &[(&str, String)]) -> String {
     let mut filled = String::new();
     let mut rest = page;

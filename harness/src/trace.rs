@@ -1,7 +1,8 @@
 //! The record of a run: the events on each node, in order.
 //!
-//! Owns the file format. `trace/event.rs` defines the events, and `trace/recorder.rs` collects them. Must not
-//! know the simulator, because a trace can come from any cluster. `timeline.rs` creates a page from a trace.
+//! Owns the file format. `trace/event.rs` defines the events, and `trace/recorder.rs` collects
+//! them. Must not know the simulator, because a trace can come from any cluster. `timeline.rs`
+//! creates a page from a trace.
 
 mod bounded;
 mod describe;
@@ -24,8 +25,8 @@ use crate::text::Text;
 
 /// The record of a run.
 ///
-/// Create a trace with a [`TraceRecorder`] or [`Cluster::take_trace`](crate::Cluster::take_trace), or read it
-/// from a file. [`timeline`](crate::timeline) creates a page from a trace.
+/// Create a trace with a [`TraceRecorder`] or [`Cluster::take_trace`](crate::Cluster::take_trace),
+/// or read it from a file. [`timeline`](crate::timeline) creates a page from a trace.
 ///
 /// # Format
 ///
@@ -35,16 +36,17 @@ use crate::text::Text;
 /// {"almadia_trace":1,"name":"3 nodes","seed":7,"unit":"ticks","nodes":[1,2,3],"omitted":0,"violation":"..."}
 /// ```
 ///
-/// `seed` and `violation` are optional. If there were too many events, some were removed, and `omitted`
-/// is their number. Every other line is one [`TraceEvent`], in order:
+/// `seed` and `violation` are optional. If there were too many events, some were removed, and
+/// `omitted` is their number. Every other line is one [`TraceEvent`], in order:
 ///
 /// ```json
 /// {"step":12,"time":40,"node":2,"kind":"role","role":"candidate","term":3}
 /// {"step":12,"time":40,"node":2,"kind":"sent","message":17,"to":3,"name":"RequestVote","term":3,"text":"last log 2/9"}
 /// ```
 ///
-/// Numbers that a browser would round (2^53 and higher) are strings. A log position is `[term, index]`.
-/// Readers must ignore unknown fields. A new kind of event increases the number in `almadia_trace`.
+/// Numbers that a browser would round (2^53 and higher) are strings. A log position is
+/// `[term, index]`. Readers must ignore unknown fields. A new kind of event increases the number in
+/// `almadia_trace`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trace {
     header: TraceHeader,
@@ -165,9 +167,9 @@ impl Trace {
         &self.events
     }
 
-    /// Adds a violation after all other events. `node` is the node on which the violation was found, if there
-    /// is one. If the trace already has a violation, [`violation`](Self::violation) still returns the first
-    /// one.
+    /// Adds a violation after all other events. `node` is the node on which the violation was
+    /// found, if there is one. If the trace already has a violation, [`violation`](Self::violation)
+    /// still returns the first one.
     pub fn add_violation(&mut self, node: Option<NodeId>, text: impl Into<String>) {
         let text = text.into();
         let (step, time) = self
@@ -198,16 +200,17 @@ impl Trace {
         output.flush()
     }
 
-    /// Reads a trace. Ignores blank lines. Also accepts a file that an editor has saved in another encoding,
-    /// such as UTF-16.
+    /// Reads a trace. Ignores blank lines. Also accepts a file that an editor has saved in another
+    /// encoding, such as UTF-16.
     ///
     /// # Errors
     ///
-    /// If the input cannot be read, or if it is not a valid trace. The error message describes how to solve
-    /// the problem.
+    /// If the input cannot be read, or if it is not a valid trace. The error message describes how
+    /// to solve the problem.
     pub fn read(input: impl BufRead) -> Result<Self, TraceError> {
-        /// The maximum length of the header in bytes. Real headers are much shorter. If a file of another
-        /// type has a longer first line, the file is rejected without reading the whole line.
+        /// The maximum length of the header in bytes. Real headers are much shorter. If a file of
+        /// another type has a longer first line, the file is rejected without reading the whole
+        /// line.
         const MAX_HEADER_BYTES: u64 = 1 << 20;
         let mut input = Text::new(input);
         let mut line = Vec::new();

@@ -68,8 +68,8 @@ impl<S> Unreliable<S> {
         }
     }
 
-    /// Returns the underlying storage for a read of entries or a snapshot. Returns an error if these
-    /// are unavailable.
+    /// Returns the underlying storage for a read of entries or a snapshot. Returns an error if
+    /// these are unavailable.
     fn at_hand(&self) -> Result<&S, StorageError> {
         match self.answers.get() {
             Answers::Later => Err(StorageError::TemporarilyUnavailable),
@@ -103,8 +103,8 @@ impl<S: Storage> Storage for Unreliable<S> {
         self.at_hand()?.snapshot(request_index, to)
     }
 
-    /// Checks that the storage contains all data that the run loop has reported as durable. So if the
-    /// run loop has omitted a write, the check finds this before data is lost.
+    /// Checks that the storage contains all data that the run loop has reported as durable. So if
+    /// the run loop has omitted a write, the check finds this before data is lost.
     fn acknowledged(&self, acknowledged: &Acknowledged) -> Result<(), StorageError> {
         let inner = self.readable()?;
         inner.acknowledged(acknowledged)?;

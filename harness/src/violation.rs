@@ -7,8 +7,8 @@ use thiserror::Error;
 
 use crate::checker::Impossible;
 
-/// A violation of a property of Raft. To see the violation again, repeat the run with the same seed and the
-/// same [`Profile`](crate::Profile).
+/// A violation of a property of Raft. To see the violation again, repeat the run with the same seed
+/// and the same [`Profile`](crate::Profile).
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("seed {seed}, step {step}: {kind}")]
 pub struct Violation {
@@ -24,8 +24,8 @@ pub struct Violation {
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ViolationKind {
-    /// A term has two leaders. It also counts as a violation if a leader crashes and then leads the same term
-    /// again.
+    /// A term has two leaders. It also counts as a violation if a leader crashes and then leads the
+    /// same term again.
     #[error(
         "Election Safety: term {term} has two leaders, nodes {first} and {second} (or one node led it twice)"
     )]
@@ -34,8 +34,8 @@ pub enum ViolationKind {
         term: Term,
         /// The first leader.
         first: NodeId,
-        /// The second leader. It is the same node as `first` if this node led the term, crashed, and then led
-        /// the same term again.
+        /// The second leader. It is the same node as `first` if this node led the term, crashed,
+        /// and then led the same term again.
         second: NodeId,
     },
     /// A leader replaced or removed entries of its own log.
@@ -102,8 +102,8 @@ pub enum ViolationKind {
         node: NodeId,
         /// The entry that was committed first.
         committed: LogId,
-        /// The entry that the node considers committed. Its term is zero if the node has no entry at
-        /// that index.
+        /// The entry that the node considers committed. Its term is zero if the node has no entry
+        /// at that index.
         found: LogId,
     },
     /// A node has a commit index that no leader has reached.
@@ -114,7 +114,8 @@ pub enum ViolationKind {
         /// The commit index of the node.
         index: LogIndex,
     },
-    /// A leader committed an entry that is not durable on a quorum. A crash could remove this entry.
+    /// A leader committed an entry that is not durable on a quorum. A crash could remove this
+    /// entry.
     #[error("leader {leader} committed entry {entry}, which is not durable on a quorum")]
     CommittedNotDurable {
         /// The leader.
@@ -172,8 +173,8 @@ pub enum ViolationKind {
     TooManyUncommitted {
         /// The leader.
         leader: NodeId,
-        /// The size of the leader's uncommitted proposals, in bytes. The actual size may be higher, because
-        /// the checker does not count all entries.
+        /// The size of the leader's uncommitted proposals, in bytes. The actual size may be higher,
+        /// because the checker does not count all entries.
         bytes: u64,
         /// The limit in bytes.
         allowed: u64,
@@ -214,8 +215,8 @@ pub enum ViolationKind {
         /// The second candidate.
         second: NodeId,
     },
-    /// A read returned an index that is too low. Before the read began, an entry with a higher index was
-    /// already committed.
+    /// A read returned an index that is too low. Before the read began, an entry with a higher
+    /// index was already committed.
     #[error(
         "node {node} got the read index {read_index}, but {committed} was committed before it asked \
          for the index"
@@ -231,7 +232,8 @@ pub enum ViolationKind {
     /// The reads and writes of clients are not linearizable.
     #[error("not linearizable: {0}")]
     NotLinearizable(#[from] Impossible),
-    /// A node reported the result of a read or transfer, but no such request was waiting for a result.
+    /// A node reported the result of a read or transfer, but no such request was waiting for a
+    /// result.
     #[error("node {node} reported a result for {what}, but was not waiting for one")]
     EndedTwice {
         /// The node.
@@ -247,8 +249,8 @@ pub enum ViolationKind {
         /// The read or transfer.
         what: String,
     },
-    /// A node reported that a leadership transfer has succeeded, but the transferee did not become the
-    /// leader. It has not led any term after the term of the request.
+    /// A node reported that a leadership transfer has succeeded, but the transferee did not become
+    /// the leader. It has not led any term after the term of the request.
     #[error(
         "node {node} reported a transfer to node {transferee}, which has not led since term {term}"
     )]
@@ -280,8 +282,8 @@ pub enum ViolationKind {
         /// The difference.
         problem: String,
     },
-    /// A call failed although it must succeed. Examples are a failed restart, and a call that fails because
-    /// the node has halted.
+    /// A call failed although it must succeed. Examples are a failed restart, and a call that fails
+    /// because the node has halted.
     #[error("node {node}: {call} failed: {error}")]
     CallFailed {
         /// The node.
@@ -291,7 +293,8 @@ pub enum ViolationKind {
         /// The error's text.
         error: String,
     },
-    /// A node rejected a message from another node, for a reason that is impossible in a correct cluster.
+    /// A node rejected a message from another node, for a reason that is impossible in a correct
+    /// cluster.
     #[error("node {node} rejected {message}: {error}")]
     MessageRefused {
         /// The node.
@@ -301,9 +304,9 @@ pub enum ViolationKind {
         /// The error's text.
         error: String,
     },
-    /// The disk of a follower does not contain the leader's entry at an index that counts as acknowledged.
-    /// Either the follower has sent a wrong acknowledgement, or the leader's match index for this follower is
-    /// too high.
+    /// The disk of a follower does not contain the leader's entry at an index that counts as
+    /// acknowledged. Either the follower has sent a wrong acknowledgement, or the leader's match
+    /// index for this follower is too high.
     #[error(
         "node {node} has acknowledged entry {leaders}, but its disk contains {held} at this index"
     )]
@@ -312,7 +315,8 @@ pub enum ViolationKind {
         node: NodeId,
         /// The leader's entry at the acknowledged index. Its term is zero if there is no entry.
         leaders: LogId,
-        /// The entry on the follower's disk at the acknowledged index. Its term is zero if there is no entry.
+        /// The entry on the follower's disk at the acknowledged index. Its term is zero if there is
+        /// no entry.
         held: LogId,
     },
     /// A node has reported that its run loop omits a duty.
@@ -323,8 +327,8 @@ pub enum ViolationKind {
         /// The reported event.
         report: String,
     },
-    /// A leader does not perform a necessary action, for example to commit an entry that a quorum has
-    /// acknowledged.
+    /// A leader does not perform a necessary action, for example to commit an entry that a quorum
+    /// has acknowledged.
     #[error("leader {leader} could {what}, but does not")]
     Omitted {
         /// The leader.
@@ -332,8 +336,8 @@ pub enum ViolationKind {
         /// The missing action.
         what: String,
     },
-    /// A call panicked. The cause is usually an assertion of the core. It may also be a panic in the
-    /// embedder's store or state machine.
+    /// A call panicked. The cause is usually an assertion of the core. It may also be a panic in
+    /// the embedder's store or state machine.
     #[error("the core or its embedder panicked: {0}")]
     Panicked(String),
     /// The cluster did not recover in time after all faults had ended.
@@ -376,11 +380,11 @@ pub enum ViolationKind {
         /// The term in which the witness is the leader.
         term: Term,
     },
-    /// A witness stores an entry that a data node lacks. (A data node is a voter that is not a witness.) The
-    /// leader must not send an entry to a witness before all data nodes that answer in time have stored this
-    /// entry. Otherwise, the group could be left without a leader. For example, only one data node is still
-    /// running, and it lacks the entry. It needs the vote of the witness, but the witness refuses, because
-    /// its own log is more up-to-date.
+    /// A witness stores an entry that a data node lacks. (A data node is a voter that is not a
+    /// witness.) The leader must not send an entry to a witness before all data nodes that answer
+    /// in time have stored this entry. Otherwise, the group could be left without a leader. For
+    /// example, only one data node is still running, and it lacks the entry. It needs the vote of
+    /// the witness, but the witness refuses, because its own log is more up-to-date.
     #[error("witness {witness} stored entry {entry} before data node {node}")]
     WitnessAhead {
         /// The witness.
@@ -406,7 +410,8 @@ pub enum ViolationKind {
         /// The entry.
         entry: LogId,
     },
-    /// A node has broken a rule of the protocol. Only a rare schedule would turn this into visible damage.
+    /// A node has broken a rule of the protocol. Only a rare schedule would turn this into visible
+    /// damage.
     #[error("node {node} {what}")]
     RuleBroken {
         /// The node.

@@ -1,7 +1,7 @@
 //! A cluster of somebody else's log store and state machine, run by the simulator.
 //!
-//! Owns a store that is written differently from `MemStorage`, and a state machine that notices what
-//! is applied twice or not at all.
+//! Owns a store that is written differently from `MemStorage`, and a state machine that notices
+//! what is applied twice or not at all.
 
 use almadia::{
     Bytes, ConfState, Entries, EntriesRequest, Entry, HardState, InitialState, LogId, LogIndex,

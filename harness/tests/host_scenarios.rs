@@ -1,4 +1,5 @@
-//! One test for each scenario of the host. As unit tests, they would need a second build of the whole simulator.
+//! One test for each scenario of the host. As unit tests, they would need a second build of the
+//! whole simulator.
 
 #![cfg(unix)]
 

@@ -1,6 +1,8 @@
 //! The transcripts of a move, a split and a recovery, in `harness/tests/host_transcripts`.
 //!
-//! Each is an extract of `almadia-harness host --log` for one scenario. It has one line for each event, in the order of the first occurrences, with all hosts that log this event. So it depends neither on the order among these hosts nor on retries.
+//! Each is an extract of `almadia-harness host --log` for one scenario. It has one line for each
+//! event, in the order of the first occurrences, with all hosts that log this event. So it depends
+//! neither on the order among these hosts nor on retries.
 //!
 //! `ALMADIA_BLESS=1` rewrites the lines below `----`. Review the changes before you commit them.
 
@@ -44,7 +46,8 @@ fn field<'a>(fields: &'a str, name: &str) -> Option<&'a str> {
     rest.split('"').next()
 }
 
-/// Returns the host and the event in a line of the log, if its message begins with a text in `shown`.
+/// Returns the host and the event in a line of the log, if its message begins with a text in
+/// `shown`.
 fn event(line: &str, hosts: &Hosts<'_>, shown: &[&str]) -> Option<(usize, String)> {
     let (source, rest) = line.split_once(": ")?;
     let (host, message) = match source.split_once("host{name=") {
@@ -95,7 +98,9 @@ fn transcript(scenario: &str, shown: &[&str]) -> String {
             None => events.push((event, BTreeSet::from([host]))),
         }
     }
-    let lines = events.iter().map(|(event, hosts)| format!("{:9}{event}\n", joined(hosts)));
+    let lines = events
+        .iter()
+        .map(|(event, hosts)| format!("{:9}{event}\n", joined(hosts)));
     lines.collect()
 }
 
@@ -108,7 +113,10 @@ fn check(operation: &str, shown: &[&str]) {
     if env::var_os("ALMADIA_BLESS").is_some_and(|value| value == "1") {
         fs::write(path, format!("{introduction}----\n{actual}")).unwrap();
     } else {
-        assert!(actual == expected, "expected:\n{expected}\nactual:\n{actual}");
+        assert!(
+            actual == expected,
+            "expected:\n{expected}\nactual:\n{actual}"
+        );
     }
 }
 

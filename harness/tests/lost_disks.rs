@@ -4,8 +4,8 @@
 
 use almadia_harness::{Action, Cluster, MachineAction, Request, Settings};
 
-/// The leader loses its disk. Its successor is a new machine with an empty disk and a new id, which gets
-/// everything through a snapshot.
+/// The leader loses its disk. Its successor is a new machine with an empty disk and a new id, which
+/// gets everything through a snapshot.
 #[test]
 fn a_new_machine_replaces_a_leader_that_has_lost_its_disk() {
     let mut cluster = Cluster::new(3, 5);
@@ -45,8 +45,9 @@ fn a_machine_that_a_quorum_needs_keeps_its_disk() {
     assert!(cluster.is_up(2) && cluster.is_up(3));
 }
 
-/// An old leader reaches one voter of a connected majority, which elects a leader all the same. With
-/// pre-vote alone that works because voters do not protect a leader that never checks its quorum.
+/// An old leader reaches one voter of a connected majority, which elects a leader all the same.
+/// With pre-vote alone that works because voters do not protect a leader that never checks its
+/// quorum.
 #[test]
 fn a_leader_that_reaches_one_voter_does_not_stop_the_others() {
     for (pre_vote, check_quorum) in [(true, true), (true, false), (false, true), (false, false)] {

@@ -1,6 +1,7 @@
 //! The integration tests of the harness, as one program, which is built and linked once.
 //!
-//! Owns only the list of the modules. `cargo test -p almadia-harness storage::` runs the tests of one module.
+//! Owns only the list of the modules. `cargo test -p almadia-harness storage::` runs the tests of
+//! one module.
 
 #[cfg(feature = "cli")]
 #[path = "../../tests/common"]

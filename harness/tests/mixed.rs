@@ -353,8 +353,8 @@ fn ends_with(profile: &Profile, seed: u64, what: &str) -> bool {
     result.is_err_and(|violation| violation.to_string().contains(what))
 }
 
-/// What is known to be broken in raft-rs is found: in which profile, from which seed on, and what is
-/// told. What is rare has the seed with which it was found; if something moves that seed,
+/// What is known to be broken in raft-rs is found: in which profile, from which seed on, and what
+/// is told. What is rare has the seed with which it was found; if something moves that seed,
 /// `almadia-harness sim --seeds 2000 --profile NAME --tally` tells another.
 #[test]
 fn the_checkers_find_what_is_known_of_raft_rs() {

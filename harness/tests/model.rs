@@ -1,5 +1,5 @@
-//! The model checker: small explorations run to their ends, and a promise that is broken is found by
-//! the shortest way.
+//! The model checker: small explorations run to their ends, and a promise that is broken is found
+//! by the shortest way.
 //!
 //! Owns bounds that are small enough for a debug build. The presets as they are take minutes:
 //! `almadia-harness model`.

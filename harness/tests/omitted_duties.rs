@@ -35,8 +35,8 @@ fn runs(duty: Duty, profile: &Profile) -> Vec<Result<(), Violation>> {
     (0..SEEDS).map(run).collect()
 }
 
-/// Whether the user of the library learns of the fault: an event, or an error of an acknowledgement or of
-/// the store.
+/// Whether the user of the library learns of the fault: an event, or an error of an acknowledgement
+/// or of the store.
 fn is_report(violation: &Violation) -> bool {
     if let ViolationKind::CallFailed { call, .. } = violation.kind {
         return matches!(call, "persisted" | "advance" | "the write");

@@ -81,8 +81,8 @@ fn the_confchange_scripts_pass() {
     run_family::<ConfChangeCommands>("confchange");
 }
 
-/// How many directives of the interaction scripts have the whole output that etcd/raft's nodes have.
-/// It may only grow.
+/// How many directives of the interaction scripts have the whole output that etcd/raft's nodes
+/// have. It may only grow.
 const EQUAL_TRANSCRIPTS: usize = 284;
 
 /// A script whose state differs is explained in the document, and one that is explained there

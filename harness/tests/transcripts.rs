@@ -1,8 +1,8 @@
 //! This project's own transcripts, in `harness/tests/scripts`: what a cluster does, in the words of
 //! the paper. The commands are explained at `almadia_harness::script::ScenarioCommands`.
 //!
-//! Owns their comparison. With `ALMADIA_BLESS=1` in the environment, the outputs that there are take
-//! the place of those that are expected; look at what has changed before it is kept.
+//! Owns their comparison. With `ALMADIA_BLESS=1` in the environment, the outputs that there are
+//! take the place of those that are expected; look at what has changed before it is kept.
 
 use std::env;
 use std::fs;

@@ -1,4 +1,5 @@
-//! `cargo bench -p almadia-proto --bench codec` starts the benchmark in the folder `benches/codec` of the repository.
+//! `cargo bench -p almadia-proto --bench codec` starts the benchmark in the folder `benches/codec`
+//! of the repository.
 
 #[path = "../../benches/common/cargo.rs"]
 mod cargo;

@@ -1,11 +1,11 @@
-//! The codec beside raft-rs's, in alternating rounds of one run: `cargo bench -p almadia-proto --bench
-//! ratios`.
+//! The codec beside raft-rs's, in alternating rounds of one run:
+//! `cargo bench -p almadia-proto --bench ratios`.
 //!
-//! Owns the ratios that documents name. Each side goes from what its node works with to what a transport
-//! sends, and from what a transport has received back, and is handed bytes of its own. What it has made
-//! is dropped within the time that is taken. A ratio is raft-rs's cost divided by ours; the median of the
-//! rounds, and the middle half of them. The rounds take place at several depths of the stack, because
-//! where that begins may be worth a fifth of the time.
+//! Owns the ratios that documents name. Each side goes from what its node works with to what a
+//! transport sends, and from what a transport has received back, and is handed bytes of its own.
+//! What it has made is dropped within the time that is taken. A ratio is raft-rs's cost divided by
+//! ours; the median of the rounds, and the middle half of them. The rounds take place at several
+//! depths of the stack, because where that begins may be worth a fifth of the time.
 
 #[path = "common/append.rs"]
 mod append;
@@ -137,7 +137,8 @@ fn main() {
                 ((), |()| drop(black_box(Pieces::of(black_box(&message))))),
                 ((), write),
             );
-            // Into a buffer that a transport keeps: what a socket would take straight from the pieces.
+            // Into a buffer that a transport keeps: what a socket would take straight from the
+            // pieces.
             let (mut our_buffer, mut their_buffer) = (Vec::new(), Vec::new());
             compare(
                 &format!("encode_to_buffer_{size}"),

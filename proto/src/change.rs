@@ -1,9 +1,9 @@
-//! Encoding and decoding of membership changes: the protobuf messages `ConfChange`, `ConfChangeV2` and
-//! `ConfChangeSingle`.
+//! Encoding and decoding of membership changes: the protobuf messages `ConfChange`, `ConfChangeV2`
+//! and `ConfChangeSingle`.
 //!
 //! raft-rs has two encodings for a membership change. `ConfChange` changes one member, and
-//! `ConfChangeV2` changes any number of members. This module owns both encodings. `entry.rs` owns the
-//! log entries that contain the changes.
+//! `ConfChangeV2` changes any number of members. This module owns both encodings. `entry.rs` owns
+//! the log entries that contain the changes.
 
 use almadia::{ChangeForm, MemberChange, MembershipChange, NodeId, Transition};
 use bytes::Bytes;
@@ -11,11 +11,12 @@ use bytes::Bytes;
 use crate::error::{DecodeError, Reason};
 use crate::wire::{Fields, Reader, Schema, Sink, delimited, number};
 
-/// The protobuf message that encodes a membership change: `ConfChange` (`V1`) or `ConfChangeV2` (`V2`).
+/// The protobuf message that encodes a membership change: `ConfChange` (`V1`) or `ConfChangeV2`
+/// (`V2`).
 ///
-/// `MembershipChange::form` selects one of these two messages. But some changes cannot be represented
-/// as a `ConfChange`, for example a change of several members. Such a change is always encoded as a
-/// `ConfChangeV2`.
+/// `MembershipChange::form` selects one of these two messages. But some changes cannot be
+/// represented as a `ConfChange`, for example a change of several members. Such a change is always
+/// encoded as a `ConfChangeV2`.
 pub(crate) enum WireForm<'a> {
     V1 {
         id: u64,

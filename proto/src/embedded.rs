@@ -5,16 +5,16 @@
 //! including unknown fields. `From` encodes the value, and `TryFrom` decodes it.
 //!
 //! These conversions copy payloads. To avoid the copies, declare the field as `bytes` in the other
-//! schema, and use [`Encode`](crate::Encode) and [`Decode`](crate::Decode) directly. The bytes on the
-//! wire are the same.
+//! schema, and use [`Encode`](crate::Encode) and [`Decode`](crate::Decode) directly. The bytes on
+//! the wire are the same.
 
 #[cfg(feature = "prost-0_14")]
 pub mod prost_0_14;
 #[cfg(feature = "protobuf")]
 pub mod protobuf_3;
 
-/// Calls the macro `$define` once for each wrapper type. The arguments are the name of the message in
-/// the schema, the almadia type, and the function that decodes this type.
+/// Calls the macro `$define` once for each wrapper type. The arguments are the name of the message
+/// in the schema, the almadia type, and the function that decodes this type.
 macro_rules! for_each_type {
     ($define:ident) => {
         $define!(Message, almadia::Message, crate::Decode::decode);
@@ -33,8 +33,8 @@ macro_rules! for_each_type {
 
 use for_each_type;
 
-/// Implements the conversions between a wrapper type and its almadia type. They are the same for both
-/// protobuf libraries. The wrapper type must have a field `bytes` and a constructor `holding`.
+/// Implements the conversions between a wrapper type and its almadia type. They are the same for
+/// both protobuf libraries. The wrapper type must have a field `bytes` and a constructor `holding`.
 macro_rules! conversions {
     ($name:ident, $value:ty, $decode:expr) => {
         impl From<&$value> for $name {

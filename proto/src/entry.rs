@@ -73,8 +73,8 @@ pub(crate) static ENTRY: Schema = Schema {
     ],
 };
 
-/// An entry that is decoded, except for its data and context. These are still positions in the input.
-/// [`share`](Self::share) and [`take`](Self::take) create the final [`Entry`] from them.
+/// An entry that is decoded, except for its data and context. These are still positions in the
+/// input. [`share`](Self::share) and [`take`](Self::take) create the final [`Entry`] from them.
 #[derive(Default)]
 pub(crate) struct Raw {
     id: LogId,
@@ -88,8 +88,9 @@ impl Raw {
     /// Reads an entry into `self`. Does not check that the entry has a term and an index, because a
     /// proposal has neither.
     ///
-    /// This method fills `self`, because returning a new value is slower. The caller would have to copy
-    /// the new value to its place. The processor must finish writing the value before it can copy it.
+    /// This method fills `self`, because returning a new value is slower. The caller would have to
+    /// copy the new value to its place. The processor must finish writing the value before it can
+    /// copy it.
     #[inline(always)]
     pub(crate) fn read(&mut self, mut reader: Reader<'_>) -> Result<(), DecodeError> {
         const ENTRY_TYPE: u32 = number(1);
@@ -99,7 +100,8 @@ impl Raw {
         const SYNC_LOG: u32 = number(5);
         const CONTEXT: u32 = delimited(6);
         let mut entry_type = NORMAL;
-        // Most entries have only these fields, in this order. Both codecs of raft-rs write this order.
+        // Most entries have only these fields, in this order. Both codecs of raft-rs write this
+        // order.
         if reader.begins_with(TERM) {
             self.id.term = reader.term()?;
         }
@@ -137,8 +139,8 @@ impl Raw {
         Ok(())
     }
 
-    /// Returns the position of the command in the input, or `None` if the entry contains a membership
-    /// change.
+    /// Returns the position of the command in the input, or `None` if the entry contains a
+    /// membership change.
     pub(crate) fn plain_data(&self) -> Option<Part> {
         self.change.is_none().then_some(self.data)
     }
@@ -161,8 +163,8 @@ impl Raw {
     }
 
     /// Returns the final entry, like [`share`](Self::share), but faster if the entry is a command
-    /// without a context. The data of such an entry takes over the memory of `bytes` instead of sharing
-    /// it. So `bytes` may be empty afterwards.
+    /// without a context. The data of such an entry takes over the memory of `bytes` instead of
+    /// sharing it. So `bytes` may be empty afterwards.
     #[inline(always)]
     pub(crate) fn take(&self, bytes: &mut Bytes) -> Entry {
         if self.change.is_none() && self.context.is_empty() {
@@ -176,8 +178,8 @@ impl Raw {
     }
 }
 
-/// Decodes a log entry. `bytes` must contain exactly one encoded entry, whose term and index are above
-/// zero.
+/// Decodes a log entry. `bytes` must contain exactly one encoded entry, whose term and index are
+/// above zero.
 pub(crate) fn decode(mut bytes: Bytes) -> Result<Entry, DecodeError> {
     let len = bytes.len();
     let mut raw = Raw::default();

@@ -1,7 +1,7 @@
 //! Decoding errors.
 //!
-//! Owns [`DecodeError`], which names the invalid field, its offset in the input, and the reason. The
-//! other modules create these errors when they decode.
+//! Owns [`DecodeError`], which names the invalid field, its offset in the input, and the reason.
+//! The other modules create these errors when they decode.
 
 use thiserror::Error;
 
@@ -25,8 +25,8 @@ impl DecodeError {
         }
     }
 
-    /// Returns the name of the invalid field in the schema, such as `Message.log_term`. If the schema
-    /// does not contain the field, returns only the name of the message that contains it.
+    /// Returns the name of the invalid field in the schema, such as `Message.log_term`. If the
+    /// schema does not contain the field, returns only the name of the message that contains it.
     #[must_use]
     pub const fn field(&self) -> &'static str {
         self.field
@@ -34,8 +34,8 @@ impl DecodeError {
 
     /// Returns the offset of the invalid field, in bytes from the start of the input.
     ///
-    /// A missing field has no offset. If a node id, a term or an index is missing, this method returns
-    /// the length of the input. If all entries of a message are missing, it returns zero.
+    /// A missing field has no offset. If a node id, a term or an index is missing, this method
+    /// returns the length of the input. If all entries of a message are missing, it returns zero.
     #[must_use]
     pub const fn offset(&self) -> usize {
         self.offset
@@ -52,21 +52,22 @@ impl DecodeError {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Reason {
-    /// The bytes are not valid protobuf. The input ends within the field, a length exceeds the input, a
-    /// number has too many bytes, or groups are nested too deeply.
+    /// The bytes are not valid protobuf. The input ends within the field, a length exceeds the
+    /// input, a number has too many bytes, or groups are nested too deeply.
     #[error("the bytes are cut off or malformed")]
     Malformed,
     /// The field has another wire type in the input than in the schema.
     #[error("the field has another wire type than in the schema")]
     WrongForm,
-    /// A term or an index is above [`Term::MAX`](almadia::Term::MAX), the highest valid value of both.
+    /// A term or an index is above [`Term::MAX`](almadia::Term::MAX), the highest valid value of
+    /// both.
     #[error("the number is too large for a term or an index")]
     TooLarge,
     /// The field is an enum, and the enum has no variant with this number.
     #[error("the enum has no variant with the number {0}")]
     UnknownVariant(u64),
-    /// The message is of a kind that a raft-rs node sends only to itself. Peers must not send it. The
-    /// value is the number of the kind.
+    /// The message is of a kind that a raft-rs node sends only to itself. Peers must not send it.
+    /// The value is the number of the kind.
     #[error("peers must not send messages of kind {0}")]
     LocalKind(u64),
     /// A node id is zero or missing.
@@ -75,12 +76,12 @@ pub enum Reason {
     /// The term or the index of an entry is zero or missing.
     #[error("the term or the index of the entry is missing or zero")]
     NoPosition,
-    /// The entries do not continue the log. Their indexes are not consecutive, or an entry has a lower
-    /// term than an earlier entry.
+    /// The entries do not continue the log. Their indexes are not consecutive, or an entry has a
+    /// lower term than an earlier entry.
     #[error("the entries are not consecutive")]
     OutOfOrder,
-    /// The message has the wrong number of entries. A message with proposals needs at least one entry,
-    /// and a message for a read needs exactly one.
+    /// The message has the wrong number of entries. A message with proposals needs at least one
+    /// entry, and a message for a read needs exactly one.
     #[error("the message has the wrong number of entries")]
     WrongEntryCount,
 }

@@ -1,12 +1,13 @@
-//! Encodes and decodes the messages and stored values of [`almadia`], in the wire format of raft-rs 0.7.
+//! Encodes and decodes the messages and stored values of [`almadia`], in the wire format of raft-rs
+//! 0.7.
 //!
 //! [`Encode`] and [`Decode`] work for messages, entries, hard states, memberships and snapshots.
 //! Membership changes implement `Encode`, and [`decode_conf_change`] and [`decode_conf_change_v2`]
 //! decode them.
 //!
 //! raft-rs 0.7 can read the encoded bytes. This crate can read the bytes of both codecs of raft-rs,
-//! `protobuf` and `prost`. So you can upgrade a cluster of raft-rs nodes one node at a time, and each
-//! node keeps its log. The schema is `proto/eraftpb.proto`, which explains each field.
+//! `protobuf` and `prost`. So you can upgrade a cluster of raft-rs nodes one node at a time, and
+//! each node keeps its log. The schema is `proto/eraftpb.proto`, which explains each field.
 //!
 //! ```
 //! use almadia::{Body, Message, NodeId, Term};
@@ -25,21 +26,22 @@
 //! # Input from peers
 //!
 //! Decoding returns a value of an almadia type. If the input is invalid, decoding returns a
-//! [`DecodeError`] that names the invalid field and its offset. Decoding has these properties, even if
-//! the input comes from a hostile peer:
+//! [`DecodeError`] that names the invalid field and its offset. Decoding has these properties, even
+//! if the input comes from a hostile peer:
 //!
 //! * It never panics.
 //! * It copies no payload. Data, contexts and snapshots share the memory of the received [`Bytes`].
-//! * It allocates memory only for bytes that were received, even if a length in the input is larger.
-//! * It skips unknown fields, and accepts fields in any order. It accepts both protobuf encodings of a
-//!   list of numbers, packed and unpacked.
+//! * It allocates memory only for bytes that were received, even if a length in the input is
+//!   larger.
+//! * It skips unknown fields, and accepts fields in any order. It accepts both protobuf encodings
+//!   of a list of numbers, packed and unpacked.
 //!
-//! The shared memory is freed only when all values that use it are dropped. So one small entry can keep
-//! a whole receive buffer in memory. To prevent this, receive each message into its own buffer, as
-//! transports with framing do. Copy payloads that you cache for a long time.
+//! The shared memory is freed only when all values that use it are dropped. So one small entry can
+//! keep a whole receive buffer in memory. To prevent this, receive each message into its own
+//! buffer, as transports with framing do. Copy payloads that you cache for a long time.
 //!
-//! A decoded message is well-formed, but the node may still have to reject it, for example because it
-//! is for another node. [`RawNode::step`](almadia::RawNode::step) checks this.
+//! A decoded message is well-formed, but the node may still have to reject it, for example because
+//! it is for another node. [`RawNode::step`](almadia::RawNode::step) checks this.
 //!
 //! # Values that change on the wire
 //!
@@ -47,25 +49,26 @@
 //! exceptions, and none of them affects the receiver:
 //!
 //! * An [`AppendEntriesResponse::TermOutdated`](almadia::AppendEntriesResponse::TermOutdated) is
-//!   decoded as `Accepted`, with both indexes zero. The receiver needs only the term of the message,
-//!   which stays the same.
+//!   decoded as `Accepted`, with both indexes zero. The receiver needs only the term of the
+//!   message, which stays the same.
 //! * An encoded [`Body::TransferLeader`](almadia::Body::TransferLeader) has only one field for two
 //!   nodes: the sender, and the transferee, which is to become the leader. The field contains the
 //!   transferee. So in the decoded message, the transferee is also the sender.
 //! * A [`Token::Bytes`](almadia::Token::Bytes) that looks like an encoded number is decoded as
 //!   [`Token::Number`](almadia::Token::Number). Empty bytes are decoded as
-//!   [`Token::None`](almadia::Token::None). This has no effect, because receivers only return tokens
-//!   unchanged.
+//!   [`Token::None`](almadia::Token::None). This has no effect, because receivers only return
+//!   tokens unchanged.
 //!
-//! A [`Token::Number`](almadia::Token::Number) is encoded as eight bytes. In the messages of a read, the
-//! id of the requesting node precedes these bytes. So two nodes never send the same token. This is
-//! necessary because a raft-rs leader identifies a read only by its token. A follower of `almadia-raft` puts a
-//! further token into the context of the entry. The decoded token includes it, so that the answer returns it.
+//! A [`Token::Number`](almadia::Token::Number) is encoded as eight bytes. In the messages of a
+//! read, the id of the requesting node precedes these bytes. So two nodes never send the same
+//! token. This is necessary because a raft-rs leader identifies a read only by its token. A
+//! follower of `almadia-raft` puts a further token into the context of the entry. The decoded token
+//! includes it, so that the answer returns it.
 //!
-//! If you decode a value that raft-rs has written and encode it again, the new bytes lack unknown fields
-//! and the obsolete field `sync_log`. They can also differ for a membership change of node 0, which has
-//! no effect. raft-rs can write this change as an addition or a removal, but this crate always writes an
-//! addition.
+//! If you decode a value that raft-rs has written and encode it again, the new bytes lack unknown
+//! fields and the obsolete field `sync_log`. They can also differ for a membership change of node
+//! 0, which has no effect. raft-rs can write this change as an addition or a removal, but this
+//! crate always writes an addition.
 
 /// Compiles the example of the README.
 #[cfg(doctest)]
@@ -122,8 +125,8 @@ pub trait Decode: Sized {
     ///
     /// # Errors
     ///
-    /// Returns an error if the bytes are malformed or a field is invalid. The error names the reason,
-    /// the field and its offset.
+    /// Returns an error if the bytes are malformed or a field is invalid. The error names the
+    /// reason, the field and its offset.
     fn decode(bytes: Bytes) -> Result<Self, DecodeError>;
 }
 
@@ -133,8 +136,8 @@ impl Decode for Message {
     }
 }
 
-/// Implements [`Encode`] for types that implement `Fields`, the internal trait that lists the fields of
-/// a message.
+/// Implements [`Encode`] for types that implement `Fields`, the internal trait that lists the
+/// fields of a message.
 macro_rules! encode_fields {
     ($($type:ty),*) => {
         $(
@@ -197,22 +200,22 @@ impl Decode for Snapshot {
 ///
 /// # Errors
 ///
-/// Returns an error if the bytes are malformed or a field is invalid. The error names the reason, the
-/// field and its offset.
+/// Returns an error if the bytes are malformed or a field is invalid. The error names the reason,
+/// the field and its offset.
 pub fn decode_conf_change(bytes: &Bytes) -> Result<MembershipChange, DecodeError> {
     change::read_v1(Reader::new(bytes, &change::CONF_CHANGE))
 }
 
-/// Decodes a `ConfChangeV2`, the newer of the two encodings that raft-rs has for membership changes.
-/// Empty bytes are valid: they encode the change that leaves a joint configuration.
+/// Decodes a `ConfChangeV2`, the newer of the two encodings that raft-rs has for membership
+/// changes. Empty bytes are valid: they encode the change that leaves a joint configuration.
 ///
 /// You need this function only for a change that was stored or sent without its log entry.
 /// [`Entry::decode`](Decode::decode) decodes an entry together with the change in it.
 ///
 /// # Errors
 ///
-/// Returns an error if the bytes are malformed or a field is invalid. The error names the reason, the
-/// field and its offset.
+/// Returns an error if the bytes are malformed or a field is invalid. The error names the reason,
+/// the field and its offset.
 pub fn decode_conf_change_v2(bytes: &Bytes) -> Result<MembershipChange, DecodeError> {
     change::read_v2(Reader::new(bytes, &change::CONF_CHANGE_V2))
 }

@@ -2,8 +2,8 @@
 //! kinds of Raft messages.
 //!
 //! Owns the numbers of the kinds and of the fields. Each kind uses only some of the fields:
-//! `message/write.rs` and `message/read.rs` both list them. `wire.rs` encodes and decodes the single
-//! fields.
+//! `message/write.rs` and `message/read.rs` both list them. `wire.rs` encodes and decodes the
+//! single fields.
 
 mod read;
 mod write;
@@ -14,13 +14,15 @@ pub(crate) use self::write::{put_head, put_log_entries};
 /// The value of the field `context` in a vote request that belongs to a leadership transfer.
 const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
-/// The beginning and the length of the token with which a follower of `almadia-raft` recognizes the answer to a read. It is
-/// in the field `context` of the entry. A decoded token consists of it and of the data.
+/// The beginning and the length of the token with which a follower of `almadia-raft` recognizes the
+/// answer to a read. It is in the field `context` of the entry. A decoded token consists of it and
+/// of the data.
 const READ_MARK: &[u8] = b"\0almadia";
 const MARKED_BYTES: usize = 24;
 
 /// The numbers of the kinds of messages in the protobuf enum `MessageType`. Omits the kinds that a
-/// raft-rs node sends only to itself: MsgHup, MsgBeat, MsgUnreachable, MsgSnapStatus, MsgCheckQuorum.
+/// raft-rs node sends only to itself: MsgHup, MsgBeat, MsgUnreachable, MsgSnapStatus,
+/// MsgCheckQuorum.
 mod kinds {
     pub(super) const PROPOSE: u64 = 2;
     pub(super) const APPEND: u64 = 3;

@@ -15,19 +15,20 @@ use smallvec::SmallVec;
 use crate::message;
 use crate::wire::{Fields, Length, Sink, Writer};
 
-/// The minimum size of a payload that becomes a separate piece. Smaller payloads are copied, because a
-/// copy costs less than another piece.
+/// The minimum size of a payload that becomes a separate piece. Smaller payloads are copied,
+/// because a copy costs less than another piece.
 const MIN_SHARED_BYTES: usize = 1024;
 
 /// An encoded message in several pieces. Send the pieces in order, for example with `writev`.
 ///
-/// Payloads of 1024 bytes or more are not copied. They share the memory of the entry or the snapshot.
+/// Payloads of 1024 bytes or more are not copied. They share the memory of the entry or the
+/// snapshot.
 #[derive(Clone, Debug)]
 pub struct Pieces {
     /// The encoded message. If `entries` is set, contains all fields except the entries.
     head: Rope,
-    /// The encoded entries, if an [`Encoder`] has encoded the message. Messages to several followers
-    /// can share them.
+    /// The encoded entries, if an [`Encoder`] has encoded the message. Messages to several
+    /// followers can share them.
     entries: Option<Arc<Rope>>,
 }
 
@@ -48,15 +49,15 @@ impl Pieces {
         self.head.len() + self.entries.as_ref().map_or(0, |entries| entries.len())
     }
 
-    /// Returns whether the length is zero. This is always `false`, because an encoded message is never
-    /// empty.
+    /// Returns whether the length is zero. This is always `false`, because an encoded message is
+    /// never empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Returns the pieces in the order in which they must be sent. No piece is empty. If the message
-    /// contains `n` payloads of 1024 bytes or more, there are at most `2 * n + 2` pieces.
+    /// Returns the pieces in the order in which they must be sent. No piece is empty. If the
+    /// message contains `n` payloads of 1024 bytes or more, there are at most `2 * n + 2` pieces.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let entries = self.entries.as_deref().map(Rope::iter);
         let pieces = self.head.iter().chain(entries.into_iter().flatten());
@@ -72,20 +73,20 @@ impl Pieces {
     }
 }
 
-/// An encoder for the messages of a leader. If several followers receive the same entries, it encodes
-/// these entries only once.
+/// An encoder for the messages of a leader. If several followers receive the same entries, it
+/// encodes these entries only once.
 ///
-/// This applies to the followers that are up to date, because they all receive the same run of entries.
-/// Entries for a follower that is behind are read from the log separately, so they are also encoded
-/// separately.
+/// This applies to the followers that are up to date, because they all receive the same run of
+/// entries. Entries for a follower that is behind are read from the log separately, so they are
+/// also encoded separately.
 ///
-/// Use one encoder per node, or one for all groups of a process. The encoder remembers the last eight
-/// runs, which keeps their entries in memory. To free this memory, call [`clear`](Self::clear) after
-/// you have sent the messages of a `Ready`.
+/// Use one encoder per node, or one for all groups of a process. The encoder remembers the last
+/// eight runs, which keeps their entries in memory. To free this memory, call
+/// [`clear`](Self::clear) after you have sent the messages of a `Ready`.
 #[derive(Clone, Debug, Default)]
 pub struct Encoder {
-    /// The last runs of entries that were encoded, each with its encoded bytes. The latest run is at
-    /// the end.
+    /// The last runs of entries that were encoded, each with its encoded bytes. The latest run is
+    /// at the end.
     runs: VecDeque<(Entries, Arc<Rope>)>,
 }
 
@@ -99,7 +100,8 @@ impl Encoder {
         Self::default()
     }
 
-    /// Encodes a message. Uses the stored bytes if the encoder remembers the entries of this message.
+    /// Encodes a message. Uses the stored bytes if the encoder remembers the entries of this
+    /// message.
     #[must_use]
     pub fn encode(&mut self, message: &Message) -> Pieces {
         if let Body::AppendEntries(append) = &message.body {
@@ -113,8 +115,8 @@ impl Encoder {
         Pieces::of(message)
     }
 
-    /// Forgets all entries, so that their memory can be freed. Call this method when there are no more
-    /// messages to encode for now.
+    /// Forgets all entries, so that their memory can be freed. Call this method when there are no
+    /// more messages to encode for now.
     pub fn clear(&mut self) {
         self.runs.clear();
     }
@@ -155,8 +157,8 @@ impl Fields for Run<'_> {
     }
 }
 
-/// Encoded fields. Small fields are in the buffer `written`. The large payloads in `shared` belong at
-/// certain positions between the bytes of this buffer.
+/// Encoded fields. Small fields are in the buffer `written`. The large payloads in `shared` belong
+/// at certain positions between the bytes of this buffer.
 #[derive(Clone, Debug, Default)]
 struct Rope {
     written: Vec<u8>,

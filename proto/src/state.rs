@@ -1,5 +1,5 @@
-//! Encoding and decoding of the values that a node stores in addition to its log entries: `HardState`,
-//! `ConfState`, `Snapshot` and `SnapshotMetadata`.
+//! Encoding and decoding of the values that a node stores in addition to its log entries:
+//! `HardState`, `ConfState`, `Snapshot` and `SnapshotMetadata`.
 //!
 //! Owns the fields of these values. Does not depend on the Raft messages that contain a snapshot.
 
@@ -59,8 +59,8 @@ pub(crate) static CONF_STATE: Schema = Schema {
     ],
 };
 
-/// Decodes a membership, and adds its fields to `state`. Accepts both protobuf encodings of a list of
-/// numbers, packed and unpacked. A single list can also mix them.
+/// Decodes a membership, and adds its fields to `state`. Accepts both protobuf encodings of a list
+/// of numbers, packed and unpacked. A single list can also mix them.
 pub(crate) fn read_conf_state(
     mut reader: Reader<'_>,
     state: &mut ConfState,
@@ -100,8 +100,8 @@ impl Fields for Metadata<'_> {
     }
 }
 
-/// Adds the metadata first, and the data of the snapshot last. In `Pieces`, large data is a separate
-/// piece, so that it is not copied. Any fields after the data would need one more piece.
+/// Adds the metadata first, and the data of the snapshot last. In `Pieces`, large data is a
+/// separate piece, so that it is not copied. Any fields after the data would need one more piece.
 impl Fields for Snapshot {
     fn put(&self, sink: &mut impl Sink) {
         sink.message(2, &Metadata(self));

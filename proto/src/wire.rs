@@ -1,19 +1,20 @@
 //! Encoding and decoding of single protobuf fields.
 //!
-//! Owns the four kinds of fields that the schema uses: numbers, bytes, messages, and lists of numbers.
-//! Rejects terms and indexes above their maximum, and node ids that are zero. Does not know the messages of
-//! the schema: other modules list the fields of each message.
+//! Owns the four kinds of fields that the schema uses: numbers, bytes, messages, and lists of
+//! numbers. Rejects terms and indexes above their maximum, and node ids that are zero. Does not
+//! know the messages of the schema: other modules list the fields of each message.
 
 use almadia::{LogIndex, NodeId, Term};
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::error::{DecodeError, Reason};
 
-/// A protobuf message that can be encoded. The method [`put`](Self::put) lists the fields, both for writing
-/// them and for calculating their length. So the calculated length always matches the written bytes.
+/// A protobuf message that can be encoded. The method [`put`](Self::put) lists the fields, both for
+/// writing them and for calculating their length. So the calculated length always matches the
+/// written bytes.
 pub(crate) trait Fields {
-    /// Adds the fields of this message to `sink`, in the order in which they are encoded. Omits fields
-    /// that are not set.
+    /// Adds the fields of this message to `sink`, in the order in which they are encoded. Omits
+    /// fields that are not set.
     fn put(&self, sink: &mut impl Sink);
 
     /// Returns the length of the encoded message in bytes.
@@ -24,10 +25,11 @@ pub(crate) trait Fields {
     }
 }
 
-/// A destination for encoded fields. Some sinks write the fields, and others only count their bytes.
+/// A destination for encoded fields. Some sinks write the fields, and others only count their
+/// bytes.
 pub(crate) trait Sink {
-    /// Adds the head of a field, which consists of the field number and the wire type. Then adds `number`,
-    /// which is the value of the field or the length of the bytes that follow.
+    /// Adds the head of a field, which consists of the field number and the wire type. Then adds
+    /// `number`, which is the value of the field or the length of the bytes that follow.
     fn head(&mut self, head: u32, number: u64);
 
     /// Adds a number without a head, for a packed list.
@@ -59,8 +61,8 @@ pub(crate) trait Sink {
         }
     }
 
-    /// Adds a field that contains a payload. Omits the field if the payload is empty. A sink can share
-    /// the memory of the payload instead of copying it.
+    /// Adds a field that contains a payload. Omits the field if the payload is empty. A sink can
+    /// share the memory of the payload instead of copying it.
     #[inline(always)]
     fn payload(&mut self, number: u32, payload: &Bytes) {
         self.bytes(number, payload);
@@ -76,8 +78,8 @@ pub(crate) trait Sink {
         message.put(self);
     }
 
-    /// Adds a packed list of numbers: one head for the whole list, and then all numbers. Omits an empty
-    /// list.
+    /// Adds a packed list of numbers: one head for the whole list, and then all numbers. Omits an
+    /// empty list.
     fn packed(&mut self, number: u32, ids: &[NodeId]) {
         if !ids.is_empty() {
             self.begin(number, ids.iter().map(|id| varint_len(id.get())).sum());
@@ -115,8 +117,9 @@ impl Sink for Length {
         self.0 += bytes.len();
     }
 
-    /// Calculates the length of the inner message only once. The default implementation would do this
-    /// twice: first for the length field, and then again when it adds the fields of the message.
+    /// Calculates the length of the inner message only once. The default implementation would do
+    /// this twice: first for the length field, and then again when it adds the fields of the
+    /// message.
     #[inline(always)]
     fn message(&mut self, number: u32, message: &impl Fields) {
         let len = message.len();
@@ -125,8 +128,8 @@ impl Sink for Length {
     }
 }
 
-/// A sink that writes the encoded fields to `buf`. Collects small pieces before it writes them, because
-/// most buffers check their capacity at every call.
+/// A sink that writes the encoded fields to `buf`. Collects small pieces before it writes them,
+/// because most buffers check their capacity at every call.
 pub(crate) struct Writer<'a, B> {
     buf: &'a mut B,
     gathered: [u8; GATHERED_BYTES],
@@ -135,8 +138,8 @@ pub(crate) struct Writer<'a, B> {
 
 /// The maximum length of an encoded number, in bytes.
 const MAX_VARINT_LEN: usize = 10;
-/// The maximum length of a head and the number after it, in bytes. In this schema, a head has at most
-/// two bytes.
+/// The maximum length of a head and the number after it, in bytes. In this schema, a head has at
+/// most two bytes.
 const MAX_HEAD_LEN: usize = 2 + MAX_VARINT_LEN;
 const GATHERED_BYTES: usize = 256;
 
@@ -148,8 +151,8 @@ impl<'a, B: BufMut> Writer<'a, B> {
         writer.flush();
     }
 
-    /// Creates a writer. At the end, the caller must call `flush`, because the writer collects small
-    /// pieces.
+    /// Creates a writer. At the end, the caller must call `flush`, because the writer collects
+    /// small pieces.
     pub(crate) const fn new(buf: &'a mut B) -> Self {
         Self {
             buf,
@@ -210,8 +213,8 @@ impl<B: BufMut> Sink for Writer<'_, B> {
     }
 }
 
-/// Encodes a number as a protobuf varint, with seven bits per byte. Writes it to `room` from position
-/// `at` on, and returns the position after it.
+/// Encodes a number as a protobuf varint, with seven bits per byte. Writes it to `room` from
+/// position `at` on, and returns the position after it.
 #[inline(always)]
 fn put_varint<const LEN: usize>(room: &mut [u8; LEN], mut at: usize, mut number: u64) -> usize {
     while number >= 0x80 {
@@ -223,8 +226,8 @@ fn put_varint<const LEN: usize>(room: &mut [u8; LEN], mut at: usize, mut number:
     at + 1
 }
 
-/// Returns the length of a number as a protobuf varint, in bytes. A varint has seven bits per byte, and
-/// zero needs one byte.
+/// Returns the length of a number as a protobuf varint, in bytes. A varint has seven bits per byte,
+/// and zero needs one byte.
 #[inline(always)]
 pub(crate) const fn varint_len(value: u64) -> usize {
     // (bits + 6) / 7, for at least one bit, without a division by seven.
@@ -239,8 +242,8 @@ pub(crate) struct Schema {
     pub(crate) fields: &'static [&'static str],
 }
 
-/// Returns the head of a field that contains one number. A head consists of the field number and the
-/// wire type.
+/// Returns the head of a field that contains one number. A head consists of the field number and
+/// the wire type.
 pub(crate) const fn number(field: u32) -> u32 {
     field << 3 | VARINT
 }
@@ -251,8 +254,8 @@ pub(crate) const fn delimited(field: u32) -> u32 {
     field << 3 | LENGTH_DELIMITED
 }
 
-/// The maximum depth of nested groups, an obsolete kind of protobuf field. The schema uses no groups,
-/// so only invalid or hostile input contains them. The limit prevents a stack overflow.
+/// The maximum depth of nested groups, an obsolete kind of protobuf field. The schema uses no
+/// groups, so only invalid or hostile input contains them. The limit prevents a stack overflow.
 const MAX_DEPTH: usize = 16;
 
 /// A range of the input. It is cheap to copy.
@@ -272,15 +275,15 @@ impl Part {
         self.start == self.end
     }
 
-    /// Returns the bytes of the input that are in this range. The result shares the memory of the input, so
-    /// this method increments a reference count.
+    /// Returns the bytes of the input that are in this range. The result shares the memory of the
+    /// input, so this method increments a reference count.
     #[inline(always)]
     pub(crate) fn share(self, bytes: &Bytes) -> Bytes {
         bytes.slice(self.start..self.end)
     }
 
-    /// Returns the same bytes as [`share`](Self::share), but moves the memory of the input out of `bytes`
-    /// instead of sharing it. This is faster, because it does not change a reference count.
+    /// Returns the same bytes as [`share`](Self::share), but moves the memory of the input out of
+    /// `bytes` instead of sharing it. This is faster, because it does not change a reference count.
     #[inline(always)]
     pub(crate) fn take(self, bytes: &mut Bytes) -> Bytes {
         if self.is_empty() {
@@ -294,9 +297,9 @@ impl Part {
 
 /// A reader for the fields of one message, in the order of the input.
 ///
-/// The functions for rare cases are not inlined. They take the reader by value, and return the changed
-/// reader or its new position. If they took `&mut self`, the compiler would have to keep the position in
-/// memory. This way, it can keep the position in registers, which is faster.
+/// The functions for rare cases are not inlined. They take the reader by value, and return the
+/// changed reader or its new position. If they took `&mut self`, the compiler would have to keep
+/// the position in memory. This way, it can keep the position in registers, which is faster.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     bytes: &'a Bytes,
@@ -304,8 +307,9 @@ pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     /// The end of the current message in `bytes`.
     end: usize,
-    /// The number of bytes from the start of the current field to `end`. So `end - begun` is the offset of
-    /// the field in the input. For example, if `end` is 10 and `begun` is 4, the field begins at offset 6.
+    /// The number of bytes from the start of the current field to `end`. So `end - begun` is the
+    /// offset of the field in the input. For example, if `end` is 10 and `begun` is 4, the field
+    /// begins at offset 6.
     begun: usize,
     head: u32,
     schema: &'static Schema,
@@ -334,8 +338,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Returns whether the next field begins with `head`. If so, also reads this head. A head consists of
-    /// the field number and the wire type, and `head` must be encoded in one byte.
+    /// Returns whether the next field begins with `head`. If so, also reads this head. A head
+    /// consists of the field number and the wire type, and `head` must be encoded in one byte.
     ///
     /// Call this method first if you expect a certain field, because it is faster than
     /// [`next`](Self::next). `next` accepts fields in any order.
@@ -358,8 +362,8 @@ impl<'a> Reader<'a> {
         self.begun = self.rest.len();
         self.head = match *self.rest {
             [] => return Ok(None),
-            // Field numbers from 1 to 15 have a head of one byte. Only one field of the schema has a
-            // higher number.
+            // Field numbers from 1 to 15 have a head of one byte. Only one field of the schema has
+            // a higher number.
             [head @ 0x08..0x80, ref rest @ ..] => {
                 self.rest = rest;
                 u32::from(head)
@@ -382,9 +386,9 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Skips the current field, whose head the caller does not recognize. Returns an error if the field is
-    /// malformed. Also returns an error if the schema contains a field with this number, because the wire
-    /// type is then wrong.
+    /// Skips the current field, whose head the caller does not recognize. Returns an error if the
+    /// field is malformed. Also returns an error if the schema contains a field with this number,
+    /// because the wire type is then wrong.
     #[inline(always)]
     pub(crate) fn skip(&mut self) -> Result<(), DecodeError> {
         *self = self.skipped()?;
@@ -415,7 +419,8 @@ impl<'a> Reader<'a> {
                 }
                 self.skip_within(inner, depth - 1)?;
             },
-            // The end of a group that has not begun, a group that is nested too deeply, or an unknown form.
+            // The end of a group that has not begun, a group that is nested too deeply, or an
+            // unknown form.
             _ => None,
         }
     }
@@ -493,7 +498,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Reads a field that contains one node id or a packed list of node ids, and adds them to `ids`.
+    /// Reads a field that contains one node id or a packed list of node ids, and adds them to
+    /// `ids`.
     pub(crate) fn node_ids(&mut self, ids: &mut Vec<NodeId>) -> Result<(), DecodeError> {
         if self.head & 7 == VARINT {
             ids.push(self.node_id()?);
@@ -570,9 +576,9 @@ impl<'a> Reader<'a> {
 
 /// Decodes a protobuf varint one byte at a time, and returns the number and its length in bytes.
 ///
-/// If the input ends within the number, or if the number has more than 64 bits, the returned length is
-/// `usize::MAX`. The function does not return an `Option` of both values, because this would need three
-/// words. Only two words can be returned in registers.
+/// If the input ends within the number, or if the number has more than 64 bits, the returned length
+/// is `usize::MAX`. The function does not return an `Option` of both values, because this would
+/// need three words. Only two words can be returned in registers.
 #[inline(never)]
 fn varint_by_bytes(bytes: &[u8]) -> (u64, usize) {
     let mut number = 0;
@@ -589,9 +595,9 @@ fn varint_by_bytes(bytes: &[u8]) -> (u64, usize) {
 
 /// Decodes a protobuf varint of up to eight bytes, which `bytes` contains in little-endian order.
 ///
-/// Each byte contains seven bits of the number. The function removes the eighth bit of each byte, and joins
-/// the other bits in three steps. It first forms pairs of bytes, then groups of four bytes, and then the
-/// number.
+/// Each byte contains seven bits of the number. The function removes the eighth bit of each byte,
+/// and joins the other bits in three steps. It first forms pairs of bytes, then groups of four
+/// bytes, and then the number.
 #[inline(always)]
 const fn joined(bytes: u64) -> u64 {
     let bytes = bytes & 0x7f7f_7f7f_7f7f_7f7f;
@@ -604,8 +610,8 @@ const fn joined(bytes: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// Reads numbers of all lengths, each followed by other bytes. If enough bytes follow, the reader
-    /// reads eight bytes at once. Otherwise it reads one byte at a time.
+    /// Reads numbers of all lengths, each followed by other bytes. If enough bytes follow, the
+    /// reader reads eight bytes at once. Otherwise it reads one byte at a time.
     #[test]
     fn numbers_are_read_as_they_were_written() {
         let powers = (0..64).map(|bits| 1_u64 << bits);

@@ -280,8 +280,8 @@ impl Run {
         } else {
             full
         };
-        // A state machine that is ahead of its log does not start; it lost its end as well. One that
-        // was to be restored from a snapshot which is written already begins with that.
+        // A state machine that is ahead of its log does not start; it lost its end as well. One
+        // that was to be restored from a snapshot which is written already begins with that.
         let last = storage.last_index().expect("memory does not fail");
         let index = self.network.node(node).last_applied().min(last);
         let applied = match storage.term(index) {

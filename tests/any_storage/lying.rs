@@ -1,7 +1,7 @@
 //! A storage that tells the truth, except where it has been told not to.
 //!
-//! Owns which wrong answers there are, and when one is given. The truth is a [`MemStorage`]; what is
-//! wrong is mostly a change of it, because plain nonsense is noticed at once.
+//! Owns which wrong answers there are, and when one is given. The truth is a [`MemStorage`]; what
+//! is wrong is mostly a change of it, because plain nonsense is noticed at once.
 
 use std::cell::RefCell;
 use std::hash::{Hash, Hasher};

@@ -315,7 +315,8 @@ impl Run<'_> {
         self.watched.attempt(|node| node.step(answer));
     }
 
-    /// A peer has nothing like what is at `prev_index`, but agrees to what is so many entries before.
+    /// A peer has nothing like what is at `prev_index`, but agrees to what is so many entries
+    /// before.
     fn rejected(&self, prev_index: LogIndex, before: u64) -> AppendEntriesResponse {
         let index = LogIndex(prev_index.0.saturating_sub(before));
         let term = self.watched.node().storage().truth().term(index);

@@ -206,7 +206,8 @@ fn a_peer_waits_for_a_snapshot_that_knows_it() {
     }
 }
 
-/// Storages that are ported from raft-rs often do this. The term of the old snapshot is then wrong for its new index.
+/// Storages that are ported from raft-rs often do this. The term of the old snapshot is then wrong
+/// for its new index.
 #[test]
 fn an_old_snapshot_under_a_later_index_stops_no_leader() {
     let mut node = leader_that_has_to_send_a_snapshot();

@@ -254,8 +254,8 @@ fn campaign_when_entries_are_not_there_yet() {
     }
 }
 
-/// Who stands for election has looked for membership changes. A refusal that tells of nothing else is no
-/// reason to look again, and to give up if that cannot be done now.
+/// Who stands for election has looked for membership changes. A refusal that tells of nothing else
+/// is no reason to look again, and to give up if that cannot be done now.
 #[test]
 fn a_refusal_that_tells_nothing_new_asks_nothing_of_the_storage() {
     let mut node = started();

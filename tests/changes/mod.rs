@@ -1,7 +1,7 @@
 //! Schedules that combine membership changes with crashes and delayed messages.
 //!
-//! Owns the group in which they run. A step that a correct node refuses is skipped, so that the same schedule
-//! shows the damage if a rule is missing. `rules.rs` tests the rules themselves.
+//! Owns the group in which they run. A step that a correct node refuses is skipped, so that the
+//! same schedule shows the damage if a rule is missing. `rules.rs` tests the rules themselves.
 
 mod pending_changes;
 mod rules;

@@ -143,7 +143,8 @@ fn a_follower_that_applied_a_lost_change_does_not_split_the_group() {
 
 // --- A crash undoes the commit of a removal ---
 //
-// As `MemberChange::Remove` says, a node is stopped when a remaining member has applied its removal.
+// As `MemberChange::Remove` says, a node is stopped when a remaining member has applied its
+// removal.
 
 #[test]
 fn the_last_voter_leads_after_a_loss_of_power() {

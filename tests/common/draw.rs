@@ -1,7 +1,7 @@
 //! Values out of bytes: from a fuzzer's input, or from random bytes, alike.
 //!
-//! Owns the ways of choosing. Where the bytes end every choice is the first one, so what comes first
-//! is to be the plainest, and short inputs are simple cases. Knows nothing of what is drawn.
+//! Owns the ways of choosing. Where the bytes end every choice is the first one, so what comes
+//! first is to be the plainest, and short inputs are simple cases. Knows nothing of what is drawn.
 
 use arbitrary::{Error, Result, Unstructured};
 

@@ -1,7 +1,7 @@
 //! Arbitrary messages, most of them nearly plausible, because validation rejects nonsense.
 //!
-//! Owns what may be said, and how what is relative to the receiver becomes numbers. Knows nothing of
-//! what must come of it.
+//! Owns what may be said, and how what is relative to the receiver becomes numbers. Knows nothing
+//! of what must come of it.
 
 use almadia::{
     AppendEntries, AppendEntriesResponse, Body, Bytes, ConfState, Entries, Entry, Heartbeat,

@@ -156,8 +156,9 @@ fn e05_two_snapshots_in_flight() {
     node.campaign().unwrap();
 }
 
-/// E5: two more snapshots arrive while the first one is being written. The embedder never receives the second one. The
-/// third one must not make the node forget that the first one is not durable yet.
+/// E5: two more snapshots arrive while the first one is being written. The embedder never receives
+/// the second one. The third one must not make the node forget that the first one is not durable
+/// yet.
 #[test]
 fn e05_a_snapshot_that_was_never_handed_out_is_replaced() {
     let mut node = follower(1, 3, &[1]);

@@ -123,7 +123,8 @@ fn first_commit(disks: &[u32], run_loop: Loop, pre_vote: bool, seed: u64) -> Opt
         .ticks_until_commit(100 * disks.iter().max().unwrap())
 }
 
-/// Returns the time from the end of a partition to the first commit. Its messages are lost, or arrive late.
+/// Returns the time from the end of a partition to the first commit. Its messages are lost, or
+/// arrive late.
 fn after_partition(
     sides: &[u8],
     is_lossy: bool,
@@ -148,7 +149,8 @@ fn after_partition(
     group.ticks_until_commit(10_000).unwrap()
 }
 
-/// Returns the time to the first commit, if the disks of both voters stall once, and their candidate has failed.
+/// Returns the time to the first commit, if the disks of both voters stall once, and their
+/// candidate has failed.
 fn after_stall(ticks: u32, pre_vote: bool, max_timeout: u32, seed: u64) -> u32 {
     let mut group = Group::new(
         &[0, ticks, ticks],
@@ -219,7 +221,8 @@ fn two_fast_nodes_do_not_take_turns_at_disturbing_slow_voters() {
     }
 }
 
-/// Checks the mean and the longest time of 300 seeds against those of commit 39292e2f, whose timeouts never grow.
+/// Checks the mean and the longest time of 300 seeds against those of commit 39292e2f, whose
+/// timeouts never grow.
 #[track_caller]
 fn assert_as_fast((mean, longest): (u32, u32), run: impl Fn(u64) -> u32) {
     let times: Vec<u32> = (0..300).map(run).collect();
@@ -260,7 +263,8 @@ fn neither_one_stall_nor_split_votes_delay_a_failover() {
     }
 }
 
-/// The times are those of commit 39292e2f, whose vote requests wait for no write: the sum and the longest of 300 seeds.
+/// The times are those of commit 39292e2f, whose vote requests wait for no write: the sum and the
+/// longest of 300 seeds.
 #[test]
 fn a_failover_takes_at_most_one_write_longer() {
     for (voters, sync_ticks, pre_vote, max_timeout, sum, longest) in [
@@ -285,7 +289,8 @@ fn a_failover_takes_at_most_one_write_longer() {
     }
 }
 
-/// Returns node 2 of five voters, as a candidate of term 1 that has received the requests of these rivals.
+/// Returns node 2 of five voters, as a candidate of term 1 that has received the requests of these
+/// rivals.
 fn candidate_with_rivals(config: ConfigBuilder, rivals: &[(u64, (u64, u64))]) -> Node {
     let mut node = open(config, disk(5, &[]));
     node.campaign_as(ElectionKind::Vote).unwrap();

@@ -127,7 +127,8 @@ fn b01_term_and_vote_are_one_write() {
     assert_ne!(answer.body, granted());
 }
 
-/// B02: RequestVote waits for its term, so a candidate that forgets the term has asked for no vote in it.
+/// B02: RequestVote waits for its term, so a candidate that forgets the term has asked for no vote
+/// in it.
 #[test]
 fn b02_request_vote_waits_for_its_term() {
     let mut node = follower(1, 3, &[]);

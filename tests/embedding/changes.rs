@@ -81,8 +81,8 @@ fn a_change_that_is_not_in_effect_blocks_further_changes_and_campaigns() {
     assert_eq!(node.role(), RoleKind::Leader);
 }
 
-/// An impossible change has no effect, so nothing waits for its call. A change that the embedder rejects is
-/// replaced by one of nothing.
+/// An impossible change has no effect, so nothing waits for its call. A change that the embedder
+/// rejects is replaced by one of nothing.
 #[test]
 fn changes_without_an_effect_do_not_block_what_follows() {
     let settings = Config::builder(id(1)).validate_conf_changes(false);
@@ -181,7 +181,8 @@ fn demotion() -> MembershipChange {
     MembershipChange::of([MemberChange::AddLearner(id(3))])
 }
 
-/// Returns a node that lacks the call for a demotion, and has restored a snapshot in which that member votes again.
+/// Returns a node that lacks the call for a demotion, and has restored a snapshot in which that
+/// member votes again.
 fn restored_before_the_call() -> Node {
     let mut node = open(
         Config::builder(id(1)),
@@ -227,8 +228,8 @@ fn the_next_change_takes_effect_with_and_without_the_late_call() {
     }
 }
 
-/// A leader without validation can put a change into the log that is impossible. It waits for no call, and does
-/// not take the place of the one behind it.
+/// A leader without validation can put a change into the log that is impossible. It waits for no
+/// call, and does not take the place of the one behind it.
 #[test]
 fn an_impossible_change_does_not_keep_a_later_one_waiting() {
     let learner = MembershipChange::of([MemberChange::AddLearner(id(2))]);

@@ -1,5 +1,5 @@
-//! The order in which `drive` calls the duties, and that it does the same as the loop of `ready` and
-//! `advance`.
+//! The order in which `drive` calls the duties, and that it does the same as the loop of `ready`
+//! and `advance`.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -114,12 +114,14 @@ fn a_single_voter_writes_before_it_leads_and_before_it_applies() {
     // The entry, then the commit index.
     assert_eq!(proposed.calls, ["persist", "apply", "persist"]);
     assert_eq!(proposed.applied.len(), 1);
-    // Its commit index may be lost in a crash, so a log without this entry could not be opened again.
+    // Its commit index may be lost in a crash, so a log without this entry could not be opened
+    // again.
     assert_eq!(proposed.needed, Some(node.last_log().index));
     assert!(driven(&mut node).calls.is_empty());
 }
 
-/// A leader sends entries while its disk works; a follower acknowledges them only after its own write.
+/// A leader sends entries while its disk works; a follower acknowledges them only after its own
+/// write.
 #[test]
 fn acknowledgements_wait_for_the_write() {
     let mut leading = leader(1, 3, &[1]);
@@ -285,7 +287,8 @@ fn an_acknowledgement_from_before_the_last_ready_is_sent() {
     assert_eq!(recorder.messages.len(), 1);
 }
 
-/// The other run loop puts changes into effect itself. One that it forgot must not count as applied.
+/// The other run loop puts changes into effect itself. One that it forgot must not count as
+/// applied.
 #[test]
 fn a_change_without_its_call_is_not_overtaken() {
     let mut node = open(Config::builder(id(1)), MemStorage::with_voters([id(1)]));
@@ -337,7 +340,8 @@ fn the_snapshot_of_the_log_is_restored_at_the_start() {
     assert!(!driven(&mut node).calls.contains(&"restore"));
 }
 
-/// A log that was compacted as far as `keep_log_from` allows can be opened after a crash at any time.
+/// A log that was compacted as far as `keep_log_from` allows can be opened after a crash at any
+/// time.
 #[test]
 fn drive_does_not_halt_for_a_snapshot_that_it_can_restore() {
     let log = MemStorage::with_snapshot(snapshot((1, 10), 3));
@@ -546,7 +550,8 @@ fn both_run_loops_do_the_same() {
     assert!(compared > 10_000, "{compared} messages");
 }
 
-/// The node was stopped between storing and restoring a snapshot, and receives a newer one before anything else.
+/// The node was stopped between storing and restoring a snapshot, and receives a newer one before
+/// anything else.
 #[test]
 fn a_newer_snapshot_replaces_one_that_was_not_restored() {
     let mut node = open(settings(2), disk(3, &[]));

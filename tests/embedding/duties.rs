@@ -131,7 +131,8 @@ impl Storage for Confirming {
     }
 }
 
-/// A run loop that omits a write acknowledges it all the same. The storage learns what it should hold.
+/// A run loop that omits a write acknowledges it all the same. The storage learns what it should
+/// hold.
 #[test]
 fn a_storage_can_detect_missing_writes() {
     for (appends, stores_the_vote) in [(true, true), (false, true), (true, false)] {

@@ -10,8 +10,8 @@ fn start(number: u64, voters: u64, check_quorum: bool) -> Node {
     open(settings, MemStorage::with_voters((1..=voters).map(id)))
 }
 
-/// Nodes 1 to 3 hear each other. The old leader, 4, is connected only to 3. Node 3 must not keep the
-/// others from electing a new leader.
+/// Nodes 1 to 3 hear each other. The old leader, 4, is connected only to 3. Node 3 must not keep
+/// the others from electing a new leader.
 #[test]
 fn a_leader_that_reaches_one_voter_does_not_block_a_connected_majority() {
     for check_quorum in [false, true] {
@@ -47,8 +47,8 @@ fn without_quorum_checks_a_voter_answers_candidates_though_it_has_a_leader() {
     }
 }
 
-/// After a pause of the process a node is told about all missed ticks at once, or one by one before the
-/// next `Ready`. One round of requests is enough.
+/// After a pause of the process a node is told about all missed ticks at once, or one by one before
+/// the next `Ready`. One round of requests is enough.
 #[test]
 fn a_pause_causes_one_round_of_requests() {
     const THREE_DAYS: u32 = 2_592_000;
@@ -71,8 +71,8 @@ fn a_pause_causes_one_round_of_requests() {
     }
 }
 
-/// A round trip takes ten ticks or more, as long as an election timeout. The leader must not step down
-/// before its first messages can be answered.
+/// A round trip takes ten ticks or more, as long as an election timeout. The leader must not step
+/// down before its first messages can be answered.
 #[test]
 fn a_leader_survives_its_first_quorum_check_on_a_slow_network() {
     for delay in [5, 6] {
@@ -102,8 +102,8 @@ fn a_leader_that_hears_nothing_steps_down_at_the_second_quorum_check() {
     assert_ne!(world.node(1).role(), RoleKind::Leader);
 }
 
-/// A leader restarts and campaigns at once. Its voters have just heard from it, but have no reason to
-/// protect it from itself. With leases they must: another node may rely on theirs.
+/// A leader restarts and campaigns at once. Its voters have just heard from it, but have no reason
+/// to protect it from itself. With leases they must: another node may rely on theirs.
 #[test]
 fn a_restarted_leader_is_elected_again_at_once() {
     for lease_reads in [false, true] {
@@ -127,8 +127,8 @@ fn a_restarted_leader_is_elected_again_at_once() {
     }
 }
 
-/// A node with a high priority that hears from a leader does not campaign. So it must not refuse others for
-/// their lower priority: that leader may have lost its quorum.
+/// A node with a high priority that hears from a leader does not campaign. So it must not refuse
+/// others for their lower priority: that leader may have lost its quorum.
 #[test]
 fn a_priority_does_not_protect_a_leader() {
     use crate::common::nodes::{heartbeat, pre_vote, tell};

@@ -1,7 +1,8 @@
 //! What a run loop can rely on over time, and what happens when it forgets a duty.
 //!
-//! Owns small clusters that are driven as an embedder drives them: by ticks, through `Ready`, with a
-//! network that delays or loses messages. Each test reproduces a fault that was found in practice.
+//! Owns small clusters that are driven as an embedder drives them: by ticks, through `Ready`, with
+//! a network that delays or loses messages. Each test reproduces a fault that was found in
+//! practice.
 
 mod changes;
 mod drive;

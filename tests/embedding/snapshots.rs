@@ -82,8 +82,8 @@ fn a_voter_that_joins_an_idle_group_gets_a_snapshot() {
     }
 }
 
-/// A node that starts without a membership takes no entries, and so applies no change to a membership
-/// that it does not know.
+/// A node that starts without a membership takes no entries, and so applies no change to a
+/// membership that it does not know.
 #[test]
 fn a_joining_node_takes_no_entries_before_it_has_a_snapshot() {
     let mut world = cluster(1);
@@ -100,8 +100,8 @@ fn a_joining_node_takes_no_entries_before_it_has_a_snapshot() {
     assert_eq!(world.node(2).membership().learners(), [id(2)]);
 }
 
-/// A snapshot takes ten ticks, and the leader compacts its log in every tick. If it keeps the entries that
-/// the receiver will need, one snapshot is enough.
+/// A snapshot takes ten ticks, and the leader compacts its log in every tick. If it keeps the
+/// entries that the receiver will need, one snapshot is enough.
 #[test]
 fn a_log_that_is_kept_as_long_as_needed_takes_one_snapshot() {
     for keeps in [true, false] {
@@ -146,8 +146,8 @@ fn settle_one(world: &mut World) {
     world.nodes.iter_mut().for_each(|node| drop(settle(node)));
 }
 
-/// A peer that has a log can forget its request in a restart. The leader may need it to commit what the
-/// snapshot is to contain, so entries must flow again.
+/// A peer that has a log can forget its request in a restart. The leader may need it to commit what
+/// the snapshot is to contain, so entries must flow again.
 #[test]
 fn a_forgotten_request_for_a_snapshot_does_not_stop_the_entries() {
     use crate::common::nodes::{heartbeat_response, leader, tell};

@@ -1,4 +1,5 @@
-//! The engine: one write is applied once, one cluster is formed, and members change, whatever fails.
+//! The engine: one write is applied once, one cluster is formed, and members change, whatever
+//! fails.
 
 mod compaction;
 mod first_state;

@@ -61,7 +61,8 @@ pub fn sockets(count: usize) -> (Vec<TcpListener>, Vec<String>) {
     (sockets, addresses)
 }
 
-/// The test keeps the socket, so that no other program can take the port while the host does not run.
+/// The test keeps the socket, so that no other program can take the port while the host does not
+/// run.
 pub fn builder(directory: &Path, socket: &TcpListener, cluster: &[String]) -> HostBuilder {
     Host::builder(directory)
         .listener(socket.try_clone().unwrap())

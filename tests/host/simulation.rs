@@ -1,4 +1,5 @@
-//! Random runs of whole services. `almadia-harness host` makes more of them. The scenarios are tests of `almadia-harness`.
+//! Random runs of whole services. `almadia-harness host` makes more of them. The scenarios are
+//! tests of `almadia-harness`.
 
 mod engines;
 
@@ -239,7 +240,8 @@ fn placed_services_are_upgraded() {
     );
 }
 
-/// With the first seed, which the named test uses, the host never sees its parent frozen before it opens the child.
+/// With the first seed, which the named test uses, the host never sees its parent frozen before it
+/// opens the child.
 #[test]
 fn an_upgraded_host_does_not_copy_its_parent() {
     let name = "an_upgraded_host_receives_the_child_that_it_has_missed";
@@ -249,7 +251,8 @@ fn an_upgraded_host_does_not_copy_its_parent() {
     }
 }
 
-/// Version 2 doubles each amount. With `FAULT`, it does so too early, and version 1 panics at a question.
+/// Version 2 doubles each amount. With `FAULT`, it does so too early, and version 1 panics at a
+/// question.
 #[derive(Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Sum<const VERSION: u32, const FAULT: bool>(u64);
 

@@ -1,5 +1,6 @@
-//! Regression tests for rare situations. A change of the timing gives a seed another run, so each test tries seeds until its situation
-//! has occurred. All checks of the simulator apply to these runs.
+//! Regression tests for rare situations. A change of the timing gives a seed another run, so each
+//! test tries seeds until its situation has occurred. All checks of the simulator apply to these
+//! runs.
 
 use almadia_harness::service::{SCENARIOS, Selection, Totals, check_world};
 use almadia_host::host_engine::with_situations;

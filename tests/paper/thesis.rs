@@ -258,8 +258,9 @@ fn thesis_4_2_3_a_vote_is_refused_while_a_leader_is_known() {
     assert_eq!(output.to(2).last().unwrap().body, granted());
 }
 
-/// With quorum checks a node protects the leader it hears, and a leader itself. Without them it listens to
-/// candidates, also if pre-votes are enabled: its leader may have lost the quorum long ago.
+/// With quorum checks a node protects the leader it hears, and a leader itself. Without them it
+/// listens to candidates, also if pre-votes are enabled: its leader may have lost the quorum long
+/// ago.
 #[test]
 fn thesis_4_2_3_only_quorum_checks_protect_a_leader() {
     for (pre_vote, check_quorum) in [(true, false), (false, true), (false, false), (true, true)] {

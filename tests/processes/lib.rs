@@ -100,7 +100,8 @@ pub fn example(name: &str) -> PathBuf {
     path
 }
 
-/// Reports that this machine cannot run a test. With `ALMADIA_NO_SKIPS`, which `.ci/run` sets for root on Linux, the test fails.
+/// Reports that this machine cannot run a test. With `ALMADIA_NO_SKIPS`, which `.ci/run` sets for
+/// root on Linux, the test fails.
 #[track_caller]
 pub fn skip(reason: &str) {
     assert!(

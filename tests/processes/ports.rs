@@ -1,6 +1,7 @@
 //! Ports that no other test gets, not even in another process.
 //!
-//! They are below the range for outgoing connections. Otherwise such a connection could take a port while its host restarts.
+//! They are below the range for outgoing connections. Otherwise such a connection could take a port
+//! while its host restarts.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -11,7 +12,8 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 /// A process claims this number of ports at once.
 const BLOCK: u16 = 50;
 
-/// The ports of this process. A UDP socket on the first port of a block shows other processes that the block is taken.
+/// The ports of this process. A UDP socket on the first port of a block shows other processes that
+/// the block is taken.
 #[derive(Default)]
 struct Ports {
     claims: Vec<UdpSocket>,
@@ -55,7 +57,8 @@ pub fn free_address() -> io::Result<String> {
     retry(|| ports().take())
 }
 
-/// Returns the variable `PORT` for an example with three hosts. Host N uses this port plus N, and plus 1000 + N.
+/// Returns the variable `PORT` for an example with three hosts. Host N uses this port plus N, and
+/// plus 1000 + N.
 pub fn free_ports() -> io::Result<u16> {
     retry(|| {
         let first = ports().claim(&[0, 1000])?;

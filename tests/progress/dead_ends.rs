@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// The leader 1 adds the voter 3 and fails. Node 3 has applied the change. Node 2 has one more entry, but
-/// does not know of the commit.
+/// The leader 1 adds the voter 3 and fails. Node 3 has applied the change. Node 2 has one more
+/// entry, but does not know of the commit.
 fn leader_fails_after_it_has_added_a_voter(was_learner: bool) -> Group {
     let mut group = Group::new(&[1, 2], if was_learner { &[3] } else { &[] }, &[]);
     if !was_learner {
@@ -43,7 +43,8 @@ fn two_of_three_voters_elect_if_the_new_voter_was_a_learner() {
     );
 }
 
-/// The leader 1 promotes the learner 2, which has the whole log, and fails. Only node 3 knows of the commit.
+/// The leader 1 promotes the learner 2, which has the whole log, and fails. Only node 3 knows of
+/// the commit.
 fn leader_fails_after_a_promotion(witnesses: &[u64]) -> Group {
     let mut group = Group::new(&[1, 3], &[2], witnesses);
     let change = group.change(1, add(2));

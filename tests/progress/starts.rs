@@ -1,4 +1,5 @@
-//! Starts with a state machine that is behind its log, and what happens if the embedder omits a duty there.
+//! Starts with a state machine that is behind its log, and what happens if the embedder omits a
+//! duty there.
 
 use super::*;
 

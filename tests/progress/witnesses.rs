@@ -1,4 +1,5 @@
-//! Groups with a witness continue in the same situations as other groups, apart from the loss of the only copy.
+//! Groups with a witness continue in the same situations as other groups, apart from the loss of
+//! the only copy.
 
 use super::*;
 
@@ -30,8 +31,8 @@ fn two_data_nodes_commit_although_the_log_reads_in_the_background() {
     );
 }
 
-/// Group commit keeps each committed entry on both data nodes. Node 2 is away for a while, and then node 1
-/// is lost. The operator disables group commit.
+/// Group commit keeps each committed entry on both data nodes. Node 2 is away for a while, and then
+/// node 1 is lost. The operator disables group commit.
 fn loss_of_a_zone_with_group_commit(has_proposal: bool) -> Group {
     let mut group = Group::new(&[1, 2, 3], &[], &[3]);
     for n in [1, 2] {
@@ -68,8 +69,9 @@ fn loss_of_a_zone_without_a_waiting_entry() {
     );
 }
 
-/// Node 3 joins, and stops between storing and restoring its snapshot. Its program keeps the membership with
-/// the state, so the node starts without one. Returns how many entries it then fails to apply.
+/// Node 3 joins, and stops between storing and restoring its snapshot. Its program keeps the
+/// membership with the state, so the node starts without one. Returns how many entries it then
+/// fails to apply.
 fn stop_before_the_first_snapshot_is_restored(witnesses: &[u64]) -> u64 {
     let mut group = Group::new(&[1, 2], &[], witnesses);
     group.start(3, MemStorage::new());

@@ -164,8 +164,8 @@ fn e54_a_rejection_of_what_was_not_probed_says_nothing() {
     assert_ne!(node.progress(id(2)), Some(&probing));
 }
 
-/// A rejection may name any entry of the leader's log, also one that was proposed just now and has left in
-/// no message: nothing is looked for on the disk.
+/// A rejection may name any entry of the leader's log, also one that was proposed just now and has
+/// left in no message: nothing is looked for on the disk.
 #[test]
 fn a_rejection_may_name_what_was_just_proposed() {
     let mut node = leader(1, 3, &[]);

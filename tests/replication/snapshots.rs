@@ -143,8 +143,8 @@ fn e53_an_acknowledgement_below_the_pending_snapshot_is_used() {
     assert_eq!(appends[0].entries.first_id(), Some(LogId::new(2, 4)));
 }
 
-/// The end of the log that a snapshot covers may be gone when the snapshot has arrived: then it takes
-/// another one, at once.
+/// The end of the log that a snapshot covers may be gone when the snapshot has arrived: then it
+/// takes another one, at once.
 #[test]
 fn e53_a_snapshot_behind_which_the_log_is_compacted_is_followed_by_another() {
     let mut node = sending_a_snapshot();

@@ -1,5 +1,5 @@
-//! What `MemStorage` answers to whom a leader brings up to date: long runs as they were written, short ones
-//! together.
+//! What `MemStorage` answers to whom a leader brings up to date: long runs as they were written,
+//! short ones together.
 
 use almadia::{Entries, EntriesRequest, MemStorage, Purpose, Storage};
 

@@ -149,8 +149,8 @@ fn what_is_to_be_applied_is_kept_within_the_limit() {
     assert_eq!(asked(&node, Purpose::Apply), 1);
 }
 
-/// Entries that are replaced leave nothing in memory, also where all of the run goes in which they came:
-/// what is handed out afterwards has no empty run in it.
+/// Entries that are replaced leave nothing in memory, also where all of the run goes in which they
+/// came: what is handed out afterwards has no empty run in it.
 #[test]
 fn what_is_replaced_leaves_no_empty_run() {
     for (kept, terms, expected) in [(2, &[2, 2][..], &[2, 2][..]), (3, &[2], &[2, 1, 1])] {
@@ -189,8 +189,8 @@ fn what_nobody_needs_is_let_go_of() {
     assert_eq!(Arc::strong_count(&held), 1);
 }
 
-/// Does what the node asks for, and reports nothing of a `Ready` of which nothing can be reported: neither
-/// a write nor an application.
+/// Does what the node asks for, and reports nothing of a `Ready` of which nothing can be reported:
+/// neither a write nor an application.
 fn settle_and_report_what_can_be(node: &mut Node) {
     while let Some(ready) = node.ready().unwrap() {
         let storage = node.storage_mut();
@@ -208,8 +208,8 @@ fn settle_and_report_what_can_be(node: &mut Node) {
     }
 }
 
-/// A peer is the last one who needs what is in memory, and is sent it in a `Ready` of which nothing is to be
-/// reported.
+/// A peer is the last one who needs what is in memory, and is sent it in a `Ready` of which nothing
+/// is to be reported.
 #[test]
 fn what_was_sent_last_is_let_go_of_without_a_report() {
     let held: Arc<[u8]> = Arc::from(*b"x");

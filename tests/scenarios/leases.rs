@@ -107,8 +107,8 @@ fn a_lease_lasts_from_the_sending_of_what_was_answered() {
     assert!(!reads_by_lease(&node), "eight ticks after it was sent");
 }
 
-/// Rounds that nobody answers are kept apart up to a bound. Beyond it the oldest are forgotten, so an answer
-/// to one of them extends nothing.
+/// Rounds that nobody answers are kept apart up to a bound. Beyond it the oldest are forgotten, so
+/// an answer to one of them extends nothing.
 #[test]
 fn so_many_rounds_of_heartbeats_are_kept_apart() {
     for (rounds, extends) in [(256, true), (257, false)] {

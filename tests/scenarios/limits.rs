@@ -262,8 +262,8 @@ fn e12_a_state_machine_ahead_of_its_log_starts_only_with_leave_to() {
     assert_eq!(output.applied_ids(), [LogId::new(2, 6)]);
 }
 
-/// E12: a snapshot takes a state machine back that is ahead of it. It stands there only once the snapshot is
-/// restored, and what follows is applied again.
+/// E12: a snapshot takes a state machine back that is ahead of it. It stands there only once the
+/// snapshot is restored, and what follows is applied again.
 #[test]
 fn e12_a_snapshot_takes_a_state_machine_back_that_is_ahead_of_it() {
     let settings = eager(2, 10).applied(LogId::new(2, 5));

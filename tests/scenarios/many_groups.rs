@@ -102,7 +102,8 @@ fn whatever_is_due_makes_a_ready() {
     assert!(node.has_ready(), "the log from its first entry on");
 }
 
-/// Timeouts that no clock of 32 bits can count twice are counted nevertheless, and heartbeats leave in time.
+/// Timeouts that no clock of 32 bits can count twice are counted nevertheless, and heartbeats leave
+/// in time.
 #[test]
 fn the_longest_timeouts_are_kept_to_the_tick() {
     const LONG: u32 = 3_000_000_000;
@@ -125,7 +126,8 @@ fn the_longest_timeouts_are_kept_to_the_tick() {
     assert_eq!(node.ticks_until_action(), LONG - 2, "the next heartbeat");
 }
 
-/// A read is dropped in the same tick whether ticks are told one by one or at once, however long it waits.
+/// A read is dropped in the same tick whether ticks are told one by one or at once, however long it
+/// waits.
 #[test]
 fn a_read_that_waits_longest_ages_with_each_tick() {
     const LONG: u32 = 2_200_000_000;
@@ -228,8 +230,8 @@ fn act(node: &mut Node, step: Step) {
 }
 
 proptest! {
-    /// Many ticks at once are as many ticks, in whatever state the node is; and a tick that is passed
-    /// over is one in which nothing happens.
+    /// Many ticks at once are as many ticks, in whatever state the node is; and a tick that is
+    /// passed over is one in which nothing happens.
     #[test]
     fn tick_many_is_as_many_ticks(
         leases in any::<bool>(),

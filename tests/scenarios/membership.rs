@@ -169,9 +169,9 @@ fn a_leave_joint_entry_is_no_empty_command() {
     assert_eq!(leaves.count(), 1);
 }
 
-/// E31: {1, 2, 3} becomes {1, 2, 4}, 1 dies and 3 is gone. Node 4 knows that the joint configuration
-/// was left; node 2 has that in its log and an entry more, so it alone can lead, but not before it
-/// has learnt the commit: by what it knows, 1 or 3 have to vote.
+/// E31: {1, 2, 3} becomes {1, 2, 4}, 1 dies and 3 is gone. Node 4 knows that the joint
+/// configuration was left; node 2 has that in its log and an entry more, so it alone can lead, but
+/// not before it has learnt the commit: by what it knows, 1 or 3 have to vote.
 #[test]
 fn e31_a_quorum_that_is_alive_elects_though_only_another_knows_the_commit() {
     let change = MembershipChange {

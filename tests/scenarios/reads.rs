@@ -84,7 +84,8 @@ fn b67_a_read_waits_for_a_quorum() {
     assert_eq!(settle_reads(&mut node).1, [answered("x", 2)]);
 }
 
-/// Who has no vote says nothing of who leads: learners are not asked for a read, only told the time.
+/// Who has no vote says nothing of who leads: learners are not asked for a read, only told the
+/// time.
 #[test]
 fn a_read_asks_voters_alone() {
     let mut storage = disk(3, &[1]);

@@ -102,7 +102,8 @@ fn a_request_is_repeated_where_it_was_not_heard() {
     }
 }
 
-/// A snapshot that ends where the state machine is takes nothing back of what was reported as applied.
+/// A snapshot that ends where the state machine is takes nothing back of what was reported as
+/// applied.
 #[test]
 fn a_snapshot_takes_no_state_machine_back_that_is_just_there() {
     let (mut node, _) = asking();
@@ -174,9 +175,9 @@ fn a_snapshot_that_another_follows_is_not_applied_before_it_is_persisted() {
     node.applied(index(20)).unwrap();
 }
 
-/// A follower of raft-rs that waits for a snapshot answers heartbeats with nothing but its request. So
-/// each of these requests stands for an answer: one that could not be fulfilled, or whose snapshot
-/// was lost, is fulfilled later.
+/// A follower of raft-rs that waits for a snapshot answers heartbeats with nothing but its request.
+/// So each of these requests stands for an answer: one that could not be fulfilled, or whose
+/// snapshot was lost, is fulfilled later.
 #[test]
 fn a_wish_for_a_snapshot_is_an_answer_to_a_heartbeat() {
     let mut node = leader(1, 3, &[1]);
@@ -231,7 +232,11 @@ fn a_request_outlives_its_leader() {
                 Body::AppendEntriesResponse(AppendEntriesResponse::SnapshotRequested { .. })
             )
         };
-        output.to(3).iter().filter(|it| is_request(&it.body)).count()
+        output
+            .to(3)
+            .iter()
+            .filter(|it| is_request(&it.body))
+            .count()
     };
     let output = tell(&mut node, 3, 2, heartbeat(2));
     assert_eq!(count_requests(&output), 0);

@@ -42,8 +42,8 @@ fn either_data_node_may_fail() {
     }
 }
 
-/// The leader may fail at any moment, also between two of its messages: the other data node can take over,
-/// because the witness never has an entry that this node lacks.
+/// The leader may fail at any moment, also between two of its messages: the other data node can
+/// take over, because the witness never has an entry that this node lacks.
 #[test]
 fn the_leader_may_fail_at_any_moment() {
     let mut network = group();

@@ -65,7 +65,8 @@ fn a_transferee_may_fail() {
     assert_eq!(leader_after_the_transferee_fails(&mut network), Some(1));
 }
 
-/// A new leader does not wait for the one that it has lost. Node 2 once lost node 1, but has heard it since.
+/// A new leader does not wait for the one that it has lost. Node 2 once lost node 1, but has heard
+/// it since.
 #[test]
 fn a_transferee_may_fail_that_had_lost_its_leader_before() {
     let mut network = group(3, true);
@@ -98,8 +99,8 @@ fn a_new_leader_may_fail_after_the_old_one_was_restarted() {
     assert_eq!(leader_of(&network), Some(1));
 }
 
-/// The last voter stores an entry that is slow to reach the others. Then so many nodes fail, the leader among
-/// them.
+/// The last voter stores an entry that is slow to reach the others. Then so many nodes fail, the
+/// leader among them.
 fn has_leader_after_failures(voters: u64, failures: u64, has_witness: bool) -> bool {
     let mut network = group(voters, has_witness);
     network.tick_all(30);
@@ -136,8 +137,9 @@ fn a_minority_may_fail_while_an_entry_is_slow() {
     }
 }
 
-/// Nodes 1 and 2 commit the removal of node 1, and node 2 is cut off. Only now node 1 learns that node 3 is a
-/// witness. The entry behind the removal must not reach the witness before node 2 has it.
+/// Nodes 1 and 2 commit the removal of node 1, and node 2 is cut off. Only now node 1 learns that
+/// node 3 is a witness. The entry behind the removal must not reach the witness before node 2 has
+/// it.
 #[test]
 fn a_leader_may_leave_before_a_witness_is_known() {
     let mut network = group(3, true);

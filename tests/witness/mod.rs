@@ -1,7 +1,7 @@
 //! Groups in which a witness stores terms, indexes and membership changes, but no data.
 //!
-//! Owns the scenarios of witnesses: what they store and refuse, when a leader sends to them, and what a group
-//! survives with their help.
+//! Owns the scenarios of witnesses: what they store and refuse, when a leader sends to them, and
+//! what a group survives with their help.
 
 mod group;
 mod minority;

@@ -1,4 +1,5 @@
-//! When a leader sends an entry to a witness: after the data voters, or without those that are behind.
+//! When a leader sends an entry to a witness: after the data voters, or without those that are
+//! behind.
 
 use almadia::{Body, MemberChange, MembershipChange, Paused, RoleKind};
 
@@ -160,7 +161,8 @@ fn a_witness_waits_for_outgoing_data_voters_too() {
     assert_eq!(last_sent(&output, 3), Some(3));
 }
 
-/// A node that replaces a leader which it has not heard for an election timeout need not wait for it again.
+/// A node that replaces a leader which it has not heard for an election timeout need not wait for
+/// it again.
 #[test]
 fn a_new_leader_does_not_wait_for_the_one_that_it_replaces() {
     let mut node = data_node(1);
@@ -195,8 +197,8 @@ fn a_witness_that_waits_is_sent_no_empty_appends() {
     assert_eq!(output.messages, []);
 }
 
-/// A quorum may commit what one data voter lacks. The witness waits for it all the same, and the leader does
-/// not try again and again to announce the commit index.
+/// A quorum may commit what one data voter lacks. The witness waits for it all the same, and the
+/// leader does not try again and again to announce the commit index.
 #[test]
 fn a_commit_index_beyond_the_end_for_witnesses_is_no_news_to_them() {
     let mut node = open(settings(1), disk(5, &[]));
@@ -254,7 +256,8 @@ fn without_a_report_a_witness_is_sent_entries_like_any_other_node() {
     assert_eq!(last_sent(&output, 3), None);
 }
 
-/// A leader may learn of its first witness just after a quorum check, when no peer has answered since.
+/// A leader may learn of its first witness just after a quorum check, when no peer has answered
+/// since.
 #[test]
 fn a_witness_that_becomes_known_waits_for_the_data_voters_at_once() {
     let mut node = leader(1, 3, &[]);
@@ -286,8 +289,8 @@ fn a_witness_does_not_wait_for_a_learner() {
     assert_eq!(last_sent(&output, 3), Some(3));
 }
 
-/// Node 1 is removed while node 2 is down. If the witness alone confirmed that, the group would consist of a
-/// witness and a node that cannot win its vote.
+/// Node 1 is removed while node 2 is down. If the witness alone confirmed that, the group would
+/// consist of a witness and a node that cannot win its vote.
 #[test]
 fn the_last_copy_is_not_removed() {
     let mut node = leading();

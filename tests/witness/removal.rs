@@ -1,5 +1,5 @@
-//! A leader that is removed: another data voter stores the removal before the witness does, however the
-//! removal came into the log.
+//! A leader that is removed: another data voter stores the removal before the witness does, however
+//! the removal came into the log.
 
 use almadia::{
     Entries, EntriesRequest, InitialState, LogIndex, MemStorage, MemberChange, MembershipChange,
@@ -129,8 +129,8 @@ fn hear_and_wait(node: &mut RawNode<Slow>, answer: Message, ticks: u32) -> Outpu
     output
 }
 
-/// Each entry that the storage cannot give may be the removal. Once it can give them, there is none, and writes
-/// go on without node 2.
+/// Each entry that the storage cannot give may be the removal. Once it can give them, there is
+/// none, and writes go on without node 2.
 #[test]
 fn a_leader_looks_again_for_its_removal_when_its_storage_was_slow() {
     let storage = Slow {
@@ -150,8 +150,8 @@ fn a_leader_looks_again_for_its_removal_when_its_storage_was_slow() {
     assert_eq!(last_sent(&output, 3), Some(2));
 }
 
-/// The first entry that the storage could not give is committed, and was not the removal. The removal is the last
-/// entry.
+/// The first entry that the storage could not give is committed, and was not the removal. The
+/// removal is the last entry.
 #[test]
 fn a_leader_finds_its_removal_behind_other_entries_after_its_storage_was_slow() {
     let storage = Slow {

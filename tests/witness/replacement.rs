@@ -44,9 +44,9 @@ fn has_entries_behind(message: &Message, last: u64) -> bool {
     last_entry.is_some_and(|entry| entry.index > index(last))
 }
 
-/// The new nodes store the end of the joint membership, but not the command behind it. Once all members know that the
-/// old nodes have no vote, these are shut down. Then node 5 fails. Returns whether the other two members elect a
-/// leader.
+/// The new nodes store the end of the joint membership, but not the command behind it. Once all
+/// members know that the old nodes have no vote, these are shut down. Then node 5 fails. Returns
+/// whether the other two members elect a leader.
 fn has_leader_after_replacement(third: Node, is_witness: bool) -> bool {
     // Each message contains a single entry.
     let mut one = open(settings(1).max_message_bytes(1), disk(3, &[]));

@@ -9,8 +9,8 @@ use almadia::{
 use super::{data_node, witness};
 use crate::common::nodes::*;
 
-/// An append of the entry that opens the term, a command, a command without data but with a context, and a
-/// membership change.
+/// An append of the entry that opens the term, a command, a command without data but with a
+/// context, and a membership change.
 fn all_kinds() -> Message {
     let payloads = [
         (Payload::Data(Bytes::new()), ""),
@@ -172,8 +172,8 @@ fn a_witness_marks_its_disk_before_its_first_entry() {
     assert!(ready.hard_state.unwrap().is_of_witness());
 }
 
-/// A storage may raise the commit index to the end of a snapshot that it installs. It cannot do that where
-/// the index is marked.
+/// A storage may raise the commit index to the end of a snapshot that it installs. It cannot do
+/// that where the index is marked.
 #[test]
 fn a_witness_survives_a_crash_between_a_snapshot_and_its_hard_state() {
     let mut node = witness(3);

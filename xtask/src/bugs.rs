@@ -1,6 +1,8 @@
 //! Known bugs of other Raft libraries, as patches for a copy of the core.
 //!
-//! Each bug names its scenario in `docs/scenarios.md`. `hunt.rs` checks which tools find it. A patch contains the text that it replaces, so an outdated patch causes an error instead of a bug without effect.
+//! Each bug names its scenario in `docs/scenarios.md`. `hunt.rs` checks which tools find it. A
+//! patch contains the text that it replaces, so an outdated patch causes an error instead of a bug
+//! without effect.
 
 /// The file, the old text and the new text.
 pub(crate) type Patch = (&'static str, &'static str, &'static str);
@@ -16,7 +18,8 @@ pub(crate) struct Bug {
     pub(crate) presets: &'static [&'static str],
 }
 
-/// The bugs that a tool is known to miss, each with this tool. `docs/test-results.md` gives the reasons. Any other miss is a regression.
+/// The bugs that a tool is known to miss, each with this tool. `docs/test-results.md` gives the
+/// reasons. Any other miss is a regression.
 pub(crate) const MISSES: &[(&str, &str)] = &[
     ("B45", "model"),
     ("B46", "model"),
@@ -37,8 +40,8 @@ pub(crate) const MISSES: &[(&str, &str)] = &[
     ("W4", "model"),
 ];
 
-/// The bugs that break a rule of the specification. The others affect only progress, leases or the number of copies, or need a disk
-/// without atomic writes.
+/// The bugs that break a rule of the specification. The others affect only progress, leases or the
+/// number of copies, or need a disk without atomic writes.
 pub(crate) const SPECIFIED: &[&str] = &[
     "B01",
     "B02",

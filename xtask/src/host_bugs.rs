@@ -1,6 +1,8 @@
-//! `cargo xtask host-bugs`: checks that the simulator and the tests find the faults that are planted in `almadia-host`.
+//! `cargo xtask host-bugs`: checks that the simulator and the tests find the faults that are
+//! planted in `almadia-host`.
 //!
-//! One build below `target/host-bugs` contains all faults, and an environment variable enables one of them. `host_bugs/faults.rs` lists the faults.
+//! One build below `target/host-bugs` contains all faults, and an environment variable enables one
+//! of them. `host_bugs/faults.rs` lists the faults.
 
 mod faults;
 
@@ -16,7 +18,8 @@ use crate::{program, step};
 
 /// The time after which a fault counts as not found.
 const LIMIT: Duration = Duration::from_secs(120);
-/// The maximum number of seeds in one call of the simulator. It completes all of them, even if a run has failed.
+/// The maximum number of seeds in one call of the simulator. It completes all of them, even if a
+/// run has failed.
 const MAX_SEEDS: u64 = 32;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -161,7 +164,8 @@ impl Hunt {
         })
     }
 
-    /// Runs a program with a fault, or with none if its name is empty. Returns `None` if the deadline ends it.
+    /// Runs a program with a fault, or with none if its name is empty. Returns `None` if the
+    /// deadline ends it.
     fn execute(
         &self,
         command: &mut Command,

@@ -1,6 +1,8 @@
 //! `cargo xtask bugs`: checks which tools find the known bugs of other Raft libraries.
 //!
-//! The command patches all bugs into a copy of the workspace below `target/bugs`, each behind a switch. It then prints a table of the results. A normal build of the core contains none of this code.
+//! The command patches all bugs into a copy of the workspace below `target/bugs`, each behind a
+//! switch. It then prints a table of the results. A normal build of the core contains none of this
+//! code.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -10,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::bugs::{BUGS, Bug, MISSES, Patch, SPECIFIED};
-use crate::tests::{self, Verdict, Test, run_tests};
+use crate::tests::{self, Test, Verdict, run_tests};
 use crate::{spec, tree};
 
 /// The code that is appended to `lib.rs` in the copy.
@@ -23,7 +25,8 @@ pub(crate) fn bug(id: &str) -> bool {
 }
 ";
 
-/// Removes the command `host` from the simulator. No hunt uses it, and it takes most of the build time.
+/// Removes the command `host` from the simulator. No hunt uses it, and it takes most of the build
+/// time.
 const WITHOUT_HOST: &[Patch] = &[
     (
         "Cargo.toml",
@@ -39,7 +42,8 @@ const WITHOUT_HOST: &[Patch] = &[
     ("src/main.rs", "#[cfg(unix)]", "#[cfg(feature = \"host\")]"),
 ];
 
-/// With the variable `UNCHECKED`, the core checks neither its invariants nor its storage. They would stop a run before the trace shows the bug.
+/// With the variable `UNCHECKED`, the core checks neither its invariants nor its storage. They
+/// would stop a run before the trace shows the bug.
 const UNCHECKED: &[Patch] = &[
     (
         "raft/invariants.rs",
@@ -159,7 +163,8 @@ fn build(root: &Path, folder: &Path, tree: &Path) -> Outcome<PathBuf> {
     Ok(program)
 }
 
-/// Prints the first rejection of the trace check for each bug that breaks a rule of the specification.
+/// Prints the first rejection of the trace check for each bug that breaks a rule of the
+/// specification.
 fn by_spec(program: &Path, checker: &Path, only: &str) -> Outcome<()> {
     println!("| bug | rejection |\n|---|---|");
     let (mut found, mut all, mut missed) = (0, 0, Vec::new());
@@ -263,7 +268,8 @@ fn random_runs(bug: &Bug, program: &Path, output: &Path) -> Outcome<Option<Strin
     )))
 }
 
-/// Returns an error if this seed also fails without the bug. Its failure would then prove nothing about the bug.
+/// Returns an error if this seed also fails without the bug. Its failure would then prove nothing
+/// about the bug.
 fn check_passes_without(bug: &Bug, seed: u64, program: &Path, output: &Path) -> Outcome<()> {
     let seed = seed.to_string();
     let mut arguments = vec!["sim", "--quick", "--seeds", "1", "--from", &seed];
@@ -284,11 +290,13 @@ fn check_passes_without(bug: &Bug, seed: u64, program: &Path, output: &Path) -> 
     .into())
 }
 
-/// Returns the number of states after which the model checker finds the bug, the preset and the violation.
+/// Returns the number of states after which the model checker finds the bug, the preset and the
+/// violation.
 fn model(bug: &Bug, program: &Path, output: &Path) -> Outcome<Option<String>> {
     for preset in bug.presets {
         let arguments = ["model", "--preset", preset];
-        let Some((text, seconds)) = run_for(bug.id, program, &arguments, EXPLORATION, output)? else {
+        let Some((text, seconds)) = run_for(bug.id, program, &arguments, EXPLORATION, output)?
+        else {
             continue;
         };
         let mut lines = text.lines().rev();
@@ -308,7 +316,8 @@ fn model(bug: &Bug, program: &Path, output: &Path) -> Outcome<Option<String>> {
     Ok(None)
 }
 
-/// Runs the program with this bug. Returns its output and its duration in seconds, or `None` after the timeout.
+/// Runs the program with this bug. Returns its output and its duration in seconds, or `None` after
+/// the timeout.
 fn run_for(
     id: &str,
     program: &Path,

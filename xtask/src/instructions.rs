@@ -1,6 +1,9 @@
-//! `cargo xtask instructions`: counts the instructions of each workload, and compares them with a baseline.
+//! `cargo xtask instructions`: counts the instructions of each workload, and compares them with a
+//! baseline.
 //!
-//! The baseline is `benches/peers/instructions.txt`, and the workloads are in `benches/peers/src/bin/peers-count.rs`. A time depends on the load of the machine. A count depends only on the compiler and the C library, so it reveals even a small regression.
+//! The baseline is `benches/peers/instructions.txt`, and the workloads are in
+//! `benches/peers/src/bin/peers-count.rs`. A time depends on the load of the machine. A count
+//! depends only on the compiler and the C library, so it reveals even a small regression.
 
 use std::error::Error;
 use std::fmt;
@@ -10,7 +13,8 @@ use std::process::Command;
 
 use crate::program;
 
-/// Each workload with its number of iterations. These suffice to warm the buffers and to compact the logs.
+/// Each workload with its number of iterations. These suffice to warm the buffers and to compact
+/// the logs.
 const WORKLOADS: [(&str, u32); 12] = [
     ("commit_1", 2048),
     ("commit_64", 256),
@@ -31,7 +35,8 @@ const TOLERATED: f64 = 3.0;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Counts the workloads whose names contain `only`. Compares them with the baseline, or records a new one.
+/// Counts the workloads whose names contain `only`. Compares them with the baseline, or records a
+/// new one.
 pub(crate) fn run(root: &Path, only: &str, record: bool) -> Outcome<()> {
     if record && !only.is_empty() {
         return Err("a baseline is recorded of all workloads: --record goes without --only".into());
@@ -79,7 +84,8 @@ pub(crate) fn run(root: &Path, only: &str, record: bool) -> Outcome<()> {
     Err(format!("grown by more than {TOLERATED} %, or without a baseline: {names}").into())
 }
 
-/// Returns the instructions of one iteration. Subtracts a run with `times` iterations from one with twice as many, so that the setup does not count.
+/// Returns the instructions of one iteration. Subtracts a run with `times` iterations from one with
+/// twice as many, so that the setup does not count.
 fn for_each(times: u32, count: impl Fn(u32) -> Outcome<u64>) -> Outcome<f64> {
     let (few, many) = (count(times)?, count(times * 2)?);
     let difference = many.checked_sub(few).ok_or("more work took less")?;

@@ -1,6 +1,8 @@
 //! `cargo xtask lockstep`: checks that the allowed differences from raft-rs hide no bugs.
 //!
-//! Each rule that lets the two nodes differ has at least one bug close to it. The command patches the bugs into a copy of the workspace below `target/lockstep-bugs`, each behind a switch. Where the code knows its node, only the compared node (id 1) has the bug.
+//! Each rule that lets the two nodes differ has at least one bug close to it. The command patches
+//! the bugs into a copy of the workspace below `target/lockstep-bugs`, each behind a switch. Where
+//! the code knows its node, only the compared node (id 1) has the bug.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -200,7 +202,12 @@ fn build(folder: &Path, tree: &Path) -> Outcome<PathBuf> {
 }
 
 /// Returns the first case that finds the bug, and the reported difference.
-fn hunt(bug: &Bug, program: &Path, tree: &Path, output: &Path) -> Outcome<Option<(String, String)>> {
+fn hunt(
+    bug: &Bug,
+    program: &Path,
+    tree: &Path,
+    output: &Path,
+) -> Outcome<Option<(String, String)>> {
     for cases in [FIRST_CASES, CASES] {
         if !compare(bug.id, cases, program, tree, output)? {
             return Ok(Some(first_difference(&fs::read_to_string(output)?)));

@@ -1,9 +1,12 @@
-//! The command line of `cargo xtask`, which runs the checks and tools that need more than `cargo test`.
+//! The command line of `cargo xtask`, which runs the checks and tools that need more than
+//! `cargo test`.
 //!
-//! * `mutants`, `bugs`, `host-bugs` and `lockstep` test the tests: they enable one defect at a time, and expect a failure.
+//! * `mutants`, `bugs`, `host-bugs` and `lockstep` test the tests: they enable one defect at a
+//!   time, and expect a failure.
 //! * `spec` checks the proofs, and simulated runs against the specification.
 //! * `figure` and `instructions` measure costs.
-//! * `package` checks the published packages. `released` and `upgrade` check their compatibility with earlier releases.
+//! * `package` checks the published packages. `released` and `upgrade` check their compatibility
+//!   with earlier releases.
 
 mod bugs;
 mod figure;

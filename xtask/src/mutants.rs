@@ -1,6 +1,8 @@
-//! `cargo xtask mutants`: builds the core with all mutants, and runs its tests once for each mutant.
+//! `cargo xtask mutants`: builds the core with all mutants, and runs its tests once for each
+//! mutant.
 //!
-//! The command works in a copy of the workspace below `target/mutants`, and writes a report. `mutate.rs` creates the mutants.
+//! The command works in a copy of the workspace below `target/mutants`, and writes a report.
+//! `mutate.rs` creates the mutants.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -21,7 +23,8 @@ use crate::tree;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// The files that get mutants: arithmetic, the log, flow control and the roles. Files that only describe, assert or report get none.
+/// The files that get mutants: arithmetic, the log, flow control and the roles. Files that only
+/// describe, assert or report get none.
 const FILES: &[&str] = &[
     "quorum.rs",
     "membership.rs",
@@ -109,7 +112,9 @@ pub(crate) fn run(root: &Path, jobs: usize, only: &str) -> Outcome<()> {
             .into_iter()
             .try_for_each(|worker| worker.join().unwrap_or_else(|panic| resume_unwind(panic)))
     })?;
-    let verdicts = verdicts.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let verdicts = verdicts
+        .into_inner()
+        .unwrap_or_else(PoisonError::into_inner);
     report(&wanted, &verdicts, &folder.join("fates.txt"))
 }
 

@@ -1,6 +1,9 @@
-//! Creates mutants: small changes of behaviour. One program contains all of them, each behind a switch.
+//! Creates mutants: small changes of behaviour. One program contains all of them, each behind a
+//! switch.
 //!
-//! The mutations are those of `cargo mutants`: comparisons, logical operators, negations, match guards, compound assignments, subtractions, and functions that return at once. The arguments of macros, `+` and `*` stay unchanged. So do functions whose return type is not listed here.
+//! The mutations are those of `cargo mutants`: comparisons, logical operators, negations, match
+//! guards, compound assignments, subtractions, and functions that return at once. The arguments of
+//! macros, `+` and `*` stay unchanged. So do functions whose return type is not listed here.
 
 use proc_macro2::Span;
 use quote::{ToTokens, quote};

@@ -1,6 +1,8 @@
 //! `cargo xtask package`: checks that the published packages work for their users.
 //!
-//! The command checks the contents of each package. It then builds crates outside the repository that depend on the packages, as a user's project does. They use the `.crate` files once, and a git URL once.
+//! The command checks the contents of each package. It then builds crates outside the repository
+//! that depend on the packages, as a user's project does. They use the `.crate` files once, and a
+//! git URL once.
 
 use std::error::Error;
 use std::fmt::Write;
@@ -86,8 +88,8 @@ pub(crate) fn run(root: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// Runs the example of `almadia-raft` with `almadia-raft-master`, which is only available from a git URL. The dependencies are
-/// the lines in the README.
+/// Runs the example of `almadia-raft` with `almadia-raft-master`, which is only available from a
+/// git URL. The dependencies are the lines in the README.
 fn check_master(root: &Path, target: &Path, folder: &Path, url: &str) -> Outcome<()> {
     let readme = fs::read_to_string(root.join("crates/raft/README.md"))?;
     let lines = readme
@@ -121,7 +123,8 @@ fn check_master(root: &Path, target: &Path, folder: &Path, url: &str) -> Outcome
     Ok(())
 }
 
-/// Checks each optional part of a package separately. In a build of the workspace, other members can supply a feature that a package has forgotten.
+/// Checks each optional part of a package separately. In a build of the workspace, other members
+/// can supply a feature that a package has forgotten.
 fn check_parts(root: &Path) -> Outcome<()> {
     let http = ["server", "client", "cli", "metrics"].map(|it| ("almadia-http", it));
     for (package, features) in http.into_iter().chain([("almadia-store", "")]) {
@@ -162,7 +165,8 @@ fn example(page: &str) -> Option<&str> {
     code.split_once("\n```").map(|(code, _)| code)
 }
 
-/// Writes a project with one program for each package: the first example of its README. The example `wallet` is a further one.
+/// Writes a project with one program for each package: the first example of its README. The example
+/// `wallet` is a further one.
 fn write_user(
     root: &Path,
     folder: &Path,
@@ -204,7 +208,8 @@ fn write_user(
     Ok(())
 }
 
-/// Starts one host of the wallet that was just built, and creates a group with the `almadiactl` of the packages.
+/// Starts one host of the wallet that was just built, and creates a group with the `almadiactl` of
+/// the packages.
 fn run_wallet(target: &Path, folder: &Path) -> Outcome<()> {
     let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
     let settings =

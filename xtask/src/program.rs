@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Runs this build command, and returns the path of the program `name`. The command may also build other programs.
+/// Runs this build command, and returns the path of the program `name`. The command may also build
+/// other programs.
 pub(crate) fn build(name: &str, cargo: &mut Command) -> Outcome<PathBuf> {
     let built = cargo
         .args(["--message-format", "json-render-diagnostics"])

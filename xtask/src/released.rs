@@ -1,6 +1,9 @@
 //! `cargo xtask released`: checks that users of a released version can upgrade to this one.
 //!
-//! The command builds the unchanged tests and examples of each release against the current crates. If they compile and pass, so does a user's code. It extracts all releases into one workspace, whose manifests `released/manifests.rs` writes. `released/exceptions.rs` lists the tests that are not run.
+//! The command builds the unchanged tests and examples of each release against the current crates.
+//! If they compile and pass, so does a user's code. It extracts all releases into one workspace,
+//! whose manifests `released/manifests.rs` writes. `released/exceptions.rs` lists the tests that
+//! are not run.
 
 mod exceptions;
 mod manifests;
@@ -114,12 +117,14 @@ const RELEASES: [Release; 6] = [
 ];
 
 impl Release {
-    /// Returns the short name of the commit, which is also its folder in the workspace of the releases.
+    /// Returns the short name of the commit, which is also its folder in the workspace of the
+    /// releases.
     fn name(&self) -> &'static str {
         &self.commit[..7]
     }
 
-    /// Returns the name of a package in the workspace of the releases. With its own name, it would replace the current package in the shared target directory.
+    /// Returns the name of a package in the workspace of the releases. With its own name, it would
+    /// replace the current package in the shared target directory.
     fn package(&self, name: &str) -> String {
         format!("released-{}-{name}", self.name())
     }
@@ -320,8 +325,8 @@ fn cargo(target: &Path) -> Command {
     command
 }
 
-/// Compiles the tests and examples of all releases, without generating code. Warnings are no failures:
-/// a released program may use items that are deprecated now.
+/// Compiles the tests and examples of all releases, without generating code. Warnings are no
+/// failures: a released program may use items that are deprecated now.
 fn compile(target: &Path) -> Outcome<()> {
     let mut command = cargo(target);
     command.args(["check", "--quiet", "--workspace", "--tests", "--examples"]);
@@ -329,8 +334,8 @@ fn compile(target: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// Builds and runs the released tests and examples of one package. With `shares_build`, its dependencies get the features that all
-/// packages need.
+/// Builds and runs the released tests and examples of one package. With `shares_build`, its
+/// dependencies get the features that all packages need.
 fn test(
     root: &Path,
     target: &Path,
@@ -376,8 +381,9 @@ fn test(
     Ok(())
 }
 
-/// Cargo links each example to a file with only its name, where the tests look for it. Released examples have the names of current
-/// ones, so this function puts the current files aside during `work`.
+/// Cargo links each example to a file with only its name, where the tests look for it. Released
+/// examples have the names of current ones, so this function puts the current files aside during
+/// `work`.
 fn keeping_examples<T>(target: &Path, work: impl FnOnce() -> T) -> Outcome<T> {
     let (examples, aside) = (
         target.join("debug/examples"),
@@ -417,7 +423,8 @@ fn only_failures(output: &str) -> String {
     lines.join("\n")
 }
 
-/// Returns the path at which the released tests find a current program. Cargo replaces the original when it builds the package with other features, so they get a copy.
+/// Returns the path at which the released tests find a current program. Cargo replaces the original
+/// when it builds the package with other features, so they get a copy.
 fn program_path(target: &Path, part: Part, name: &str) -> PathBuf {
     match part == Part::Http {
         // These tests look for their examples beside the program.

@@ -1,6 +1,8 @@
-//! `cargo xtask spec`: checks the proofs in `spec/`, and runs of the simulator against the specification.
+//! `cargo xtask spec`: checks the proofs in `spec/`, and runs of the simulator against the
+//! specification.
 //!
-//! Lean's tool `lake` checks the proofs and builds `check-trace`, which reads the output of `almadia-harness spec` from a pipe.
+//! Lean's tool `lake` checks the proofs and builds `check-trace`, which reads the output of
+//! `almadia-harness spec` from a pipe.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 use crate::step;
 
-/// The modules that are not run. They read the sources, need files outside the copy, test no rule of the core, or slowly repeat other tests.
+/// The modules that are not run. They read the sources, need files outside the copy, test no rule
+/// of the core, or slowly repeat other tests.
 const SKIPPED: [&str; 10] = [
     "examples::",
     "architecture::",
@@ -136,11 +137,18 @@ fn command(test: &Test, switch: (&str, &str)) -> Command {
     command
 }
 
-/// Runs the tests with this environment variable until one fails or times out. Writes their output to the file `output`.
-pub(crate) fn run_tests(switch: (&str, &str), tests: &[Test], output: &Path) -> io::Result<Verdict> {
+/// Runs the tests with this environment variable until one fails or times out. Writes their output
+/// to the file `output`.
+pub(crate) fn run_tests(
+    switch: (&str, &str),
+    tests: &[Test],
+    output: &Path,
+) -> io::Result<Verdict> {
     for test in tests {
         let limit = test.time * 10 + Duration::from_secs(3);
-        let mut child = command(test, switch).stdout(File::create(output)?).spawn()?;
+        let mut child = command(test, switch)
+            .stdout(File::create(output)?)
+            .spawn()?;
         let started = Instant::now();
         let status = loop {
             match child.try_wait()? {

@@ -5,7 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// Copies the workspace. Removes the files of an earlier copy, so that a deleted test cannot catch a bug.
+/// Copies the workspace. Removes the files of an earlier copy, so that a deleted test cannot catch
+/// a bug.
 pub(crate) fn copy(root: &Path, tree: &Path) -> Result<(), Box<dyn Error>> {
     let listed = Command::new("git")
         .args(["ls-files", "-z"])

@@ -1,6 +1,8 @@
-//! `cargo xtask upgrade`: checks that a running cluster of a released `almadia-host` can upgrade to this one, and roll back.
+//! `cargo xtask upgrade`: checks that a running cluster of a released `almadia-host` can upgrade to
+//! this one, and roll back.
 //!
-//! The command builds `released/host/src/bin/journal.rs` with each release and with the current host. `upgrade/cluster.rs` runs the hosts and their client.
+//! The command builds `released/host/src/bin/journal.rs` with each release and with the current
+//! host. `upgrade/cluster.rs` runs the hosts and their client.
 
 mod cluster;
 

@@ -51,7 +51,8 @@ struct Server {
 }
 
 impl Servers {
-    /// Starts a server at each of these addresses for clients and for the others. Returns `None` if etcd is not installed.
+    /// Starts a server at each of these addresses for clients and for the others. Returns `None` if
+    /// etcd is not installed.
     pub fn start(
         directory: &Path,
         addresses: Vec<(String, String)>,

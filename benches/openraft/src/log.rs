@@ -1,4 +1,5 @@
-//! The log, in the crate `raft-log` of openraft's author. Its thread makes all waiting appends durable with one fsync.
+//! The log, in the crate `raft-log` of openraft's author. Its thread makes all waiting appends
+//! durable with one fsync.
 
 use std::fmt::Debug;
 use std::io;

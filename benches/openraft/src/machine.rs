@@ -1,4 +1,5 @@
-//! The same state machine as in the hosts: the last values of 10,000 keys in memory, and snapshots in a file.
+//! The same state machine as in the hosts: the last values of 10,000 keys in memory, and snapshots
+//! in a file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

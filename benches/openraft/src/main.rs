@@ -1,8 +1,10 @@
-//! One node of openraft. `cargo bench -p almadia-host --bench cluster -- openraft` builds this program, and starts it three times.
+//! One node of openraft. `cargo bench -p almadia-host --bench cluster -- openraft` builds this
+//! program, and starts it three times.
 //!
-//! It has the arguments, the input and the output of a host of that benchmark. openraft itself joins the writes that wait into
-//! batches, and sends them as a stream. The first argument can contain `threads` for a runtime with several threads, and `wait` to
-//! let the log collect appends for a millisecond.
+//! It has the arguments, the input and the output of a host of that benchmark. openraft itself
+//! joins the writes that wait into batches, and sends them as a stream. The first argument can
+//! contain `threads` for a runtime with several threads, and `wait` to let the log collect appends
+//! for a millisecond.
 
 mod log;
 mod machine;

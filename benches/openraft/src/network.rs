@@ -1,4 +1,5 @@
-//! TCP without delay. Appends share one connection, and do not wait for earlier answers. Each other request has its own connection.
+//! TCP without delay. Appends share one connection, and do not wait for earlier answers. Each other
+//! request has its own connection.
 
 use std::io;
 use std::pin::pin;

@@ -2,18 +2,22 @@
 //!
 //! Owns the nodes, and the loop of an embedder around each of them, as omnipaxos documents it.
 //!
-//! It is driven as a `RawNode` is: messages go in, messages come out, and time is told by ticks. But its
-//! protocol is another one, and it promises other things, so its figure is no measure of a Raft:
+//! It is driven as a `RawNode` is: messages go in, messages come out, and time is told by ticks.
+//! But its protocol is another one, and it promises other things, so its figure is no measure of a
+//! Raft:
 //!
-//! * It is Sequence Paxos with ballot leader election: nodes agree on a ballot, no matter whose log is how
-//!   long, and who leads then takes over the log of a majority. Here node 1 leads from the start.
-//! * It writes to its store inside of the call that brings a message or a proposal, and answers at once.
-//!   So the embedder is told neither what has to be on disk before which message leaves, nor when to write,
-//!   and cannot write while it does something else. That is what the `Ready`s of the Rafts are for.
-//! * What is proposed goes into the message that waits to be taken. If told so it is gathered before, in
-//!   batches that leave when they are full, or after some ticks. The better of both ways counts.
-//! * An entry has neither a term nor an index, and messages have no check of the entry before. They are
-//!   numbered, and whoever misses one asks to be brought up again.
+//! * It is Sequence Paxos with ballot leader election: nodes agree on a ballot, no matter whose log
+//!   is how long, and who leads then takes over the log of a majority. Here node 1 leads from the
+//!   start.
+//! * It writes to its store inside of the call that brings a message or a proposal, and answers at
+//!   once. So the embedder is told neither what has to be on disk before which message leaves, nor
+//!   when to write, and cannot write while it does something else. That is what the `Ready`s of the
+//!   Rafts are for.
+//! * What is proposed goes into the message that waits to be taken. If told so it is gathered
+//!   before, in batches that leave when they are full, or after some ticks. The better of both ways
+//!   counts.
+//! * An entry has neither a term nor an index, and messages have no check of the entry before. They
+//!   are numbered, and whoever misses one asks to be brought up again.
 //! * There is no bound for what is on its way.
 //! * What is decided is read from the log, as copies. The Rafts hand it out to be applied.
 //! * An entry is of the embedder's type. Here copies of it share their bytes.

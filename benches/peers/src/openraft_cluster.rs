@@ -3,20 +3,22 @@
 //! Owns the nodes, the runtime that they share, and the network between them. What they store is in
 //! `openraft_store`.
 //!
-//! openraft is not a core that an embedder drives, but a node that runs. Its figure has in it what the
-//! embedder of a core adds, and must not be read as core against core:
+//! openraft is not a core that an embedder drives, but a node that runs. Its figure has in it what
+//! the embedder of a core adds, and must not be read as core against core:
 //!
-//! * A node is three tasks, and one more for each follower: its core, its timer, a worker for its state
-//!   machine, and a sender. What is proposed passes from one to the other by channels, which wake tasks.
-//!   Each request has a future, a channel for its answer, and a timeout of its own.
-//! * It calls the store and the network itself, and waits for them. It answers the client when the command
-//!   is applied; here all answers are waited for, and all followers.
+//! * A node is three tasks, and one more for each follower: its core, its timer, a worker for its
+//!   state machine, and a sender. What is proposed passes from one to the other by channels, which
+//!   wake tasks. Each request has a future, a channel for its answer, and a timeout of its own.
+//! * It calls the store and the network itself, and waits for them. It answers the client when the
+//!   command is applied; here all answers are waited for, and all followers.
 //! * It keeps metrics, and opens spans for tracing. Nobody listens to either here.
-//! * It makes its snapshots and purges its log itself, by a policy. The other sides are told to cut theirs.
+//! * It makes its snapshots and purges its log itself, by a policy. The other sides are told to cut
+//!   theirs.
 //!
-//! Some of it is less: it stores no commit index, it knows no pre-vote, and a follower is sent one request
-//! at a time. The leader writes each proposal to its log by itself, and the senders take together what has
-//! come up. The runtime is tokio's of one thread. Elections and heartbeats are off.
+//! Some of it is less: it stores no commit index, it knows no pre-vote, and a follower is sent one
+//! request at a time. The leader writes each proposal to its log by itself, and the senders take
+//! together what has come up. The runtime is tokio's of one thread. Elections and heartbeats are
+//! off.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -125,15 +127,18 @@ impl Cluster {
             founded.expect("the cluster is new");
             for node in &self.nodes {
                 // The membership, and the entry that opens the term.
-                let applied = node.wait(Some(LEADER_TIMEOUT)).applied_index(Some(1), "").await;
+                let applied = node
+                    .wait(Some(LEADER_TIMEOUT))
+                    .applied_index(Some(1), "")
+                    .await;
                 let metrics = applied.expect("node 1 is elected");
                 assert_eq!(metrics.current_leader, Some(1));
             }
         });
     }
 
-    /// Does so many rounds, in each of which the leader is given so many commands. A round ends when all
-    /// are answered, and all nodes have applied them.
+    /// Does so many rounds, in each of which the leader is given so many commands. A round ends
+    /// when all are answered, and all nodes have applied them.
     ///
     /// # Panics
     ///

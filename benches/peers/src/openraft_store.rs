@@ -1,11 +1,11 @@
 //! What an openraft node stores: its log, its vote, and a state machine. All of it is in memory.
 //!
-//! Owns the store of `openraft_cluster`. The one that openraft has for its tests keeps entries as JSON, which
-//! would be in its figures. This one copies an entry for each that reads it, and copies share their bytes.
-//! What is written counts as flushed at once.
+//! Owns the store of `openraft_cluster`. The one that openraft has for its tests keeps entries as
+//! JSON, which would be in its figures. This one copies an entry for each that reads it, and copies
+//! share their bytes. What is written counts as flushed at once.
 //!
-//! The state machine has no state but how far it has applied, and its snapshots are empty, as are those of
-//! the other sides.
+//! The state machine has no state but how far it has applied, and its snapshots are empty, as are
+//! those of the other sides.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;

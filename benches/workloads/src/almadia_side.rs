@@ -123,8 +123,8 @@ pub fn ids(size: u64) -> Vec<NodeId> {
     (1..=size).filter_map(NodeId::new).collect()
 }
 
-// These functions do not depend on the run loop. So they are compiled in this crate, like those of the other
-// libraries, and share their code with the run loops.
+// These functions do not depend on the run loop. So they are compiled in this crate, like those of
+// the other libraries, and share their code with the run loops.
 
 fn campaign(node: &mut Node) {
     node.campaign().expect("a voter may campaign");

@@ -75,7 +75,8 @@ impl<L: Library> Cluster<L> {
         self.cut(KEPT, 0);
     }
 
-    /// Cuts the logs so that they keep so many entries that are applied, if they have more than `most`.
+    /// Cuts the logs so that they keep so many entries that are applied, if they have more than
+    /// `most`.
     pub fn cut(&mut self, most: u64, kept: u64) {
         for node in &mut self.nodes {
             L::cut(node, most, kept);

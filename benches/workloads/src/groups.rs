@@ -1,7 +1,8 @@
 //! Many groups in one process, of which few are in use.
 //!
-//! Owns the host: all nodes, the messages between them, and the three ways in which time can be told to them.
-//! Only nodes that were told something are asked what there is to do. Holds no figures.
+//! Owns the host: all nodes, the messages between them, and the three ways in which time can be
+//! told to them. Only nodes that were told something are asked what there is to do. Holds no
+//! figures.
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,8 @@ pub const ONE_IN: usize = 100;
 /// What a command is, in bytes.
 const PAYLOAD: usize = 16;
 
-/// The places of the nodes that have been told something, and not asked since. Each stands there once.
+/// The places of the nodes that have been told something, and not asked since. Each stands there
+/// once.
 #[derive(Default)]
 pub struct Awake {
     places: Vec<usize>,
@@ -48,7 +50,8 @@ impl Awake {
 
 /// How time is told to the nodes of a host.
 pub trait Clock<L: Library> {
-    /// One tick passes. Adds the nodes that have something to do then, and tells how many were looked at.
+    /// One tick passes. Adds the nodes that have something to do then, and tells how many were
+    /// looked at.
     fn pass(&mut self, nodes: &mut [L::Node], awake: &mut Awake) -> usize;
     /// Something but a tick is about to be told to the node at this place.
     fn before(&mut self, nodes: &mut [L::Node], at: usize, awake: &mut Awake);
@@ -79,8 +82,8 @@ impl<L: Library> Clock<L> for EachTick {
     fn used(&mut self, _: usize) {}
 }
 
-/// A node is told the time when it would do something, or before it is told something else. Which nodes
-/// are due at which tick stands in a wheel.
+/// A node is told the time when it would do something, or before it is told something else. Which
+/// nodes are due at which tick stands in a wheel.
 pub struct Wheel {
     now: u32,
     /// Up to which tick each node was told the time.
@@ -106,8 +109,8 @@ const SLOTS: u32 = 256;
 const DROWSY: u32 = HEARTBEAT;
 
 impl Wheel {
-    /// A wheel for nodes that were told all ticks so far. Groups may fall asleep: no time passes for those
-    /// that are quiescent, until somebody wants something of them.
+    /// A wheel for nodes that were told all ticks so far. Groups may fall asleep: no time passes
+    /// for those that are quiescent, until somebody wants something of them.
     #[must_use]
     pub fn of(nodes: &[ours::Node], may_sleep: bool) -> Self {
         let nap = Nap {
@@ -150,8 +153,8 @@ impl Wheel {
         naps.filter(|nap| nap.asleep).count()
     }
 
-    /// Sees to it that the node is looked at when it is due. One that is looked at before that is planned
-    /// anew then, so that a deadline which moves on with each heartbeat costs nothing here.
+    /// Sees to it that the node is looked at when it is due. One that is looked at before that is
+    /// planned anew then, so that a deadline which moves on with each heartbeat costs nothing here.
     fn plan(&mut self, at: usize, node: &ours::Node) {
         let due = self.told[at].saturating_add(node.ticks_until_action());
         let due = due.min(self.now + SLOTS - 1);
@@ -296,8 +299,8 @@ impl<L: Library> Host<L> {
         group * NODES + group % NODES
     }
 
-    /// Has one node of each group campaign, all at the same time, and lets them win. Returns how many
-    /// messages that took.
+    /// Has one node of each group campaign, all at the same time, and lets them win. Returns how
+    /// many messages that took.
     ///
     /// # Panics
     ///
@@ -316,8 +319,8 @@ impl<L: Library> Host<L> {
         messages
     }
 
-    /// Lets the leaders' clocks differ, as those of groups that were not elected at the same time. All
-    /// heartbeats of a host at the same tick would be as much work, and less even.
+    /// Lets the leaders' clocks differ, as those of groups that were not elected at the same time.
+    /// All heartbeats of a host at the same tick would be as much work, and less even.
     pub fn spread(&mut self) {
         for group in 0..self.groups() {
             for _ in 0..group % HEARTBEAT as usize {

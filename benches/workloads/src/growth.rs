@@ -1,7 +1,9 @@
-//! How the cost of an entry grows: with the batch, the payload, the cluster, the log, and what is on its way.
+//! How the cost of an entry grows: with the batch, the payload, the cluster, the log, and what is
+//! on its way.
 //!
-//! Owns the five quantities, the values they take, and the work that is done for each value. A cluster's
-//! state does not grow from one round to the next: logs are cut, outside of what is timed.
+//! Owns the five quantities, the values they take, and the work that is done for each value. A
+//! cluster's state does not grow from one round to the next: logs are cut, outside of what is
+//! timed.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -106,8 +108,8 @@ impl Quantity {
         }
     }
 
-    /// The cost at each of the values. All of them are measured, and then all of them again, so that what
-    /// slows the machine down for a while falls on more than one.
+    /// The cost at each of the values. All of them are measured, and then all of them again, so
+    /// that what slows the machine down for a while falls on more than one.
     ///
     /// # Panics
     ///
@@ -210,8 +212,8 @@ fn commit<L: Library>(cluster: &mut Cluster<L>, commands: Vec<Vec<u8>>) -> Durat
     start.elapsed()
 }
 
-/// Has the leader send each of these commands before any is answered. Then each message is taken in, and
-/// what it asks for is done, by itself.
+/// Has the leader send each of these commands before any is answered. Then each message is taken
+/// in, and what it asks for is done, by itself.
 fn commit_one_by_one<L: Library>(cluster: &mut Cluster<L>, commands: Vec<Vec<u8>>) -> Duration {
     let mut mail = Vec::new();
     let start = Instant::now();

@@ -1,9 +1,10 @@
 //! The work that the benches give to almadia and to raft-rs.
 //!
-//! Owns the workloads and how they are timed: entries, reads and ticks of one cluster, how their cost grows,
-//! and many groups at once. A cluster runs in one thread, on the in-memory store of its library, and passes its
-//! messages by value. So neither a codec nor a disk is in the figures of a cluster, and what several nodes can
-//! share of a message they share: with almadia the entries, which raft-rs copies for each message and each store.
+//! Owns the workloads and how they are timed: entries, reads and ticks of one cluster, how their
+//! cost grows, and many groups at once. A cluster runs in one thread, on the in-memory store of its
+//! library, and passes its messages by value. So neither a codec nor a disk is in the figures of a
+//! cluster, and what several nodes can share of a message they share: with almadia the entries,
+//! which raft-rs copies for each message and each store.
 
 pub mod almadia_side;
 pub mod cluster;

@@ -33,8 +33,8 @@ impl Settings {
     }
 }
 
-/// How the nodes of a library are made, fed and asked. Whoever calls it knows that they are well: all
-/// methods panic if a node refuses.
+/// How the nodes of a library are made, fed and asked. Whoever calls it knows that they are well:
+/// all methods panic if a node refuses.
 pub trait Library {
     /// Its name in tables.
     const NAME: &'static str;

@@ -95,8 +95,8 @@ fn by_turns(rounds: usize, units: u32, sides: &mut [Side<'_>]) -> Vec<Costs> {
     costs
 }
 
-/// What a unit costs each side, in nanoseconds: the median of so many rounds, in which they take turns. A
-/// call of `work` stands for so many `units`.
+/// What a unit costs each side, in nanoseconds: the median of so many rounds, in which they take
+/// turns. A call of `work` stands for so many `units`.
 ///
 /// # Panics
 ///
@@ -130,8 +130,8 @@ impl Table {
         }
     }
 
-    /// Lets the sides work in turn, ours first; the others are the peer in its several modes, of which
-    /// the best one counts. A call of `work` stands for so many `units`.
+    /// Lets the sides work in turn, ours first; the others are the peer in its several modes, of
+    /// which the best one counts. A call of `work` stands for so many `units`.
     ///
     /// # Panics
     ///

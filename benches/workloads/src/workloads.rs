@@ -1,7 +1,7 @@
 //! What all do: commit, catch up, read, wait.
 //!
-//! Owns the workloads; one function each. A cluster's state does not grow from one round to the next:
-//! logs are cut, and who has caught up is built anew.
+//! Owns the workloads; one function each. A cluster's state does not grow from one round to the
+//! next: logs are cut, and who has caught up is built anew.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -125,7 +125,8 @@ impl Workload for Commit {
     }
 }
 
-/// A cluster that commits so many commands of so many bytes at a time. The work panics if it does not.
+/// A cluster that commits so many commands of so many bytes at a time. The work panics if it does
+/// not.
 ///
 /// # Panics
 ///
@@ -201,8 +202,8 @@ fn follower_append<L: Library + 'static>() -> Side<'static> {
     })
 }
 
-/// A follower with an empty log is brought up to a leader's, in messages of up to a megabyte, or of what
-/// the leader's store gives at once: its reading is part of the cost.
+/// A follower with an empty log is brought up to a leader's, in messages of up to a megabyte, or of
+/// what the leader's store gives at once: its reading is part of the cost.
 struct CatchUp {
     log: Vec<Entry>,
 }
@@ -258,8 +259,8 @@ fn new<L: Library + 'static>() -> Side<'static> {
     })
 }
 
-/// A linearizable read at the leader, and the round of heartbeats that it takes. The work panics if it is not
-/// answered.
+/// A linearizable read at the leader, and the round of heartbeats that it takes. The work panics if
+/// it is not answered.
 ///
 /// # Panics
 ///

@@ -17,7 +17,8 @@ fn started() -> Host<Almadia> {
     host
 }
 
-/// A node that is told the time late, and all of it at once, is the same as one that is told every tick.
+/// A node that is told the time late, and all of it at once, is the same as one that is told every
+/// tick.
 #[test]
 fn a_wheel_makes_no_difference_to_the_nodes() {
     let mut told_each = started();

@@ -1,5 +1,6 @@
-//! `cargo bench -p almadia-host --bench cluster [-- NAMES...]` starts the benchmark in the folder `benches/cluster` of the
-//! repository. That is a package of its own, so that the examples do not build its libraries.
+//! `cargo bench -p almadia-host --bench cluster [--
+//! NAMES...]` starts the benchmark in the folder `benches/cluster` of the repository. That is a
+//! package of its own, so that the examples do not build its libraries.
 
 #[path = "../../../benches/common/cargo.rs"]
 mod cargo;

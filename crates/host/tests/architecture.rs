@@ -24,7 +24,8 @@ const OUTSIDE_WORLD: [&str; 13] = [
     ".elapsed()",
 ];
 
-/// The modules at the top of the crate, and the exports for the simulator. Each one uses only those before it.
+/// The modules at the top of the crate, and the exports for the simulator. Each one uses only those
+/// before it.
 const LAYERS: [&str; 30] = [
     "planted",
     "situations",
@@ -161,7 +162,8 @@ fn each_layer_uses_only_lower_ones() {
     assert!(upwards.is_empty(), "{upwards:#?}");
 }
 
-/// A module and its submodules are one unit, for example a type and further methods. So this compares siblings in a layer.
+/// A module and its submodules are one unit, for example a type and further methods. So this
+/// compares siblings in a layer.
 #[test]
 fn no_modules_import_each_other_in_a_circle() {
     let sources = sources();
@@ -214,7 +216,8 @@ fn different_types_have_different_names() {
     assert!(modules.len() > 500, "the types are found");
 }
 
-/// The driver yields twice to serve its connections. Tokio does not promise that this is enough, and a further round would add latency.
+/// The driver yields twice to serve its connections. Tokio does not promise that this is enough,
+/// and a further round would add latency.
 #[test]
 fn two_yields_serve_a_connection_with_data() {
     let mut builder = tokio::runtime::Builder::new_current_thread();

@@ -7,4 +7,4 @@ use std::time::Duration;
 
 const HOSTS: u16 = 3;
 /// Far more than anything here takes, also on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,7 +1,8 @@
 //! Measures remote calls against a route that does nothing, and the cost of idle watches.
 //!
-//! Three hosts run as processes of this program, with 10,000 placed wallets. Like the example, all processes have the default runtime of
-//! Tokio. Each caller has its own client, which knows all hosts. The figures of processes need Linux.
+//! Three hosts run as processes of this program, with 10,000 placed wallets. Like the example, all
+//! processes have the default runtime of Tokio. Each caller has its own client, which knows all
+//! hosts. The figures of processes need Linux.
 
 #[path = "../examples/wallet/wallet.rs"]
 #[expect(dead_code, reason = "the benchmark makes no transfers")]

@@ -15,7 +15,8 @@ use crate::wallet::{Answer, Command, Question, Reply, Wallet};
 const CALLERS: u64 = 50;
 const GROUPS: [&str; 2] = ["one", "two"];
 
-/// Returns the URL of a proxy that closes the connection in place of one reply in each `period`. It counts all replies.
+/// Returns the URL of a proxy that closes the connection in place of one reply in each `period`. It
+/// counts all replies.
 pub(crate) async fn proxy(url: String, replies: Arc<AtomicU64>, period: u64) -> String {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let own = format!("http://{}", socket.local_addr().unwrap());

@@ -1,4 +1,5 @@
-//! The files that an operator names, for this crate and for its host: no error shows a key, and no backup replaces a link or a device.
+//! The files that an operator names, for this crate and for its host: no error shows a key, and no
+//! backup replaces a link or a device.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;

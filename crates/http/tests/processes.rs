@@ -1,4 +1,5 @@
-//! Hosts as real processes, and `almadiactl`. Each process is this test program, which runs the wallet in one of two versions.
+//! Hosts as real processes, and `almadiactl`. Each process is this test program, which runs the
+//! wallet in one of two versions.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -128,7 +129,8 @@ impl Cluster {
         Self::open(TempDir::new().unwrap(), hosts)
     }
 
-    /// Like `new`, with the address of each host for its peers. The folder can contain their directories.
+    /// Like `new`, with the address of each host for its peers. The folder can contain their
+    /// directories.
     pub(crate) fn open(folder: TempDir, hosts: impl Iterator<Item = (char, String)>) -> Self {
         let machine = |(name, peers)| {
             let url = format!("http://{}", free_address());

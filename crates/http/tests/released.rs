@@ -1,7 +1,9 @@
-//! The directories, the backup, the routes and the JSON of the wallet of commit 39292e2f still work.
+//! The directories, the backup, the routes and the JSON of the wallet of commit 39292e2f still
+//! work.
 //!
-//! The archive has the directories of three hosts that were killed after a recovery, and a backup of their cluster. Eight wallets have
-//! snapshots, timers, and a pending transfer of 5 to the group "late". The wallet "t0" knows the key "seven".
+//! The archive has the directories of three hosts that were killed after a recovery, and a backup
+//! of their cluster. Eight wallets have snapshots, timers, and a pending transfer of 5 to the group
+//! "late". The wallet "t0" knows the key "seven".
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};

@@ -18,7 +18,8 @@ pub(crate) fn free_address() -> String {
     almadia_processes::free_address().unwrap()
 }
 
-/// A host with the group "acme" of the kind "wallet", and the group "secret" of a kind that the API does not name.
+/// A host with the group "acme" of the kind "wallet", and the group "secret" of a kind that the API
+/// does not name.
 pub(crate) struct Single {
     pub(crate) host: Replicated<Served<Wallet>>,
     at: Address,

@@ -1,4 +1,5 @@
-//! How `almadiactl` and the client choose a host, and how the tool reports faults on its own machine.
+//! How `almadiactl` and the client choose a host, and how the tool reports faults on its own
+//! machine.
 
 use std::fs::{self, File};
 use std::net::TcpListener;

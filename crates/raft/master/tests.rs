@@ -1,4 +1,5 @@
-//! The additions of the master branch of raft-rs. The tests of `almadia-raft` cover the shared behaviour.
+//! The additions of the master branch of raft-rs. The tests of `almadia-raft` cover the shared
+//! behaviour.
 
 #[cfg(not(feature = "prost-codec"))]
 #[path = "../tests/same/loops/mod.rs"]
@@ -245,7 +246,8 @@ fn a_log_is_printed_and_a_context_is_copied() {
     );
 }
 
-/// Earlier versions of `almadia-raft` pass each request to the native API, whose answer contains only the data of the entry.
+/// Earlier versions of `almadia-raft` pass each request to the native API, whose answer contains
+/// only the data of the entry.
 #[test]
 fn a_leader_with_the_native_api_answers_reads() {
     use almadia_proto::Decode;

@@ -1,9 +1,11 @@
 //! The message types of raft 0.7, and their conversion to bytes.
 //!
-//! With the feature `raft-proto`, the types come from the crate `raft-proto` 0.7, which needs `protobuf` 2. Without this
-//! feature, they come from `eraftpb.rs`, which uses `prost` 0.14 with `prost-codec`, and `prost` 0.11 otherwise.
+//! With the feature `raft-proto`, the types come from the crate `raft-proto` 0.7, which needs
+//! `protobuf` 2. Without this feature, they come from `eraftpb.rs`, which uses `prost` 0.14 with
+//! `prost-codec`, and `prost` 0.11 otherwise.
 //!
-//! With `prost-codec`, the master branch of `raft-proto` does not use `protobuf` 2. So `almadia-raft-master` then uses only `prost`.
+//! With `prost-codec`, the master branch of `raft-proto` does not use `protobuf` 2. So
+//! `almadia-raft-master` then uses only `prost`.
 
 #[cfg(feature = "raft-proto")]
 pub(crate) use raft_proto::ConfChangeI;

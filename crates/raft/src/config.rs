@@ -14,8 +14,9 @@ use crate::util::NO_LIMIT;
 /// The default number of ticks between two heartbeats.
 const HEARTBEAT_TICK: usize = 2;
 
-/// The lowest value to which this crate sets `max_committed_bytes_per_ready` of the `almadia` node. That setting limits the
-/// committed entries that the node has returned, but that the application has not received yet.
+/// The lowest value to which this crate sets `max_committed_bytes_per_ready` of the `almadia` node.
+/// That setting limits the committed entries that the node has returned, but that the application
+/// has not received yet.
 const MAX_APPLYING: u64 = 64 << 20;
 
 /// The settings of a node.
@@ -23,52 +24,60 @@ const MAX_APPLYING: u64 = 64 << 20;
 pub struct Config {
     /// The id of the node. Must not be 0.
     pub id: u64,
-    /// The election timeout, in ticks: a follower starts an election if it hears from no leader for about this time. Must be
-    /// greater than `heartbeat_tick`, usually 10 times as large. Default: 20.
+    /// The election timeout, in ticks: a follower starts an election if it hears from no leader for
+    /// about this time. Must be greater than `heartbeat_tick`, usually 10 times as large.
+    /// Default: 20.
     pub election_tick: usize,
     /// The number of ticks between two heartbeats of the leader. Default: 2.
     pub heartbeat_tick: usize,
-    /// The index of the last entry that the application had already applied before this start. The node does not return this
-    /// entry or earlier ones again. Default: 0.
+    /// The index of the last entry that the application had already applied before this start. The
+    /// node does not return this entry or earlier ones again. Default: 0.
     pub applied: u64,
-    /// The maximum size of the entries in one message, in bytes. A larger entry is sent in a separate message. Default: 0, so
-    /// each entry is sent in a separate message.
+    /// The maximum size of the entries in one message, in bytes. A larger entry is sent in a
+    /// separate message. Default: 0, so each entry is sent in a separate message.
     pub max_size_per_msg: u64,
-    /// The maximum number of messages with entries that the leader sends to a follower before the follower acknowledges the first
-    /// of them. Default: 256.
+    /// The maximum number of messages with entries that the leader sends to a follower before the
+    /// follower acknowledges the first of them. Default: 256.
     pub max_inflight_msgs: usize,
-    /// Whether a leader steps down if it has not heard from a majority for `election_tick` ticks. Default: false.
-    pub check_quorum: bool,
-    /// Whether a node asks the other nodes if they would vote for it, before it starts an election and increases its term. So a
-    /// node that returns after a failure does not force the leader to step down. Default: false.
-    pub pre_vote: bool,
-    /// The lower limit of the random election timeout, in ticks. Default: 0, which means `election_tick`.
-    pub min_election_tick: usize,
-    /// The upper limit of the random election timeout, in ticks. The timeout is always less than this value. Default: 0, which
-    /// means twice `election_tick`.
-    pub max_election_tick: usize,
-    /// How a leader confirms that it is still the leader before a read is answered. Default: [`ReadOnlyOption::Safe`].
-    pub read_only_option: ReadOnlyOption,
-    /// Whether the leader sends a new commit index only together with the next entries or the next heartbeat. Default: false, so
-    /// the leader sends it immediately.
-    pub skip_bcast_commit: bool,
-    /// Has no effect in this crate. The leader always combines entries for the same follower into one message if possible.
+    /// Whether a leader steps down if it has not heard from a majority for `election_tick` ticks.
     /// Default: false.
+    pub check_quorum: bool,
+    /// Whether a node asks the other nodes if they would vote for it, before it starts an election
+    /// and increases its term. So a node that returns after a failure does not force the leader to
+    /// step down. Default: false.
+    pub pre_vote: bool,
+    /// The lower limit of the random election timeout, in ticks. Default: 0, which means
+    /// `election_tick`.
+    pub min_election_tick: usize,
+    /// The upper limit of the random election timeout, in ticks. The timeout is always less than
+    /// this value. Default: 0, which means twice `election_tick`.
+    pub max_election_tick: usize,
+    /// How a leader confirms that it is still the leader before a read is answered. Default:
+    /// [`ReadOnlyOption::Safe`].
+    pub read_only_option: ReadOnlyOption,
+    /// Whether the leader sends a new commit index only together with the next entries or the next
+    /// heartbeat. Default: false, so the leader sends it immediately.
+    pub skip_bcast_commit: bool,
+    /// Has no effect in this crate. The leader always combines entries for the same follower into
+    /// one message if possible. Default: false.
     pub batch_append: bool,
-    /// The priority of the node in elections. If a candidate has a lower priority and the same log, the node refuses to vote for
-    /// it. After a long time without a leader, the node votes for such a candidate too. Default: 0.
+    /// The priority of the node in elections. If a candidate has a lower priority and the same log,
+    /// the node refuses to vote for it. After a long time without a leader, the node votes for such
+    /// a candidate too. Default: 0.
     pub priority: i64,
-    /// The maximum size of the data of all uncommitted commands, in bytes. The leader rejects proposals that would exceed this limit.
-    /// Default: no limit.
+    /// The maximum size of the data of all uncommitted commands, in bytes. The leader rejects
+    /// proposals that would exceed this limit. Default: no limit.
     pub max_uncommitted_size: u64,
-    /// The maximum size of the committed entries in one [`Ready`](crate::Ready), in bytes. One entry always fits. Default: no
-    /// limit.
+    /// The maximum size of the committed entries in one [`Ready`](crate::Ready), in bytes. One
+    /// entry always fits. Default: no limit.
     pub max_committed_size_per_ready: u64,
     /// Has no effect, as in raft-rs, because each node starts as a follower: see
-    /// [`RaftLog::max_apply_unpersisted_log_limit`](crate::RaftLog::max_apply_unpersisted_log_limit). Default: 0.
+    /// [`RaftLog::max_apply_unpersisted_log_limit`](crate::RaftLog::max_apply_unpersisted_log_limit).
+    /// Default: 0.
     #[cfg(feature = "master")]
     pub max_apply_unpersisted_log_limit: u64,
-    /// Whether a follower refuses proposals, in place of sending them to the leader. Default: false.
+    /// Whether a follower refuses proposals, in place of sending them to the leader. Default:
+    /// false.
     #[cfg(feature = "master")]
     pub disable_proposal_forwarding: bool,
 }
@@ -119,7 +128,8 @@ impl Config {
         }
     }
 
-    /// Returns the upper limit of the random election timeout, in ticks. The timeout is always less than this value.
+    /// Returns the upper limit of the random election timeout, in ticks. The timeout is always less
+    /// than this value.
     #[must_use]
     pub const fn max_election_tick(&self) -> usize {
         match self.max_election_tick {
@@ -132,7 +142,8 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::ConfigInvalid`], which names the first invalid setting with the words of raft 0.7.
+    /// Returns [`Error::ConfigInvalid`], which names the first invalid setting with the words of
+    /// raft 0.7.
     pub fn validate(&self) -> Result<()> {
         let (min, max) = (self.min_election_tick(), self.max_election_tick());
         let is_lease = self.read_only_option == ReadOnlyOption::LeaseBased;
@@ -188,8 +199,8 @@ impl Config {
         true
     }
 
-    /// Converts the settings to those of the `almadia` node. They must be [valid](Self::validate). `applied` is the last entry
-    /// that the application has applied.
+    /// Converts the settings to those of the `almadia` node. They must be [valid](Self::validate).
+    /// `applied` is the last entry that the application has applied.
     pub(crate) fn to_native(&self, applied: LogId) -> Result<almadia::Config> {
         let id = NodeId::new(self.id)
             .ok_or_else(|| Error::ConfigInvalid("id must not be 0".to_owned()))?;
@@ -218,7 +229,8 @@ impl Config {
             .max_committed_bytes_per_ready(self.max_committed_size_per_ready.max(MAX_APPLYING))
             .skip_commit_broadcast(self.skip_bcast_commit)
             .applied(applied)
-            // The master branch always starts with more applied than stored entries. After the start, the limit is 0.
+            // The master branch always starts with more applied than stored entries. After the
+            // start, the limit is 0.
             .max_apply_unpersisted_entries(cfg!(feature = "master").into())
             // raft 0.7 has no setting for these two.
             .seed(random)

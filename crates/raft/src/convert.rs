@@ -1,10 +1,12 @@
-//! The conversion of messages, entries and membership changes between the types of raft 0.7 and the types of `almadia`.
+//! The conversion of messages, entries and membership changes between the types of raft 0.7 and the
+//! types of `almadia`.
 //!
-//! Frequent messages and entries with commands are converted field by field, without a copy of their data. All other values are
-//! encoded to bytes in the format of `almadia-proto`, and then decoded as the other type.
+//! Frequent messages and entries with commands are converted field by field, without a copy of
+//! their data. All other values are encoded to bytes in the format of `almadia-proto`, and then
+//! decoded as the other type.
 //!
-//! `#[inline]` marks the functions that are called for each message or entry. Without this attribute, the benchmark of this
-//! crate takes 2 percent longer to commit the same commands.
+//! `#[inline]` marks the functions that are called for each message or entry. Without this
+//! attribute, the benchmark of this crate takes 2 percent longer to commit the same commands.
 
 #![allow(
     clippy::needless_update,
@@ -27,21 +29,24 @@ use crate::eraftpb::{
 };
 use crate::errors::{Error, Result};
 
-/// Converts a value by encoding it to bytes and decoding them as the other type. Used for values without a faster conversion.
+/// Converts a value by encoding it to bytes and decoding them as the other type. Used for values
+/// without a faster conversion.
 fn parse<T: Encoded + Default>(value: &impl Encode) -> T {
     from_bytes(&value.encode()).expect("both crates use the same format")
 }
 
 /// The data of an entry that ends a joint membership change.
 ///
-/// The same change could also be encoded as an empty byte string, because all its fields have their default values. But many
-/// applications skip every entry without data, so they would never end the change.
+/// The same change could also be encoded as an empty byte string, because all its fields have their
+/// default values. But many applications skip every entry without data, so they would never end the
+/// change.
 const END: &[u8] = &[8, 0];
 /// Marks a membership change whose entry has no data.
 ///
-/// Nodes of raft 0.7 end a joint configuration with such an entry, and their applications receive it without data. With this
-/// crate, applications must receive the same entry. So this crate does not add the data [`END`] to a change with this mark. It
-/// adds [`END`] to all other changes without data.
+/// Nodes of raft 0.7 end a joint configuration with such an entry, and their applications receive
+/// it without data. With this crate, applications must receive the same entry. So this crate does
+/// not add the data [`END`] to a change with this mark. It adds [`END`] to all other changes
+/// without data.
 const END_WITHOUT_DATA: ChangeForm = ChangeForm::V1 { id: 0 };
 
 /// Begins a token that contains the entries of the request for a read.
@@ -49,15 +54,16 @@ const ENTRIES_OF_READ: &[u8] = b"\0entries";
 
 // --- To the `almadia` node ---
 
-/// Moves the entries of the request for a read into a token. The answer with this token contains them again.
+/// Moves the entries of the request for a read into a token. The answer with this token contains
+/// them again.
 pub(crate) fn token_of_request(request: &mut Message) -> Result<Bytes> {
     let mut entries = Message::default();
     entries.set_entries(request.take_entries());
     Ok([ENTRIES_OF_READ, &to_bytes(&entries)?].concat().into())
 }
 
-/// Returns the term that the `almadia` node uses for the entry at this index. Some applications create their first snapshot or their
-/// first entries with the term 0, which no entry can have.
+/// Returns the term that the `almadia` node uses for the entry at this index. Some applications
+/// create their first snapshot or their first entries with the term 0, which no entry can have.
 #[inline]
 pub(crate) fn term_to_native(term: u64, index: u64) -> u64 {
     term.max(index.min(1))
@@ -68,7 +74,8 @@ fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(term_to_native(term, index), index)
 }
 
-/// Completes a rare message. Some transports carry only the fields that older versions of the crate `raft` had.
+/// Completes a rare message. Some transports carry only the fields that older versions of the crate
+/// `raft` had.
 #[cold]
 fn complete(message: &mut Message) {
     use MessageType::{
@@ -192,7 +199,8 @@ pub(crate) fn snapshot_to_native(mut snapshot: Snapshot) -> almadia::Snapshot {
     }
 }
 
-/// Converts a message that this node has received. `to` is the id of this node. Moves the data out of `message`.
+/// Converts a message that this node has received. `to` is the id of this node. Moves the data out
+/// of `message`.
 #[inline]
 pub(crate) fn message_to_native(message: &mut Message, to: NodeId) -> Result<almadia::Message> {
     message.to = to.get();
@@ -358,7 +366,8 @@ pub(crate) fn messages(from: &mut Vec<almadia::Message>) -> Vec<Message> {
     messages
 }
 
-/// Converts the message `from` of the `almadia` node, and writes the result into `message`, which must be empty.
+/// Converts the message `from` of the `almadia` node, and writes the result into `message`, which
+/// must be empty.
 #[inline]
 fn fill(message: &mut Message, from: almadia::Message) {
     message.to = from.to.get();

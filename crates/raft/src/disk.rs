@@ -1,7 +1,7 @@
 //! The adapter through which the `almadia` node reads the storage of the application.
 //!
-//! Either the `almadia` node or the application has the storage. The node has it during a call, and the application has it
-//! between two calls.
+//! Either the `almadia` node or the application has the storage. The node has it during a call, and
+//! the application has it between two calls.
 
 use std::ops::{Deref, DerefMut};
 
@@ -18,8 +18,8 @@ use crate::storage::{GetEntriesContext, RaftState, Storage};
 
 /// A container that holds the storage, or is empty.
 ///
-/// The application and the `almadia` node have one container each. At the beginning of a call, the storage moves to the
-/// container of the node. At the end of the call, it moves back.
+/// The application and the `almadia` node have one container each. At the beginning of a call, the
+/// storage moves to the container of the node. At the end of the call, it moves back.
 #[derive(Debug)]
 pub struct Place<T> {
     storage: Option<Box<T>>,
@@ -77,7 +77,8 @@ impl<T> DerefMut for Place<T> {
     }
 }
 
-/// Forwards all calls to the storage. So the field `store` of a [`RaftLog`](crate::RaftLog) can be used like the storage itself.
+/// Forwards all calls to the storage. So the field `store` of a [`RaftLog`](crate::RaftLog) can be
+/// used like the storage itself.
 impl<T: Storage> Storage for Place<T> {
     fn initial_state(&self) -> errors::Result<RaftState> {
         (**self).initial_state()
@@ -127,19 +128,21 @@ fn error(error: errors::Error) -> StorageError {
     }
 }
 
-/// Returns the index of the first entry that the `almadia` node can use. The node can use an entry only if the storage knows the
-/// term of the previous entry.
+/// Returns the index of the first entry that the `almadia` node can use. The node can use an entry
+/// only if the storage knows the term of the previous entry.
 ///
-/// Usually, this is the first entry in the storage. But some storages forget the term of an entry when they remove the entry.
-/// For example, a storage has removed all entries up to 5, and does not know the term of entry 5. Then the node cannot use entry
-/// 6, but it can use entry 7, because the storage knows the term of entry 6. So this function returns 7. This is safe because
-/// the application has applied entry 6, or receives it separately: see `start.rs`.
+/// Usually, this is the first entry in the storage. But some storages forget the term of an entry
+/// when they remove the entry. For example, a storage has removed all entries up to 5, and does not
+/// know the term of entry 5. Then the node cannot use entry 6, but it can use entry 7, because the
+/// storage knows the term of entry 6. So this function returns 7. This is safe because the
+/// application has applied entry 6, or receives it separately: see `start.rs`.
 pub(crate) fn first_known<T: Storage>(storage: &T) -> errors::Result<u64> {
     let first = storage.first_index()?;
     Ok(first + u64::from(first > 1 && term(storage, first - 1)?.is_none()))
 }
 
-/// Returns the term of an entry, or `None` if the storage has removed the entry and has forgotten its term.
+/// Returns the term of an entry, or `None` if the storage has removed the entry and has forgotten
+/// its term.
 pub(crate) fn term<T: Storage>(storage: &T, index: u64) -> errors::Result<Option<u64>> {
     use errors::StorageError::{Compacted, Unavailable};
 
@@ -156,7 +159,8 @@ pub(crate) fn term<T: Storage>(storage: &T, index: u64) -> errors::Result<Option
     }
 }
 
-// raft 0.7 never asks for a removed entry or its term. So a storage may answer such requests in any way.
+// raft 0.7 never asks for a removed entry or its term. So a storage may answer such requests in any
+// way.
 impl<T: Storage> almadia::Storage for Place<T> {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         let storage = self.get()?;
@@ -215,9 +219,10 @@ impl<T: Storage> almadia::Storage for Place<T> {
 
 /// Returns a snapshot that really contains the entry at `index`.
 ///
-/// raft 0.7 usually passes 0 as the index. Many storages answer a higher index with their old snapshot, and only replace its index.
-/// A follower that restores such a snapshot lacks commands. So this function passes the index only if the first answer is too old,
-/// and accepts the second answer only if its content differs.
+/// raft 0.7 usually passes 0 as the index. Many storages answer a higher index with their old
+/// snapshot, and only replace its index. A follower that restores such a snapshot lacks commands.
+/// So this function passes the index only if the first answer is too old, and accepts the second
+/// answer only if its content differs.
 fn snapshot_with<T: Storage>(
     storage: &T,
     index: u64,
@@ -242,9 +247,9 @@ fn snapshot_with<T: Storage>(
 
 /// Makes a stored hard state fit the log.
 ///
-/// Applications write the log and the hard state separately, so a crash can leave either of them behind. The node has then sent
-/// nothing that depends on these writes. Some applications also create their first snapshot or their first entries without a hard
-/// state.
+/// Applications write the log and the hard state separately, so a crash can leave either of them
+/// behind. The node has then sent nothing that depends on these writes. Some applications also
+/// create their first snapshot or their first entries without a hard state.
 pub(crate) fn repair<T: Storage>(state: &mut HardState, storage: &T) -> errors::Result<()> {
     let (start, last) = (
         first_known(storage)?.saturating_sub(1),
@@ -268,7 +273,8 @@ impl GetEntriesContext {
     }
 }
 
-/// A storage that the `almadia` node may only look at. It creates no snapshots, and fetches no entries in the background.
+/// A storage that the `almadia` node may only look at. It creates no snapshots, and fetches no
+/// entries in the background.
 pub(crate) struct Borrowed<'a, T>(&'a T);
 
 impl<'a, T> Borrowed<'a, T> {

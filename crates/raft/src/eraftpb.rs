@@ -1,8 +1,9 @@
 //! The message types of raft 0.7, implemented with `prost` in place of `protobuf` 2.
 //!
-//! The fields, their accessor methods and the encoding are the same as in `raft-proto` 0.7. The crate `almadia-proto` contains
-//! the schema. With the feature `prost-codec`, the types use `prost` 0.14, and their data is `Bytes`. With `prost-0-11`, their
-//! data is `Vec<u8>`, and they also implement the traits of `protobuf` 2.
+//! The fields, their accessor methods and the encoding are the same as in `raft-proto` 0.7. The
+//! crate `almadia-proto` contains the schema. With the feature `prost-codec`, the types use `prost`
+//! 0.14, and their data is `Bytes`. With `prost-0-11`, their data is `Vec<u8>`, and they also
+//! implement the traits of `protobuf` 2.
 
 mod accessors;
 mod encoding;
@@ -59,8 +60,8 @@ pub enum MessageType {
 
 /// Whether a membership change uses a joint configuration, and who ends it.
 ///
-/// A joint configuration is an intermediate step, in which decisions need a majority of the old voters and a majority of the new
-/// voters.
+/// A joint configuration is an intermediate step, in which decisions need a majority of the old
+/// voters and a majority of the new voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum ConfChangeTransition {
@@ -301,8 +302,8 @@ pub trait ConfChangeI {
 }
 
 impl ConfChangeV2 {
-    /// Returns `None` if the change needs no joint configuration. Otherwise returns whether the leader ends the joint
-    /// configuration automatically.
+    /// Returns `None` if the change needs no joint configuration. Otherwise returns whether the
+    /// leader ends the joint configuration automatically.
     #[must_use]
     pub fn enter_joint(&self) -> Option<bool> {
         match self.transition() {

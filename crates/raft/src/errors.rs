@@ -1,4 +1,5 @@
-//! The errors of this crate. Their texts begin with those of raft 0.7, because programs search for these.
+//! The errors of this crate. Their texts begin with those of raft 0.7, because programs search for
+//! these.
 
 use std::error::Error as StdError;
 use std::io;
@@ -16,7 +17,8 @@ pub enum Error {
     /// The storage has returned an error.
     #[error("{0}")]
     Store(#[from] StorageError),
-    /// The message cannot come from another node, because it is of a kind that only the node itself may create.
+    /// The message cannot come from another node, because it is of a kind that only the node itself
+    /// may create.
     #[error(
         "raft: cannot step raft local message; only the node itself may create this kind of message"
     )]

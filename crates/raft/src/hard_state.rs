@@ -1,9 +1,10 @@
 //! The hard state of each `Ready`.
 //!
-//! The `almadia` node expects that the storage keeps each `Ready` completely or not at all. Programs for raft 0.7 store the hard
-//! state before or after the entries. So a hard state must not commit the stored entries that its `Ready` replaces. This module then
-//! lowers its commit index. The `LightReady` has the true one, and so has the next `Ready`, because programs may ignore the former.
-//! `disk.rs` repairs the hard state after a crash between the writes.
+//! The `almadia` node expects that the storage keeps each `Ready` completely or not at all.
+//! Programs for raft 0.7 store the hard state before or after the entries. So a hard state must not
+//! commit the stored entries that its `Ready` replaces. This module then lowers its commit index.
+//! The `LightReady` has the true one, and so has the next `Ready`, because programs may ignore the
+//! former. `disk.rs` repairs the hard state after a crash between the writes.
 //!
 //! A program that ignores the `LightReady` thus applies entries beyond its stored commit index. If
 //! its log also ends in an earlier term, `start.rs` cannot tell this from a crash in a snapshot. So
@@ -17,7 +18,8 @@ use crate::raft_log::RaftLog;
 use crate::storage::Storage;
 
 pub(crate) struct HardStates {
-    /// Whether the next `Ready` must store the hard state with an fsync, even if it has not changed.
+    /// Whether the next `Ready` must store the hard state with an fsync, even if it has not
+    /// changed.
     pub(crate) is_due: bool,
     /// The commit index in the last `Ready` with a hard state.
     commit: u64,
@@ -34,7 +36,8 @@ impl HardStates {
         }
     }
 
-    /// Returns the hard state for a `Ready` with this output, and whether the `Ready` needs an fsync.
+    /// Returns the hard state for a `Ready` with this output, and whether the `Ready` needs an
+    /// fsync.
     #[inline]
     pub(crate) fn next<T: Storage>(
         &mut self,

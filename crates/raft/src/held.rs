@@ -1,12 +1,13 @@
-//! Output that was taken from the `almadia` node, but that the application receives only in the next `Ready`.
+//! Output that was taken from the `almadia` node, but that the application receives only in the
+//! next `Ready`.
 
 use almadia::Entries;
 
 #[derive(Default)]
 pub(crate) struct Held {
     pub(crate) ready: Option<Box<almadia::Ready>>,
-    /// Whether this output contains a vote that the `almadia` node already counts as durable. No message may leave the node before
-    /// the vote really is durable.
+    /// Whether this output contains a vote that the `almadia` node already counts as durable. No
+    /// message may leave the node before the vote really is durable.
     pub(crate) has_vote: bool,
 }
 
@@ -42,7 +43,8 @@ pub(crate) fn next<S: almadia::Storage>(
     node.ready().ok().flatten()
 }
 
-/// The node returns the committed entries in its storage and those in its memory separately. Programs expect them together.
+/// The node returns the committed entries in its storage and those in its memory separately.
+/// Programs expect them together.
 #[cold]
 fn next_from_storage<S: almadia::Storage>(
     node: &mut almadia::RawNode<S>,
@@ -65,7 +67,8 @@ pub(crate) fn prepend<T>(list: &mut Vec<T>, earlier: &mut Vec<T>) {
     }
 }
 
-/// Adds the writes of an earlier `Ready` to a later one, because the application has not processed the earlier one.
+/// Adds the writes of an earlier `Ready` to a later one, because the application has not processed
+/// the earlier one.
 pub(crate) fn add_writes(earlier: almadia::Ready, to: &mut almadia::Ready) {
     to.must_sync |= earlier.must_sync;
     to.hard_state = to.hard_state.or(earlier.hard_state);

@@ -6,10 +6,11 @@
 //! raft = { version = "0.7", git = "URL" }   # URL is the address of almadia's Git repository
 //! ```
 //!
-//! The code of your program, its stored logs and its messages stay the same. Nodes with `raft` 0.7 and nodes with this crate can
-//! form one cluster.
+//! The code of your program, its stored logs and its messages stay the same. Nodes with `raft` 0.7
+//! and nodes with this crate can form one cluster.
 //!
-//! The package `almadia-raft-master` has the same sources, and adds the items of the master branch of raft-rs.
+//! The package `almadia-raft-master` has the same sources, and adds the items of the master branch
+//! of raft-rs.
 //!
 //! ```
 //! use raft::prelude::*;

@@ -1,4 +1,5 @@
-//! The items that only the master branch of raft-rs has. Only the package `almadia-raft-master` contains this module.
+//! The items that only the master branch of raft-rs has. Only the package `almadia-raft-master`
+//! contains this module.
 
 use almadia::RoleKind;
 
@@ -60,7 +61,8 @@ pub mod protocompat {
     }
 }
 
-/// The reads for which a leader still needs the answers of a majority. Only their number is available.
+/// The reads for which a leader still needs the answers of a majority. Only their number is
+/// available.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ReadOnly {
@@ -89,7 +91,8 @@ impl WaitingReads {
 }
 
 impl<T: Storage> Raft<T> {
-    /// Changes [`RaftLog::max_apply_unpersisted_log_limit`](crate::RaftLog::max_apply_unpersisted_log_limit).
+    /// Changes
+    /// [`RaftLog::max_apply_unpersisted_log_limit`](crate::RaftLog::max_apply_unpersisted_log_limit).
     pub fn set_max_apply_unpersisted_log_limit(&mut self, limit: u64) {
         self.raft_log.max_apply_unpersisted_log_limit = limit;
         self.call(|_| ());
@@ -108,7 +111,8 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Updates the fields of the master branch. `before` is the role and the term before the last call.
+    /// Updates the fields of the master branch. `before` is the role and the term before the last
+    /// call.
     #[inline]
     pub(crate) fn refresh_master(&mut self, before: (StateRole, u64)) {
         if self.state == StateRole::Follower && before != (self.state, self.term) {

@@ -1,8 +1,8 @@
 //! The output of the `almadia` node that the application has not processed yet.
 //!
-//! The `almadia` node returns all its output in one type. raft 0.7 has two types. A `Ready` contains data to write, and a
-//! `LightReady` contains output that became available after such a write. This code decides in which of them the application
-//! receives each part of the output.
+//! The `almadia` node returns all its output in one type. raft 0.7 has two types. A `Ready`
+//! contains data to write, and a `LightReady` contains output that became available after such a
+//! write. This code decides in which of them the application receives each part of the output.
 
 use std::collections::VecDeque;
 use std::mem::take;
@@ -21,12 +21,13 @@ use crate::util::NO_LIMIT;
 
 /// Output that the application has not received yet, or has not reported as processed yet.
 pub(crate) struct Output {
-    /// The output in the last `Ready`, until the application reports it as processed. If the application drops this `Ready`, the
-    /// next one contains its writes again.
+    /// The output in the last `Ready`, until the application reports it as processed. If the
+    /// application drops this `Ready`, the next one contains its writes again.
     returned: Option<Box<almadia::Ready>>,
     /// Whether `returned` combines several outputs of the `almadia` node.
     is_combined: bool,
-    /// The number of the `Ready` that contains the vote of a single voter, until this vote is durable.
+    /// The number of the `Ready` that contains the vote of a single voter, until this vote is
+    /// durable.
     vote: Option<u64>,
     /// Committed entries that did not fit into the last `Ready`.
     committed: VecDeque<Entries>,
@@ -38,15 +39,17 @@ pub(crate) struct Output {
     soft_state: SoftState,
     number: Number,
     hard_states: HardStates,
-    /// The last entry that was committed and durable before the last `Ready`. raft 0.7 returns it in that `Ready`.
+    /// The last entry that was committed and durable before the last `Ready`. raft 0.7 returns it
+    /// in that `Ready`.
     applicable: u64,
 }
 
-/// The two numbers of a `Ready`. `own` counts the `Ready`s that the application receives, so it increases with each of them.
-/// `native` is the number of the last `almadia::Ready` whose output the application has received.
+/// The two numbers of a `Ready`. `own` counts the `Ready`s that the application receives, so it
+/// increases with each of them. `native` is the number of the last `almadia::Ready` whose output
+/// the application has received.
 ///
-/// If a `Ready` contains no new output of the `almadia` node, only `own` increases. So several `Ready`s can have the same
-/// `native` number.
+/// If a `Ready` contains no new output of the `almadia` node, only `own` increases. So several
+/// `Ready`s can have the same `native` number.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Number {
     pub(crate) own: u64,
@@ -150,7 +153,8 @@ impl Output {
         }
     }
 
-    /// Drops the [skipped entry](crate::start::Start::skipped), if the application has removed it before its first `Ready`.
+    /// Drops the [skipped entry](crate::start::Start::skipped), if the application has removed it
+    /// before its first `Ready`.
     #[cold]
     fn drop_compacted<T: Storage>(&mut self, raft: &mut Raft<T>) {
         let skipped = self.committed.front().and_then(Entries::last_id);
@@ -177,13 +181,14 @@ impl Output {
         }
     }
 
-    /// Returns whether all messages of a `Ready` are `persisted_messages`. In raft 0.7, only a leader has other messages, and
-    /// programs rely on this.
+    /// Returns whether all messages of a `Ready` are `persisted_messages`. In raft 0.7, only a
+    /// leader has other messages, and programs rely on this.
     fn do_messages_wait<T: Storage>(&self, raft: &Raft<T>) -> bool {
         raft.state != StateRole::Leader || self.vote.is_some() || self.hard_states.is_due
     }
 
-    /// Moves the messages that did not come with the output of the `almadia` node to one of the lists of a `Ready`.
+    /// Moves the messages that did not come with the output of the `almadia` node to one of the
+    /// lists of a `Ready`.
     #[cold]
     fn add_outbox<T: Storage>(
         &self,
@@ -200,7 +205,8 @@ impl Output {
         (messages, persisted)
     }
 
-    /// Returns the held output together with all later output, so that the application is never one `Ready` behind.
+    /// Returns the held output together with all later output, so that the application is never one
+    /// `Ready` behind.
     #[cold]
     fn take_held<T: Storage>(&mut self, raft: &mut Raft<T>) -> Option<Box<almadia::Ready>> {
         raft.hold_output();
@@ -264,7 +270,8 @@ impl Output {
         }
         let entries = self.return_committed(&runs, raft);
         if self.committed.is_empty() && !entries.is_empty() {
-            // raft 0.7 returns further entries even if the application never reports any as applied.
+            // raft 0.7 returns further entries even if the application never reports any as
+            // applied.
             raft.peek(almadia::RawNode::allow_more_committed);
         }
         entries
@@ -295,9 +302,11 @@ impl Output {
         light
     }
 
-    /// Records that the writes of the `Ready` with this number are durable. Returns the output that is available as a result.
+    /// Records that the writes of the `Ready` with this number are durable. Returns the output that
+    /// is available as a result.
     ///
-    /// If the application has also reported entries as applied, `applied` is the index of the last of them.
+    /// If the application has also reported entries as applied, `applied` is the index of the last
+    /// of them.
     pub(crate) fn finish<T: Storage>(
         &mut self,
         raft: &mut Raft<T>,
@@ -342,7 +351,8 @@ impl Output {
         let is_holding = raft.held.ready.is_some();
         let next = raft.peek(|node| {
             let next = next(node)?;
-            // The held output waits for its write, and this number would report that write as durable too.
+            // The held output waits for its write, and this number would report that write as
+            // durable too.
             if !next.must_sync && !is_holding {
                 drop(node.persisted(next.number));
             }
@@ -368,7 +378,8 @@ impl Output {
         light
     }
 
-    /// Keeps the writes of this output for the next `Ready`, because a `LightReady` cannot contain them. Returns the rest.
+    /// Keeps the writes of this output for the next `Ready`, because a `LightReady` cannot contain
+    /// them. Returns the rest.
     #[cold]
     fn hold_writes<T: Storage>(
         &mut self,
@@ -393,8 +404,8 @@ impl Output {
         light
     }
 
-    /// Records that the storage contains the writes of the `Ready` with this number. They need not be durable yet:
-    /// [`persisted`](Self::persisted) reports this later.
+    /// Records that the storage contains the writes of the `Ready` with this number. They need not
+    /// be durable yet: [`persisted`](Self::persisted) reports this later.
     pub(crate) fn finish_later<T: Storage>(&mut self, raft: &mut Raft<T>, ready: &Ready) {
         let number = ready.number;
         let returned = self.returned.take_if(|_| number == self.number);
@@ -421,8 +432,8 @@ impl Output {
         });
     }
 
-    /// Records that the writes of a `Ready` are durable, and also those of all earlier ones. `own` is the [`Number::own`] of
-    /// this `Ready`.
+    /// Records that the writes of a `Ready` are durable, and also those of all earlier ones. `own`
+    /// is the [`Number::own`] of this `Ready`.
     pub(crate) fn persisted<T: Storage>(&mut self, raft: &mut Raft<T>, own: u64) {
         self.vote.take_if(|it| *it <= own);
         raft.end_writes(own);
@@ -431,8 +442,9 @@ impl Output {
 
 /// Returns the last index in the snapshot of a `Ready`, if there is a snapshot.
 ///
-/// When the application has stored a snapshot, the entries in it count as applied for the `almadia` node. The application need
-/// not report this separately. `RaftLog::applied` changes only with a report.
+/// When the application has stored a snapshot, the entries in it count as applied for the `almadia`
+/// node. The application need not report this separately. `RaftLog::applied` changes only with a
+/// report.
 fn restored(ready: &almadia::Ready) -> Option<u64> {
     let snapshot = ready.snapshot.as_deref();
     snapshot.map(|it| it.last_included.index.0)

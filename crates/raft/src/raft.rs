@@ -1,7 +1,8 @@
 //! The state of a node, and the calls of the underlying `almadia` node.
 //!
-//! During each call, the `almadia` node has the storage of the application. After the call, the public fields are updated. The
-//! submodules contain the rules in which raft 0.7 differs from that node:
+//! During each call, the `almadia` node has the storage of the application. After the call, the
+//! public fields are updated. The submodules contain the rules in which raft 0.7 differs from that
+//! node:
 //!
 //! * `elections` lets a single voter lead at once, and forces elections.
 //! * `leading` has the clock of a leader, and checks its majority.
@@ -80,7 +81,8 @@ pub struct SoftState {
     pub raft_state: StateRole,
 }
 
-/// The state of a node. The public fields are copies, so changing one of them has no effect, unless its description says so.
+/// The state of a node. The public fields are copies, so changing one of them has no effect, unless
+/// its description says so.
 ///
 /// The field `msgs` of [`Outbox`] is also available as a field of this type.
 pub struct Raft<T: Storage> {
@@ -88,20 +90,24 @@ pub struct Raft<T: Storage> {
     pub id: u64,
     /// The current term.
     pub term: u64,
-    /// The id of the node for which this node has voted in the current term, or 0 if it has not voted.
+    /// The id of the node for which this node has voted in the current term, or 0 if it has not
+    /// voted.
     pub vote: u64,
     /// The role of the node.
     pub state: StateRole,
-    /// The id of the leader, or 0 if no leader is known. Set it to 0 to make a follower forget its leader.
+    /// The id of the leader, or 0 if no leader is known. Set it to 0 to make a follower forget its
+    /// leader.
     pub leader_id: u64,
-    /// The node to which this leader is transferring its leadership, if a transfer is in progress. Set it to `None` to cancel the
-    /// transfer, or to a voter to begin one.
+    /// The node to which this leader is transferring its leadership, if a transfer is in progress.
+    /// Set it to `None` to cancel the transfer, or to a voter to begin one.
     pub lead_transferee: Option<u64>,
     /// The log.
     pub raft_log: RaftLog<T>,
-    /// The index that this leader must have applied before it accepts a membership change. 0 on other nodes. You can raise it.
+    /// The index that this leader must have applied before it accepts a membership change. 0 on
+    /// other nodes. You can raise it.
     pub pending_conf_index: u64,
-    /// The number of ticks since this node has heard from a leader. On a leader: since it has last checked its majority.
+    /// The number of ticks since this node has heard from a leader. On a leader: since it has last
+    /// checked its majority.
     ///
     /// You can change this field.
     pub election_elapsed: usize,
@@ -117,7 +123,8 @@ pub struct Raft<T: Storage> {
     pub max_msg_size: u64,
     /// The results of reads that the next `Ready` contains. You can add and remove results.
     pub read_states: Vec<ReadState>,
-    /// The index that the [requested snapshot](Raft::request_snapshot) must contain, or 0 if this node waits for none.
+    /// The index that the [requested snapshot](Raft::request_snapshot) must contain, or 0 if this
+    /// node waits for none.
     pub pending_request_snapshot: u64,
     /// The reads that wait for a majority.
     #[cfg(feature = "master")]
@@ -138,7 +145,8 @@ pub struct Raft<T: Storage> {
     proposals: Proposals,
     elections: Elections,
     changes: Changes,
-    /// The index of the [skipped entry](crate::start::Start::skipped), while it is a membership change that is not applied.
+    /// The index of the [skipped entry](crate::start::Start::skipped), while it is a membership
+    /// change that is not applied.
     pub(crate) skipped_change: Option<u64>,
     groups: Groups,
     tracker: OnceLock<ProgressTracker>,
@@ -207,7 +215,8 @@ impl<T: Storage> Raft<T> {
         result
     }
 
-    /// Like [`call`](Self::call), but does not update the public fields. Use it only for calls that do not change them.
+    /// Like [`call`](Self::call), but does not update the public fields. Use it only for calls that
+    /// do not change them.
     #[inline(always)]
     pub(crate) fn peek<R>(&mut self, call: impl FnOnce(&mut almadia::RawNode<Place<T>>) -> R) -> R {
         self.discard_views();
@@ -237,8 +246,9 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Counts the committed entries that the storage has removed as applied. Some applications apply entries directly from their
-    /// storage after a start, and compact it before the first `Ready`. raft 0.7 then continues with the first remaining entry.
+    /// Counts the committed entries that the storage has removed as applied. Some applications
+    /// apply entries directly from their storage after a start, and compact it before the first
+    /// `Ready`. raft 0.7 then continues with the first remaining entry.
     #[inline(always)]
     pub(crate) fn skip_compacted(&mut self) {
         if self.raft_log.node.applies_from_storage() {

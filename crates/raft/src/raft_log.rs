@@ -18,25 +18,29 @@ pub struct RaftLog<T: Storage> {
     pub store: Place<T>,
     /// The index of the last entry that is known to be committed.
     ///
-    /// If you raise it on a leader, the leader commits its durable entries up to this index, and logs a warning. Unless a majority
-    /// has them, another leader can commit other entries. So use this only if the other voters are lost forever.
+    /// If you raise it on a leader, the leader commits its durable entries up to this index, and
+    /// logs a warning. Unless a majority has them, another leader can commit other entries. So use
+    /// this only if the other voters are lost forever.
     pub committed: u64,
-    /// The index of the last entry that the application has reported as applied. Raising it counts as such a report.
+    /// The index of the last entry that the application has reported as applied. Raising it counts
+    /// as such a report.
     pub applied: u64,
     /// The value of `applied` without such changes.
     pub(crate) reported: u64,
     /// The index of the last entry that the application has reported as durable.
     pub persisted: u64,
-    /// The number of committed entries after `persisted` that a leader returns to apply. You can change this field. It becomes 0
-    /// whenever the node becomes a follower.
+    /// The number of committed entries after `persisted` that a leader returns to apply. You can
+    /// change this field. It becomes 0 whenever the node becomes a follower.
     ///
-    /// After a crash, the log can lack such entries. Start the node with their index in [`Config::applied`](crate::Config::applied).
+    /// After a crash, the log can lack such entries. Start the node with their index in
+    /// [`Config::applied`](crate::Config::applied).
     #[cfg(feature = "master")]
     pub max_apply_unpersisted_log_limit: u64,
-    /// The underlying `almadia` node, which contains all other state. It has the storage only during a call.
+    /// The underlying `almadia` node, which contains all other state. It has the storage only
+    /// during a call.
     pub(crate) node: almadia::RawNode<Place<T>>,
-    /// The number of accepted entries that the `almadia` node has not appended to its log yet. It appends them when it is
-    /// the leader. [`last_index`](Self::last_index) already counts them.
+    /// The number of accepted entries that the `almadia` node has not appended to its log yet. It
+    /// appends them when it is the leader. [`last_index`](Self::last_index) already counts them.
     pub(crate) queued: u64,
     pub(crate) queued_term: u64,
     /// The last snapshot in the output of the `almadia` node, until the application has stored it.
@@ -178,14 +182,16 @@ impl<T: Storage> RaftLog<T> {
         (term, last_index) >= (self.last_term(), self.last_index())
     }
 
-    /// Returns the commit index, and the term of this entry. The term is 0 if the storage does not know it.
+    /// Returns the commit index, and the term of this entry. The term is 0 if the storage does not
+    /// know it.
     #[must_use]
     pub fn commit_info(&self) -> (u64, u64) {
         (self.committed, self.term(self.committed).unwrap_or(0))
     }
 
-    /// Returns the entries from `idx` on, even if the application has not stored them yet. If they are larger than `max_size` bytes
-    /// in total, returns only the first ones that fit, but at least one entry.
+    /// Returns the entries from `idx` on, even if the application has not stored them yet. If they
+    /// are larger than `max_size` bytes in total, returns only the first ones that fit, but at
+    /// least one entry.
     ///
     /// # Errors
     ///
@@ -250,8 +256,8 @@ impl<T: Storage> RaftLog<T> {
         !self.to_apply(since_idx).is_empty()
     }
 
-    /// Returns the committed and stored entries after [`applied`](Self::applied), if there are any. `max_size` limits them as in
-    /// [`entries`](Self::entries).
+    /// Returns the committed and stored entries after [`applied`](Self::applied), if there are any.
+    /// `max_size` limits them as in [`entries`](Self::entries).
     #[must_use]
     pub fn next_entries(&self, max_size: Option<u64>) -> Option<Vec<Entry>> {
         self.next_entries_since(self.applied, max_size)

@@ -1,6 +1,8 @@
-//! The type [`RawNode`], which is the main type of raft 0.7. It receives messages and ticks, and returns [`Ready`]s.
+//! The type [`RawNode`], which is the main type of raft 0.7. It receives messages and ticks, and
+//! returns [`Ready`]s.
 //!
-//! This module contains the methods that applications call. `output.rs` converts the output of the underlying `almadia` node.
+//! This module contains the methods that applications call. `output.rs` converts the output of the
+//! underlying `almadia` node.
 
 use almadia::{LogIndex, NodeId, Payload};
 use bytes::Bytes;
@@ -75,9 +77,10 @@ impl<T: Storage> RawNode<T> {
     ///
     /// # Errors
     ///
-    /// Returns an error if a setting is invalid, if the storage cannot be read, or if data in the storage is missing. Also if
-    /// [`Config::applied`] is above the stored commit index, while the log ends in an earlier term than the stored one.
-    /// With such a log, a commit index beyond its end counts as the index before its first entry.
+    /// Returns an error if a setting is invalid, if the storage cannot be read, or if data in the
+    /// storage is missing. Also if [`Config::applied`] is above the stored commit index, while the
+    /// log ends in an earlier term than the stored one. With such a log, a commit index beyond its
+    /// end counts as the index before its first entry.
     pub fn new(config: &Config, store: T, logger: &Logger) -> Result<Self> {
         config.validate()?;
         let Start {
@@ -109,9 +112,11 @@ impl<T: Storage> RawNode<T> {
         Self::new(config, store, &crate::default_logger())
     }
 
-    /// Gives access to the underlying node of the crate [`almadia`], which has more functions than raft 0.7.
+    /// Gives access to the underlying node of the crate [`almadia`], which has more functions than
+    /// raft 0.7.
     ///
-    /// Do not call `ready`, `advance`, `persisted` or `applied` on this node, because `RawNode` calls them itself.
+    /// Do not call `ready`, `advance`, `persisted` or `applied` on this node, because `RawNode`
+    /// calls them itself.
     pub fn native<R>(&mut self, call: impl FnOnce(&mut almadia::RawNode<Place<T>>) -> R) -> R {
         self.raft.adopt_settings();
         let result = self.raft.call(call);
@@ -151,8 +156,9 @@ impl<T: Storage> RawNode<T> {
         }
     }
 
-    /// Reports whether a snapshot has reached the node `id`. After the leader has sent a snapshot to a node, it sends no entries
-    /// to this node until you call this method, or until the node itself acknowledges the snapshot.
+    /// Reports whether a snapshot has reached the node `id`. After the leader has sent a snapshot
+    /// to a node, it sends no entries to this node until you call this method, or until the node
+    /// itself acknowledges the snapshot.
     pub fn report_snapshot(&mut self, id: u64, status: SnapshotStatus) {
         let status = match status {
             SnapshotStatus::Finish => almadia::SnapshotStatus::Delivered,
@@ -163,8 +169,8 @@ impl<T: Storage> RawNode<T> {
         }
     }
 
-    /// Reports that the storage has fetched the entries for a request that it could not answer immediately. `context` is the
-    /// context of this request: see [`Storage::entries`].
+    /// Reports that the storage has fetched the entries for a request that it could not answer
+    /// immediately. `context` is the context of this request: see [`Storage::entries`].
     pub fn on_entries_fetched(&mut self, context: GetEntriesContext) {
         if let Some(purpose) = context.0 {
             self.raft.call(|node| node.on_entries_fetched(purpose));
@@ -177,20 +183,23 @@ impl<T: Storage> RawNode<T> {
 
     /// Proposes a command. If this node is a follower, it sends the command to the leader.
     ///
-    /// When the command is committed, [`Ready::committed_entries`] or [`LightReady::committed_entries`] contains it together with
-    /// its context. If you propose the same command again, for example after a timeout, it can be committed twice.
+    /// When the command is committed, [`Ready::committed_entries`] or
+    /// [`LightReady::committed_entries`] contains it together with its context. If you propose the
+    /// same command again, for example after a timeout, it can be committed twice.
     ///
     /// # Errors
     ///
-    /// Returns [`Error::ProposalDropped`] if no leader is known, or if the leader accepts no proposals now.
+    /// Returns [`Error::ProposalDropped`] if no leader is known, or if the leader accepts no
+    /// proposals now.
     pub fn propose(&mut self, context: Input!(), data: Input!()) -> Result<()> {
         self.raft.propose_data(bytes(context), bytes(data))
     }
 
-    /// Proposes a membership change. When it is committed, pass it to [`apply_conf_change`](Self::apply_conf_change).
+    /// Proposes a membership change. When it is committed, pass it to
+    /// [`apply_conf_change`](Self::apply_conf_change).
     ///
-    /// If another change is in progress, the leader appends an empty entry in place of the change. It also does so for the end of a
-    /// joint configuration if there is none.
+    /// If another change is in progress, the leader appends an empty entry in place of the change.
+    /// It also does so for the end of a joint configuration if there is none.
     ///
     /// # Errors
     ///
@@ -204,12 +213,14 @@ impl<T: Storage> RawNode<T> {
 
     /// Applies a committed membership change, and returns the new members. Store these members.
     ///
-    /// To reject a change, do not pass it to this method. The node then rejects the change when you report its entry as applied.
-    /// It depends on the method of the report when this happens:
+    /// To reject a change, do not pass it to this method. The node then rejects the change when you
+    /// report its entry as applied. It depends on the method of the report when this happens:
     ///
-    /// * [`advance_apply`](Self::advance_apply) and [`advance_apply_to`](Self::advance_apply_to) reject the change immediately.
-    /// * [`advance`](Self::advance) does not reject the change in the first call after you have received it. So you can still
-    ///   apply the change after this call. The second call rejects it, and so does the next tick, campaign or proposed change.
+    /// * [`advance_apply`](Self::advance_apply) and [`advance_apply_to`](Self::advance_apply_to)
+    ///   reject the change immediately.
+    /// * [`advance`](Self::advance) does not reject the change in the first call after you have
+    ///   received it. So you can still apply the change after this call. The second call rejects
+    ///   it, and so does the next tick, campaign or proposed change.
     ///
     /// Never pass a change whose index is below `raft_log.first_index()`, because a snapshot has
     /// replaced it. The call can undo later changes, and the node can then form a second quorum.
@@ -234,20 +245,21 @@ impl<T: Storage> RawNode<T> {
 
     /// Starts a linearizable read.
     ///
-    /// A later [`Ready::read_states`] contains `rctx` and an index. Answer the read when the state machine has applied the entry
-    /// at this index. The request can be lost, for example if the leader changes, or has not committed an entry of its term yet.
-    /// So repeat it if you receive no index for some time.
+    /// A later [`Ready::read_states`] contains `rctx` and an index. Answer the read when the state
+    /// machine has applied the entry at this index. The request can be lost, for example if the
+    /// leader changes, or has not committed an entry of its term yet. So repeat it if you receive
+    /// no index for some time.
     ///
-    /// Reads can share a context: the n-th answer with this context is recent enough for the n-th read. But if the leader runs
-    /// raft-rs, each context must be unique in the cluster.
+    /// Reads can share a context: the n-th answer with this context is recent enough for the n-th
+    /// read. But if the leader runs raft-rs, each context must be unique in the cluster.
     pub fn read_index(&mut self, rctx: Input!()) {
         self.raft.read_index(bytes(rctx).into());
     }
 
     /// Requests that the node `transferee` becomes the leader.
     ///
-    /// The leader accepts no proposals until it is replaced, or until `election_tick` ticks have passed. To cancel a transfer
-    /// earlier, name the leader itself.
+    /// The leader accepts no proposals until it is replaced, or until `election_tick` ticks have
+    /// passed. To cancel a transfer earlier, name the leader itself.
     pub fn transfer_leader(&mut self, transferee: u64) {
         self.raft.transfer_leader(transferee);
     }
@@ -256,8 +268,8 @@ impl<T: Storage> RawNode<T> {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::RequestSnapshotDropped`] if this node is the leader, if it knows no leader, or if it is already
-    /// installing a snapshot.
+    /// Returns [`Error::RequestSnapshotDropped`] if this node is the leader, if it knows no leader,
+    /// or if it is already installing a snapshot.
     pub fn request_snapshot(&mut self) -> Result<()> {
         self.raft.request_snapshot()
     }
@@ -288,7 +300,8 @@ impl<T: Storage> RawNode<T> {
         self.output.is_any(&self.raft)
     }
 
-    /// Returns the work that the application has to do now. Call this method only if [`has_ready`](Self::has_ready) returns true.
+    /// Returns the work that the application has to do now. Call this method only if
+    /// [`has_ready`](Self::has_ready) returns true.
     pub fn ready(&mut self) -> Ready {
         self.raft.adopt_fields();
         self.adopt_applied();
@@ -296,7 +309,8 @@ impl<T: Storage> RawNode<T> {
         self.output.ready(&mut self.raft)
     }
 
-    /// Reports that the application has done all work in this [`Ready`]: everything is stored, applied and sent.
+    /// Reports that the application has done all work in this [`Ready`]: everything is stored,
+    /// applied and sent.
     ///
     /// Returns the output that is available as a result. Process this output, and then call
     /// [`advance_apply`](Self::advance_apply).
@@ -305,8 +319,8 @@ impl<T: Storage> RawNode<T> {
         self.output.advance(&mut self.raft, rd.number)
     }
 
-    /// Reports that everything in this [`Ready`] is stored and sent. The committed entries need not be applied yet: report this
-    /// later with [`advance_apply_to`](Self::advance_apply_to).
+    /// Reports that everything in this [`Ready`] is stored and sent. The committed entries need not
+    /// be applied yet: report this later with [`advance_apply_to`](Self::advance_apply_to).
     ///
     /// Returns the output that is available as a result.
     #[expect(clippy::needless_pass_by_value, reason = "raft 0.7 has this signature")]
@@ -314,16 +328,18 @@ impl<T: Storage> RawNode<T> {
         self.output.finish(&mut self.raft, rd.number, None)
     }
 
-    /// Reports that the application has written the data in this [`Ready`] to the storage, but without an fsync.
+    /// Reports that the application has written the data in this [`Ready`] to the storage, but
+    /// without an fsync.
     ///
-    /// A loss of power could still undo these writes. Call [`on_persist_ready`](Self::on_persist_ready) when they are durable.
+    /// A loss of power could still undo these writes. Call
+    /// [`on_persist_ready`](Self::on_persist_ready) when they are durable.
     #[expect(clippy::needless_pass_by_value, reason = "raft 0.7 has this signature")]
     pub fn advance_append_async(&mut self, rd: Ready) {
         self.output.finish_later(&mut self.raft, &rd);
     }
 
-    /// Reports that the writes of a [`Ready`] are durable, and also those of all earlier ones. `number` is the
-    /// [number](Ready::number) of this `Ready`.
+    /// Reports that the writes of a [`Ready`] are durable, and also those of all earlier ones.
+    /// `number` is the [number](Ready::number) of this `Ready`.
     ///
     /// Report each `Ready` with [`must_sync`](Ready::must_sync), also one without entries.
     pub fn on_persist_ready(&mut self, number: u64) {
@@ -339,7 +355,8 @@ impl<T: Storage> RawNode<T> {
     ///
     /// # Panics
     ///
-    /// If the entry at this index is not committed, or is part of a snapshot that is not stored yet.
+    /// If the entry at this index is not committed, or is part of a snapshot that is not stored
+    /// yet.
     pub fn advance_apply_to(&mut self, applied: u64) {
         let received = self.output.applying;
         assert!(

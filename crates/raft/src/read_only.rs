@@ -8,8 +8,8 @@ pub enum ReadOnlyOption {
     Safe,
     /// Has the same effect as [`Safe`](Self::Safe), because this crate does not use leases.
     ///
-    /// For reads without a message to the other nodes, use the crate [`almadia`] directly, and enable its
-    /// [`lease_reads`](almadia::ConfigBuilder::lease_reads) on all nodes.
+    /// For reads without a message to the other nodes, use the crate [`almadia`] directly, and
+    /// enable its [`lease_reads`](almadia::ConfigBuilder::lease_reads) on all nodes.
     LeaseBased,
 }
 

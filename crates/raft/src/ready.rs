@@ -23,7 +23,8 @@ pub struct Ready {
     pub(crate) must_sync: bool,
 }
 
-/// The snapshot of a [`Ready`]. It is nearly always empty, and then costs no time to create, move and drop.
+/// The snapshot of a [`Ready`]. It is nearly always empty, and then costs no time to create, move
+/// and drop.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RareSnapshot {
     Empty(&'static Snapshot),
@@ -39,14 +40,15 @@ impl Default for RareSnapshot {
 }
 
 impl Ready {
-    /// Returns the number of this `Ready`. Pass it to [`RawNode::on_persist_ready`](crate::RawNode::on_persist_ready) when the
-    /// writes are durable.
+    /// Returns the number of this `Ready`. Pass it to
+    /// [`RawNode::on_persist_ready`](crate::RawNode::on_persist_ready) when the writes are durable.
     #[must_use]
     pub const fn number(&self) -> u64 {
         self.number.own
     }
 
-    /// Returns the leader and the role of this node, if one of them has changed. These values need not be stored.
+    /// Returns the leader and the role of this node, if one of them has changed. These values need
+    /// not be stored.
     #[must_use]
     pub const fn ss(&self) -> Option<&SoftState> {
         self.ss.as_ref()
@@ -60,8 +62,8 @@ impl Ready {
         self.hs.as_ref()
     }
 
-    /// Returns the reads of this node for which an index is known. Answer a read when the state machine has applied the entry at
-    /// its index.
+    /// Returns the reads of this node for which an index is known. Answer a read when the state
+    /// machine has applied the entry at its index.
     #[must_use]
     pub const fn read_states(&self) -> &Vec<ReadState> {
         &self.read_states
@@ -72,7 +74,8 @@ impl Ready {
         std::mem::take(&mut self.read_states)
     }
 
-    /// Returns the entries to store. They replace all entries in the log from the index of the first new entry on.
+    /// Returns the entries to store. They replace all entries in the log from the index of the
+    /// first new entry on.
     ///
     /// Store them before you send the [`persisted_messages`](Self::persisted_messages).
     #[must_use]
@@ -85,8 +88,8 @@ impl Ready {
         std::mem::take(&mut self.entries)
     }
 
-    /// Returns the snapshot to store. It replaces the log and the state of the state machine. If there is no snapshot to store,
-    /// returns an empty one.
+    /// Returns the snapshot to store. It replaces the log and the state of the state machine. If
+    /// there is no snapshot to store, returns an empty one.
     #[must_use]
     pub const fn snapshot(&self) -> &Snapshot {
         match &self.snapshot {
@@ -120,7 +123,8 @@ impl Ready {
         self.light.take_messages()
     }
 
-    /// Returns the messages that may be sent only after the snapshot, the entries and the hard state are durable.
+    /// Returns the messages that may be sent only after the snapshot, the entries and the hard
+    /// state are durable.
     #[must_use]
     pub fn persisted_messages(&self) -> &[Message] {
         &self.persisted_messages
@@ -131,15 +135,17 @@ impl Ready {
         std::mem::take(&mut self.persisted_messages)
     }
 
-    /// Returns true if the application must call fsync after the writes. Returns false if there is nothing to write, or only a
-    /// new commit index that need not survive a loss of power. The commit index of a membership change must survive it.
+    /// Returns true if the application must call fsync after the writes. Returns false if there is
+    /// nothing to write, or only a new commit index that need not survive a loss of power. The
+    /// commit index of a membership change must survive it.
     #[must_use]
     pub const fn must_sync(&self) -> bool {
         self.must_sync
     }
 }
 
-/// Further work for the application. It becomes available when the application has stored the writes of a [`Ready`].
+/// Further work for the application. It becomes available when the application has stored the
+/// writes of a [`Ready`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LightReady {
     pub(crate) commit_index: Option<u64>,

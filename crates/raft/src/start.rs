@@ -11,11 +11,12 @@ use crate::errors::{Error, Result, StorageError};
 use crate::storage::{GetEntriesContext, RaftState, Storage};
 
 pub(crate) struct Start {
-    /// The last entry that the `almadia` node counts as applied. Usually, this is the entry at [`Config::applied`]. But if the log
-    /// begins after that entry, a snapshot contains all entries before the log.
+    /// The last entry that the `almadia` node counts as applied. Usually, this is the entry at
+    /// [`Config::applied`]. But if the log begins after that entry, a snapshot contains all entries
+    /// before the log.
     pub(crate) applied: LogId,
-    /// The first entry of the log, if the application has not applied it, and the `almadia` node cannot use it: see
-    /// [`first_known`].
+    /// The first entry of the log, if the application has not applied it, and the `almadia` node
+    /// cannot use it: see [`first_known`].
     pub(crate) skipped: Option<Entries>,
     /// Whether the node starts with another hard state than the stored one: see [`repair`].
     pub(crate) is_repaired: bool,
@@ -31,7 +32,8 @@ impl Start {
         let index = config.applied.max(start);
         let stored = store.initial_state()?;
         let term = match index > store.last_index()? {
-            // The end of the log is missing. The `almadia` node explains that, or waits for these entries.
+            // The end of the log is missing. The `almadia` node explains that, or waits for these
+            // entries.
             true => stored.hard_state.term.max(1),
             false => term(store, index)?.ok_or(StorageError::Compacted)?,
         };
@@ -57,15 +59,17 @@ impl Start {
     }
 }
 
-/// Checks that the log reaches the stored commit index. raft 0.7 has no such function, but panics without these entries.
+/// Checks that the log reaches the stored commit index. raft 0.7 has no such function, but panics
+/// without these entries.
 ///
-/// [`RawNode::new`](crate::RawNode::new) only logs a warning, because a program that stores the hard state first can crash before
-/// it stores the rest. If your program never stores the hard state first, call this function before each start.
+/// [`RawNode::new`](crate::RawNode::new) only logs a warning, because a program that stores the
+/// hard state first can crash before it stores the rest. If your program never stores the hard
+/// state first, call this function before each start.
 ///
 /// # Errors
 ///
-/// Returns an error if committed entries or a snapshot are missing. Do not start the node then, but replace it by one with a new id.
-/// Also returns the errors of the storage.
+/// Returns an error if committed entries or a snapshot are missing. Do not start the node then, but
+/// replace it by one with a new id. Also returns the errors of the storage.
 pub fn check_commit_index<T: Storage>(store: &T) -> Result<()> {
     let (commit, last) = (
         store.initial_state()?.hard_state.commit,
@@ -84,10 +88,12 @@ fn missing_commits(commit: u64, last: u64) -> String {
     )
 }
 
-/// Returns an error if the log may have another entry at the index `applied` than the state machine. The node would commit it.
+/// Returns an error if the log may have another entry at the index `applied` than the state
+/// machine. The node would commit it.
 ///
-/// This happens if the program restores a snapshot, and crashes before it has replaced its log. A node stores the term of a leader
-/// before it gets that leader's snapshot. So a log that ends in the stored term agrees with each snapshot that the node has received.
+/// This happens if the program restores a snapshot, and crashes before it has replaced its log. A
+/// node stores the term of a leader before it gets that leader's snapshot. So a log that ends in
+/// the stored term agrees with each snapshot that the node has received.
 fn check_applied<T: Storage>(applied: u64, store: &T, state: &HardState) -> Result<()> {
     let (commit, last) = (state.commit, store.last_index()?);
     if commit < applied && applied <= last && term(store, last)? < Some(state.term) {
@@ -100,7 +106,8 @@ fn check_applied<T: Storage>(applied: u64, store: &T, state: &HardState) -> Resu
     Ok(())
 }
 
-/// Returns an error if a member has no hard state, and a crash during its first write cannot explain this.
+/// Returns an error if a member has no hard state, and a crash during its first write cannot
+/// explain this.
 fn check_hard_state<T: Storage>(config: &Config, store: &T, stored: &RaftState) -> Result<()> {
     let (first, last) = (store.first_index()?.max(1), store.last_index()?);
     let voters = &stored.conf_state.voters;
@@ -108,7 +115,8 @@ fn check_hard_state<T: Storage>(config: &Config, store: &T, stored: &RaftState) 
         return Ok(());
     }
     let term_at = |index| term(store, index).map(Option::unwrap_or_default);
-    // The first write of a single voter opens the next term. Other nodes can receive entries of any term.
+    // The first write of a single voter opens the next term. Other nodes can receive entries of any
+    // term.
     let has_skipped_terms = *voters == [config.id] && term_at(first)? > term_at(first - 1)? + 1;
     if term_at(last)? > 1 && (config.applied >= first || has_skipped_terms) {
         return Err(Error::other(StartError::TermBehindLog {

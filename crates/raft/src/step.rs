@@ -1,8 +1,8 @@
 //! The processing of messages, which come from other nodes or from the application itself.
 //!
-//! Most messages are passed to the Raft node of the crate `almadia`. But some messages of raft 0.7 only tell the node to do
-//! something. For example, `MsgHup` starts an election. For such a message, this module calls the method of the node that does
-//! the same.
+//! Most messages are passed to the Raft node of the crate `almadia`. But some messages of raft 0.7
+//! only tell the node to do something. For example, `MsgHup` starts an election. For such a
+//! message, this module calls the method of the node that does the same.
 
 use almadia::{MessageKind, NodeId, SnapshotStatus, StepError};
 
@@ -13,7 +13,8 @@ use crate::hard_state::limit_commit;
 use crate::raft::{INVALID_ID, Raft, StateRole};
 use crate::storage::Storage;
 
-/// Returns whether a message of this kind can only come from the node itself, and never from another node.
+/// Returns whether a message of this kind can only come from the node itself, and never from
+/// another node.
 #[must_use]
 pub const fn is_local_msg(t: MessageType) -> bool {
     matches!(
@@ -27,10 +28,11 @@ pub const fn is_local_msg(t: MessageType) -> bool {
 }
 
 impl<T: Storage> Raft<T> {
-    /// Processes a message of any kind. This includes the [local](crate::raw_node::is_local_msg) messages that an application
-    /// creates itself.
+    /// Processes a message of any kind. This includes the [local](crate::raw_node::is_local_msg)
+    /// messages that an application creates itself.
     ///
-    /// For messages from other nodes, use [`RawNode::step`](crate::RawNode::step), which rejects local messages.
+    /// For messages from other nodes, use [`RawNode::step`](crate::RawNode::step), which rejects
+    /// local messages.
     ///
     /// # Errors
     ///
@@ -46,7 +48,8 @@ impl<T: Storage> Raft<T> {
 
     /// Processes a message of any kind that is not [local](is_local_msg).
     ///
-    /// Takes the parts out of the message one by one. This is faster than moving the whole message, because messages are large.
+    /// Takes the parts out of the message one by one. This is faster than moving the whole message,
+    /// because messages are large.
     pub(crate) fn receive(&mut self, message: &mut Message) -> Result<()> {
         let kind = message.get_msg_type();
         let is_answer = matches!(
@@ -79,7 +82,8 @@ impl<T: Storage> Raft<T> {
         Ok(())
     }
 
-    /// Passes a message to the `almadia` node. Returns false if the node drops it for a reason that raft 0.7 does not report.
+    /// Passes a message to the `almadia` node. Returns false if the node drops it for a reason that
+    /// raft 0.7 does not report.
     #[inline(always)]
     pub(crate) fn step_native(&mut self, message: &mut Message) -> Result<bool> {
         let message = convert::message_to_native(message, self.raft_log.node.id())?;
@@ -90,8 +94,8 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Processes a message that the `almadia` node would treat differently from raft 0.7. Returns false if that node has to
-    /// process the message now.
+    /// Processes a message that the `almadia` node would treat differently from raft 0.7. Returns
+    /// false if that node has to process the message now.
     #[inline(never)]
     fn step_rare(&mut self, message: &mut Message) -> Result<bool> {
         use MessageType::{
@@ -119,8 +123,8 @@ impl<T: Storage> Raft<T> {
             return self.step_own(message);
         }
         self.adopt_settings();
-        // The `almadia` node would campaign after the change, when the leader may have given up the transfer.
-        // But a leader that loses its vote has stepped down, and does not ask again.
+        // The `almadia` node would campaign after the change, when the leader may have given up the
+        // transfer. But a leader that loses its vote has stepped down, and does not ask again.
         if kind == MessageType::MsgTimeoutNow
             && message.term <= self.term
             && self.has_unapplied_change()
@@ -134,7 +138,8 @@ impl<T: Storage> Raft<T> {
         {
             message.term = self.term.max(1);
         }
-        // After a crash between its writes, a node of raft 0.7 can have an earlier term than its log. It soon learns the later term.
+        // After a crash between its writes, a node of raft 0.7 can have an earlier term than its
+        // log. It soon learns the later term.
         let is_of_election = [
             MsgRequestVote,
             MsgRequestVoteResponse,
@@ -151,8 +156,8 @@ impl<T: Storage> Raft<T> {
         message.term != 0 && message.term < self.term
     }
 
-    /// Processes a message from this node itself, or without a sender. Usually, the application has created it in place of a call.
-    /// Returns false if the message needs a sender, but has none.
+    /// Processes a message from this node itself, or without a sender. Usually, the application has
+    /// created it in place of a call. Returns false if the message needs a sender, but has none.
     #[cold]
     fn step_own(&mut self, message: &mut Message) -> Result<bool> {
         let kind = message.get_msg_type();
@@ -161,7 +166,8 @@ impl<T: Storage> Raft<T> {
                 self.take_over();
             }
         } else if kind == MessageType::MsgSnapshot {
-            // The `almadia` node accepts snapshots only from a leader. This one does not exist, and gets no answer.
+            // The `almadia` node accepts snapshots only from a leader. This one does not exist, and
+            // gets no answer.
             message.from = u64::MAX;
             message.term = self
                 .term
@@ -185,7 +191,8 @@ impl<T: Storage> Raft<T> {
             ]
             .contains(&kind)
         {
-            // A node learns nothing else from its own messages, which some transports deliver to all nodes.
+            // A node learns nothing else from its own messages, which some transports deliver to
+            // all nodes.
             self.become_follower(message.term, INVALID_ID);
         }
         Ok(true)
@@ -238,7 +245,8 @@ impl<T: Storage> Raft<T> {
             // raft 0.7 drops these messages without an error, and the sender tries again.
             return Ok(());
         } else if matches!(error, StepError::MalformedEntries { .. }) {
-            // With `batch_append`, a leader of raft 0.7 adds entries to an empty append for another index. It sends them again.
+            // With `batch_append`, a leader of raft 0.7 adds entries to an empty append for another
+            // index. It sends them again.
             return Ok(());
         } else {
             Error::other(error.to_string())

@@ -16,7 +16,8 @@ use crate::util::Union;
 /// How a leader replicates the log to a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ProgressState {
-    /// The leader is looking for the last entry that its own log and the follower's log have in common.
+    /// The leader is looking for the last entry that its own log and the follower's log have in
+    /// common.
     #[default]
     Probe,
     /// The leader sends new entries without waiting for the answers to earlier messages.
@@ -42,24 +43,28 @@ pub struct Progress {
     pub state: ProgressState,
     /// Whether the leader waits for an answer from the member before it sends more entries.
     pub paused: bool,
-    /// The index of the last entry in the snapshot that is on its way to the member. 0 if there is no such snapshot.
+    /// The index of the last entry in the snapshot that is on its way to the member. 0 if there is
+    /// no such snapshot.
     pub pending_snapshot: u64,
-    /// Whether the member has answered this leader. The flag becomes false when the leader checks its majority, or when you reset it.
+    /// Whether the member has answered this leader. The flag becomes false when the leader checks
+    /// its majority, or when you reset it.
     pub recent_active: bool,
     /// The index of the last entry that the member knows to be committed.
     pub committed_index: u64,
     /// The [group](crate::Raft::assign_commit_groups) of the member, or 0 if it has none.
     #[cfg(feature = "master")]
     pub commit_group_id: u64,
-    /// An index in the snapshot that the member has requested, or 0 if it waits for no such snapshot.
+    /// An index in the snapshot that the member has requested, or 0 if it waits for no such
+    /// snapshot.
     #[cfg(feature = "master")]
     pub pending_request_snapshot: u64,
 }
 
 /// The voters of a cluster.
 ///
-/// During a joint membership change, there are two groups of voters: the new ones and the old ones. Each decision then needs a
-/// majority in both groups. At all other times, the second group is empty.
+/// During a joint membership change, there are two groups of voters: the new ones and the old ones.
+/// Each decision then needs a majority in both groups. At all other times, the second group is
+/// empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JointConfig {
     incoming: HashSet<u64>,
@@ -281,8 +286,8 @@ impl ProgressTracker {
         }
     }
 
-    /// Returns whether a majority of the voters has `recent_active`, and then resets these flags. The member `perspective_of`
-    /// always counts as active.
+    /// Returns whether a majority of the voters has `recent_active`, and then resets these flags.
+    /// The member `perspective_of` always counts as active.
     pub fn quorum_recently_active(&mut self, perspective_of: u64) -> bool {
         let mut active = HashSet::new();
         for (&id, member) in &mut self.progress {
@@ -294,8 +299,8 @@ impl ProgressTracker {
         self.has_quorum(&active)
     }
 
-    /// Returns the numbers of the voters that have granted and that have refused their vote in the current election of this node,
-    /// and the result.
+    /// Returns the numbers of the voters that have granted and that have refused their vote in the
+    /// current election of this node, and the result.
     #[must_use]
     pub fn tally_votes(&self) -> (usize, usize, VoteResult) {
         let mut tally = almadia::quorum::Tally::default();
@@ -342,8 +347,8 @@ impl ProgressTracker {
         self.groups.is_enabled
     }
 
-    /// Returns the highest index that enough voters have stored to commit it. The flag is true if group commit has limited it to
-    /// entries that two groups have stored.
+    /// Returns the highest index that enough voters have stored to commit it. The flag is true if
+    /// group commit has limited it to entries that two groups have stored.
     pub fn maximal_committed_index(&mut self) -> (u64, bool) {
         let stored = |id: NodeId| LogIndex(self.get(id.get()).map_or(0, |it| it.matched));
         if !self.groups.is_enabled {
@@ -357,8 +362,8 @@ impl ProgressTracker {
 
     /// Returns the replication progress of a member, to change it.
     ///
-    /// On a leader, the methods of [`Progress`] have an effect, and so has a change of `recent_active`.
-    /// The next call of the node discards all other changes.
+    /// On a leader, the methods of [`Progress`] have an effect, and so has a change of
+    /// `recent_active`. The next call of the node discards all other changes.
     pub fn get_mut(&mut self, id: u64) -> Option<&mut Progress> {
         self.progress.get_mut(&id)
     }
@@ -399,7 +404,8 @@ impl Progress {
         self.paused || self.state == ProgressState::Snapshot
     }
 
-    /// Makes the leader search again for the last entry that this member has, even if it waits for an answer or for a snapshot.
+    /// Makes the leader search again for the last entry that this member has, even if it waits for
+    /// an answer or for a snapshot.
     pub const fn become_probe(&mut self) {
         let sent = std::mem::replace(&mut self.pending_snapshot, 0);
         let known = if sent > self.matched {
@@ -410,14 +416,16 @@ impl Progress {
         (self.state, self.paused, self.next_idx) = (ProgressState::Probe, false, known + 1);
     }
 
-    /// Makes the leader send the entries after `matched`. It waits for the answer to the first message.
+    /// Makes the leader send the entries after `matched`. It waits for the answer to the first
+    /// message.
     pub const fn become_replicate(&mut self) {
         self.snapshot_failure();
         self.become_probe();
         self.state = ProgressState::Replicate;
     }
 
-    /// Notes that the snapshot on its way is lost. Call [`become_probe`](Self::become_probe) afterwards.
+    /// Notes that the snapshot on its way is lost. Call [`become_probe`](Self::become_probe)
+    /// afterwards.
     pub const fn snapshot_failure(&mut self) {
         self.pending_snapshot = 0;
     }

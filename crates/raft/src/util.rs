@@ -15,8 +15,8 @@ pub const fn majority(total: usize) -> usize {
     total / 2 + 1
 }
 
-/// Removes entries from the end of the list until the rest needs at most `max` bytes when it is encoded. Always keeps the first
-/// entry.
+/// Removes entries from the end of the list until the rest needs at most `max` bytes when it is
+/// encoded. Always keeps the first entry.
 pub fn limit_size<T: Encoded + Clone>(entries: &mut Vec<T>, max: Option<u64>) {
     if let Some(max) = max.filter(|&max| max != NO_LIMIT) {
         entries.truncate(fitting(entries, max));
@@ -41,7 +41,8 @@ pub fn entry_approximate_size(e: &Entry) -> usize {
     e.data.len() + e.context.len() + OVERHEAD_BYTES
 }
 
-/// Returns whether `ents` continues the entries in the message without a gap. Also returns true if one of the two lists is empty.
+/// Returns whether `ents` continues the entries in the message without a gap. Also returns true if
+/// one of the two lists is empty.
 #[must_use]
 pub fn is_continuous_ents(msg: &Message, ents: &[Entry]) -> bool {
     match (msg.get_entries().last(), ents.first()) {

@@ -249,7 +249,8 @@ async fn calls_that_are_lists_and_ids_that_are_none() {
     node.serves_on().await;
 }
 
-/// A page that an operator has opened can send requests to this machine, and needs no permission for plain text.
+/// A page that an operator has opened can send requests to this machine, and needs no permission
+/// for plain text.
 #[tokio::test]
 async fn requests_of_pages_of_other_sites() {
     let node = Node::start().await;

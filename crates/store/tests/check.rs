@@ -17,7 +17,8 @@ fn last_line(output: &Output) -> String {
     text.lines().last().unwrap_or_default().to_owned()
 }
 
-/// Processes are killed, stand still and are cut off, logs are torn, members change: nothing is lost.
+/// Processes are killed, stand still and are cut off, logs are torn, members change: nothing is
+/// lost.
 #[test]
 fn clients_see_one_copy() {
     let output = check(&["--seconds", "15", "--nodes", "3"]);

@@ -14,8 +14,8 @@ use tokio::time::sleep;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-store");
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Starts a cluster, and then changes one stored value of its first node. The records around this value keep the node from reading it
-/// when it starts.
+/// Starts a cluster, and then changes one stored value of its first node. The records around this
+/// value keep the node from reading it when it starts.
 async fn damaged(directory: &Path, nodes: u64, program: &Path) -> Processes {
     let options = ["--replace-after", "1"].map(str::to_owned).to_vec();
     let mut cluster = Processes::local(directory, nodes, None, options)

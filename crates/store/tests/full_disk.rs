@@ -218,7 +218,8 @@ async fn writes_wait_until_the_state_can_be_written() {
     }
 }
 
-/// Commit 2f2ccf8 can leave such a directory: a large log, commands after the last checkpoint, no reserve, and no free byte.
+/// Commit 2f2ccf8 can leave such a directory: a large log, commands after the last checkpoint, no
+/// reserve, and no free byte.
 #[tokio::test]
 async fn a_node_whose_log_has_filled_the_disk_recovers_at_its_start() {
     if !is_in_own_namespace("full_disk::a_node_whose_log_has_filled_the_disk_recovers_at_its_start")

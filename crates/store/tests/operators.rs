@@ -1,4 +1,5 @@
-//! What operators do: backups, recovery, other members, other addresses, and files of other programs.
+//! What operators do: backups, recovery, other members, other addresses, and files of other
+//! programs.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -377,7 +378,8 @@ async fn a_node_with_an_old_copy_of_its_directory_receives_all_data_again() {
     cluster.stop_all().await;
 }
 
-/// An acknowledged write is on two nodes. One of them loses its directory, and must not vote as if it had never had one.
+/// An acknowledged write is on two nodes. One of them loses its directory, and must not vote as if
+/// it had never had one.
 #[tokio::test]
 async fn a_node_without_its_directory_does_not_vote_for_one_that_lacks_data() {
     let directory = TempDir::new().unwrap();

@@ -360,8 +360,8 @@ async fn find_damage(cluster: &Processes, at: usize, key: &str, count: usize) {
     }
 }
 
-/// Returns three stopped nodes and their content. The key `y` is damaged on all of them, and `b` is in another region. The keys around
-/// these two let damaged files open.
+/// Returns three stopped nodes and their content. The key `y` is damaged on all of them, and `b` is
+/// in another region. The keys around these two let damaged files open.
 async fn with_damaged_region(directory: &Path) -> (Processes, BTreeMap<String, String>) {
     let cluster = Processes::local(directory, 3, None, vec!["--replicas=3".to_owned()]);
     let mut cluster = cluster.unwrap().with_program(Path::new(PROGRAM));

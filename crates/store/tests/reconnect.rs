@@ -14,8 +14,9 @@ async fn status(client: &mut Client) -> Value {
     status.expect("a status")
 }
 
-/// While it stands still its peers give it up and connect again and again, and the system lets them.
-/// It finds all these connections at once, and must not take a dead one for the one that lives.
+/// While it stands still its peers give it up and connect again and again, and the system lets
+/// them. It finds all these connections at once, and must not take a dead one for the one that
+/// lives.
 #[tokio::test]
 async fn a_node_that_stood_still_is_reached_both_ways() {
     let dir = tempfile::tempdir().expect("a directory");

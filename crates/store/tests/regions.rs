@@ -28,8 +28,8 @@ async fn wait_until(address: &str, what: &str, is_so: impl Fn(&Value) -> bool) -
     }
 }
 
-/// A region at rest costs nothing, and is there when somebody wants something: also if its leader has
-/// died meanwhile, which nobody has noticed.
+/// A region at rest costs nothing, and is there when somebody wants something: also if its leader
+/// has died meanwhile, which nobody has noticed.
 #[tokio::test]
 async fn a_region_sleeps_and_wakes() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,5 @@
-//! Restores of placed regions: on several nodes, after an interruption, and from backups that lack keys.
+//! Restores of placed regions: on several nodes, after an interruption, and from backups that lack
+//! keys.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -58,7 +59,8 @@ fn change_summary(file: &str, change: impl FnOnce(&mut BackupSummary)) {
     std::fs::write(file, [bytes, frame].concat()).unwrap();
 }
 
-/// Returns a backup without its last region, the remaining content, and the first key of that region.
+/// Returns a backup without its last region, the remaining content, and the first key of that
+/// region.
 async fn backup_with_gap(directory: &Path) -> (String, Content, String) {
     let (file, mut saved, mut regions) = backup_with(directory, "m").await;
     let (id, start) = regions.pop().unwrap();
@@ -95,7 +97,8 @@ fn start_joining(cluster: &mut Processes) {
     }
 }
 
-/// Returns a cluster whose first node was killed before it has restored a region. The nodes 2 and 3 run.
+/// Returns a cluster whose first node was killed before it has restored a region. The nodes 2 and 3
+/// run.
 async fn interrupted(directory: &Path, file: &str) -> Processes {
     let mut new = nodes(&directory.join("new"), 3, &[]);
     start_joining(&mut new);

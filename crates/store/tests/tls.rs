@@ -169,7 +169,8 @@ async fn clients_without_a_certificate_are_refused_if_one_is_asked_for() {
     }
 }
 
-/// Returns whether the node ends a connection with this certificate for the reason that its authority is unknown.
+/// Returns whether the node ends a connection with this certificate for the reason that its
+/// authority is unknown.
 async fn is_unknown_at(address: &str, nodes: &Pem, own: &Pem) -> bool {
     let tls = ClientTls::open(&nodes.ca, Some((&own.cert, &own.key))).unwrap();
     let called = call_with(address, Some(tls)).await;
@@ -212,7 +213,8 @@ async fn the_dashboard_works_under_the_names_in_the_certificate() {
     }
 }
 
-/// Two nodes cannot begin, because the first one has other files. The second one reports the reason.
+/// Two nodes cannot begin, because the first one has other files. The second one reports the
+/// reason.
 async fn stranger_among_two(stranger: &Pem, pem: &Pem, dir: &TempDir, reason: &str) {
     let addresses: Vec<_> = (0..2)
         .map(|_| (free_address().unwrap(), free_address().unwrap()))
@@ -280,7 +282,8 @@ async fn a_peer_with_the_certificate_of_another_host_is_refused() {
     stranger_among_two(&other, &pem, &dir, "certificate not valid for name").await;
 }
 
-/// The other nodes refuse the certificate of this node. So the node receives messages, but cannot send any.
+/// The other nodes refuse the certificate of this node. So the node receives messages, but cannot
+/// send any.
 #[tokio::test]
 async fn a_node_that_cannot_connect_to_its_leader_is_unhealthy() {
     let dir = TempDir::new().unwrap();

@@ -1,5 +1,5 @@
-//! Directories and backups that released versions have written: they open completely. Those of the first release do so
-//! whenever the nodes are killed on the way.
+//! Directories and backups that released versions have written: they open completely. Those of the
+//! first release do so whenever the nodes are killed on the way.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -100,7 +100,8 @@ async fn released_data_open_completely() {
     for at in 0..3 {
         cluster.start(at).unwrap();
     }
-    // The first ones are killed before the nodes agree, and the later ones while they convert their data.
+    // The first ones are killed before the nodes agree, and the later ones while they convert their
+    // data.
     for _ in 0..12 {
         sleep(Duration::from_millis(dice.random_range(100..1_500))).await;
         let at = dice.random_range(0..3);
@@ -147,7 +148,8 @@ async fn wait_for_ports(cluster: &Processes) {
     }
 }
 
-/// Checks that each node returns these keys and values, and that the replicas of all regions are equal.
+/// Checks that each node returns these keys and values, and that the replicas of all regions are
+/// equal.
 async fn check_content(cluster: &Processes, content: &BTreeMap<String, String>, regions: usize) {
     for at in 0..cluster.nodes.len() {
         let mut client = cluster.client(at, Duration::from_secs(10));

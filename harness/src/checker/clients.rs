@@ -1,11 +1,11 @@
 //! The simulated clients of each node. They write and read values.
 //!
-//! Owns the matching of each result to its request. The requests and their results form a history. Must
-//! not check whether this history is possible, because `history.rs` does that.
+//! Owns the matching of each result to its request. The requests and their results form a history.
+//! Must not check whether this history is possible, because `history.rs` does that.
 //!
-//! A client sends its write to one node. The write ends when this node applies the entry. A read is also
-//! sent to one node. The node returns a read index. When the node has applied this index, the client
-//! reads the state machine. If the node stops, its clients receive no more results.
+//! A client sends its write to one node. The write ends when this node applies the entry. A read is
+//! also sent to one node. The node returns a read index. When the node has applied this index, the
+//! client reads the state machine. If the node stops, its clients receive no more results.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +29,8 @@ struct Indexed {
 struct Asked {
     context: Bytes,
     began: Moment,
-    /// Whether this read was always the only waiting read with its context. Otherwise, a result with
-    /// this context could belong to another read, so the checker ignores the result.
+    /// Whether this read was always the only waiting read with its context. Otherwise, a result
+    /// with this context could belong to another read, so the checker ignores the result.
     is_alone: bool,
 }
 
@@ -83,7 +83,8 @@ impl Clients {
         self.history.write_refused(value);
     }
 
-    /// Notes that the node accepted the write of `value`, and appended it to the log at position `id`.
+    /// Notes that the node accepted the write of `value`, and appended it to the log at position
+    /// `id`.
     pub(super) fn write_taken(&mut self, at: usize, id: LogId, value: u64) {
         self.nodes[at].writes.insert(id, value);
     }

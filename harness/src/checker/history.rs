@@ -1,23 +1,24 @@
-//! An exact check of linearizability: it decides whether a single copy of the data could have given the
-//! results that clients saw.
+//! An exact check of linearizability: it decides whether a single copy of the data could have given
+//! the results that clients saw.
 //!
 //! Owns the history of reads and writes of a few registers. Must not know nodes, logs or indexes.
 //!
-//! Each write uses a new value, so each read shows which write it saw. For this reason, a history can be
-//! checked without a search (Gibbons and Korach, "Testing Shared Memories", 1997).
+//! Each write uses a new value, so each read shows which write it saw. For this reason, a history
+//! can be checked without a search (Gibbons and Korach, "Testing Shared Memories", 1997).
 //!
-//! A value never returns after another value has replaced it. So in a valid order, the write of a value
-//! and all reads of this value are next to each other. For each value, the check compares the earliest
-//! end and the latest start of these operations:
+//! A value never returns after another value has replaced it. So in a valid order, the write of a
+//! value and all reads of this value are next to each other. For each value, the check compares the
+//! earliest end and the latest start of these operations:
 //!
 //! * If the earliest end is before the latest start, the register must contain the value from the
-//!   earliest end to the latest start. For example, a write of 7 ends at time 3, and a read that returns
-//!   7 starts at time 5. Then the register cannot contain another value between the times 3 and 5.
-//! * Otherwise, all operations on the value overlap, from the latest start to the earliest end. Then it
-//!   is enough if the register contains the value at one moment of this time. For example, a write of 8
-//!   lasts from time 1 to 6, and a read that returns 8 lasts from time 2 to 7. One moment between the
-//!   times 2 and 6 is enough. The history is impossible if another value must be in the register during
-//!   all of this time.
+//!   earliest end to the latest start. For example, a write of 7 ends at time 3, and a read that
+//!   returns 7 starts at time 5. Then the register cannot contain another value between the times 3
+//!   and 5.
+//! * Otherwise, all operations on the value overlap, from the latest start to the earliest end.
+//!   Then it is enough if the register contains the value at one moment of this time. For example,
+//!   a write of 8 lasts from time 1 to 6, and a read that returns 8 lasts from time 2 to 7. One
+//!   moment between the times 2 and 6 is enough. The history is impossible if another value must be
+//!   in the register during all of this time.
 
 use std::collections::BTreeMap;
 
@@ -212,8 +213,8 @@ mod tests {
             .collect()
     }
 
-    /// Returns whether the operations in `left` have a valid order if the register contains `value` at
-    /// first. Tries every order.
+    /// Returns whether the operations in `left` have a valid order if the register contains `value`
+    /// at first. Tries every order.
     fn has_an_order(left: &[Operation], value: u64) -> bool {
         if left.is_empty() {
             return true;

@@ -1,8 +1,8 @@
-//! The log of one node, reconstructed from its `Ready`s. It also contains entries that the node has not
-//! persisted yet.
+//! The log of one node, reconstructed from its `Ready`s. It also contains entries that the node has
+//! not persisted yet.
 //!
-//! Owns only the ids (term and index) of the entries. Must not know the content of entries, or whether
-//! they are committed.
+//! Owns only the ids (term and index) of the entries. Must not know the content of entries, or
+//! whether they are committed.
 
 use almadia::{LogId, LogIndex, Storage, Term};
 
@@ -40,7 +40,8 @@ impl LogView {
         self.ids.last().copied().unwrap_or_default()
     }
 
-    /// Returns the id of the entry at `index`. Also accepts the index directly before the first entry.
+    /// Returns the id of the entry at `index`. Also accepts the index directly before the first
+    /// entry.
     pub(super) fn at(&self, index: LogIndex) -> Option<LogId> {
         let offset = index.0.checked_sub(self.before_first().index.0)?;
         self.ids.get(usize::try_from(offset).ok()?).copied()

@@ -64,9 +64,9 @@ impl Checker {
     /// Prepares the checks for a `Ready` that a node has just returned. If the `Ready` contains a
     /// snapshot, the applied index of the node may decrease. Otherwise, it must never decrease.
     ///
-    /// A snapshot can be older than the state machine, if the state machine was ahead of the log. For
-    /// example, a node has applied entry 9, but its log ends at entry 5 after a crash. Then the node can
-    /// restore a snapshot that ends at entry 7.
+    /// A snapshot can be older than the state machine, if the state machine was ahead of the log.
+    /// For example, a node has applied entry 9, but its log ends at entry 5 after a crash. Then the
+    /// node can restore a snapshot that ends at entry 7.
     pub(crate) fn before_ready(&mut self, at: usize, snapshot: Option<&Snapshot>) {
         if let Some(snapshot) = snapshot {
             let seen = &mut self.seen[at];

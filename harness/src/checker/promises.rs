@@ -1,8 +1,8 @@
 //! The check of the durability rules: when a message leaves its sender, the data that the message
 //! confirms must be on the sender's disk.
 //!
-//! Owns the list of the data that each kind of message depends on. Must not know how receivers use a
-//! message.
+//! Owns the list of the data that each kind of message depends on. Must not know how receivers use
+//! a message.
 
 use almadia::{AppendEntriesResponse, Body, HardState, Message, Storage, VoteResponse};
 
@@ -40,10 +40,10 @@ impl Checker {
         })
     }
 
-    /// Checks the acknowledgement of an entry by a follower. Returns whether the disk of the follower
-    /// contains the same entry as the log of the leader, at the acknowledged index. Also returns true
-    /// if the entries cannot be compared, for example because the leader has lost its leadership since
-    /// then.
+    /// Checks the acknowledgement of an entry by a follower. Returns whether the disk of the
+    /// follower contains the same entry as the log of the leader, at the acknowledged index. Also
+    /// returns true if the entries cannot be compared, for example because the leader has lost its
+    /// leadership since then.
     fn matches_leader<E: Embedder>(&self, sender: &Host<E>, message: &Message) -> bool {
         let Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index, .. }) =
             message.body
@@ -78,8 +78,8 @@ impl Checker {
     }
 }
 
-/// Returns whether the sender's disk contains all data that the message depends on. `durable` is the
-/// log on this disk, and `hard_state` is the hard state on this disk.
+/// Returns whether the sender's disk contains all data that the message depends on. `durable` is
+/// the log on this disk, and `hard_state` is the hard state on this disk.
 pub(crate) fn is_covered(durable: &impl Storage, hard_state: HardState, message: &Message) -> bool {
     let HardState {
         current_term,
@@ -91,7 +91,8 @@ pub(crate) fn is_covered(durable: &impl Storage, hard_state: HardState, message:
         Body::RequestVoteResponse(VoteResponse::Granted) => {
             is_later || (current_term == message.term && voted_for == Some(message.to))
         }
-        // Only a leader sends these messages, and a node may lead only after its own vote is durable.
+        // Only a leader sends these messages, and a node may lead only after its own vote is
+        // durable.
         Body::AppendEntries(_) | Body::Heartbeat(_) | Body::InstallSnapshot(_) => {
             is_later || (current_term == message.term && voted_for == Some(message.from))
         }
@@ -102,7 +103,8 @@ pub(crate) fn is_covered(durable: &impl Storage, hard_state: HardState, message:
         }
         Body::RequestVoteResponse(VoteResponse::Refused { .. })
         | Body::PreVoteResponse(VoteResponse::Refused { .. }) => current_term >= message.term,
-        // The sender must never campaign in this term again, nor lose the log that the message names.
+        // The sender must never campaign in this term again, nor lose the log that the message
+        // names.
         Body::RequestVote(request) => {
             let has_voted = current_term == message.term && voted_for == Some(message.from);
             is_later || (has_voted && last_of(durable) >= request.last_log)

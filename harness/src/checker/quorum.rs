@@ -1,7 +1,8 @@
-//! The simulator's own rule that decides how many voters must store an entry before it is committed.
+//! The simulator's own rule that decides how many voters must store an entry before it is
+//! committed.
 //!
-//! Owns the majority, and the rule of group commit. Must not use or copy the calculations of the core,
-//! because these calculations may be wrong.
+//! Owns the majority, and the rule of group commit. Must not use or copy the calculations of the
+//! core, because these calculations may be wrong.
 
 use std::collections::BTreeSet;
 
@@ -9,13 +10,13 @@ use almadia::NodeId;
 
 use crate::host::Groups;
 
-/// Returns whether an entry can be committed, because enough voters have stored it. `half` contains the
-/// voters of one configuration. (A joint membership has two configurations.) A majority of these voters
-/// must have the entry. With group commit, there is a second condition, which depends on the commit
-/// groups of these voters:
+/// Returns whether an entry can be committed, because enough voters have stored it. `half` contains
+/// the voters of one configuration. (A joint membership has two configurations.) A majority of
+/// these voters must have the entry. With group commit, there is a second condition, which depends
+/// on the commit groups of these voters:
 ///
-/// * If the voters are known to be in two or more groups, voters of at least two groups must have the
-///   entry.
+/// * If the voters are known to be in two or more groups, voters of at least two groups must have
+///   the entry.
 /// * If all voters are known to be in the same group, the majority is enough.
 /// * Otherwise, the group of at least one voter is unknown. Then all voters must have the entry.
 pub(crate) fn is_quorum(half: &[NodeId], groups: &Groups, holds: impl Fn(NodeId) -> bool) -> bool {

@@ -1,22 +1,23 @@
-//! The check of linearizable reads (Thesis 6.4): a read must see everything that was committed before the
-//! request, and every read must get a result.
+//! The check of linearizable reads (Thesis 6.4): a read must see everything that was committed
+//! before the request, and every read must get a result.
 //!
-//! Owns the reads of each node that have no result yet. Must not know whether a leader answers a read with
-//! a round of messages or with its lease, because both must give the same guarantee.
+//! Owns the reads of each node that have no result yet. Must not know whether a leader answers a
+//! read with a round of messages or with its lease, because both must give the same guarantee.
 //!
-//! Each result contains the context of its request. If several waiting requests have the same context, the
-//! checker cannot know to which of them the result belongs. It assigns the result to the latest request for
-//! which the index in the result is high enough.
+//! Each result contains the context of its request. If several waiting requests have the same
+//! context, the checker cannot know to which of them the result belongs. It assigns the result to
+//! the latest request for which the index in the result is high enough.
 //!
 //! For example, request A needs an index of at least 5, and the later request B needs at least 8:
 //!
 //! * A result with index 6 is enough only for A. So the checker assigns it to A.
-//! * A result with index 9 is enough for both. So the checker assigns it to B, although it may be the
-//!   result of A. In that case, the real result of B comes later, and the checker assigns it to A. It is
-//!   enough for A, because its index is at least 8.
+//! * A result with index 9 is enough for both. So the checker assigns it to B, although it may be
+//!   the result of A. In that case, the real result of B comes later, and the checker assigns it to
+//!   A. It is enough for A, because its index is at least 8.
 //!
-//! This works because an earlier request never needs a higher index than a later one. So the checker never
-//! reports a violation by a correct node. If all contexts are different, it also finds every stale result.
+//! This works because an earlier request never needs a higher index than a later one. So the
+//! checker never reports a violation by a correct node. If all contexts are different, it also
+//! finds every stale result.
 
 use almadia::{Bytes, LogIndex, NodeId, ReadState};
 
@@ -28,11 +29,11 @@ use crate::violation::ViolationKind;
 #[derive(Clone, Debug)]
 struct Question {
     context: Bytes,
-    /// The last index that any leader had committed when the read was requested. The result must not be
-    /// lower.
+    /// The last index that any leader had committed when the read was requested. The result must
+    /// not be lower.
     committed: LogIndex,
-    /// If a lease may answer this read, this is true until the node has returned its next `Ready`. If that
-    /// `Ready` contains the result, the read counts as answered by a lease.
+    /// If a lease may answer this read, this is true until the node has returned its next `Ready`.
+    /// If that `Ready` contains the result, the read counts as answered by a lease.
     is_fresh_lease_read: bool,
 }
 
@@ -40,9 +41,9 @@ struct Question {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reads {
     waiting: Vec<Question>,
-    /// Whether the node may drop a read without a report, or answer it twice. Nodes of raft-rs do this. In
-    /// this case, a second request with the same context replaces the first one, and unexpected results are
-    /// ignored.
+    /// Whether the node may drop a read without a report, or answer it twice. Nodes of raft-rs do
+    /// this. In this case, a second request with the same context replaces the first one, and
+    /// unexpected results are ignored.
     is_silent: bool,
 }
 
@@ -51,14 +52,14 @@ pub(super) struct Reads {
 pub(super) struct ReadCounts {
     pub(super) answered: u64,
     pub(super) dropped: u64,
-    /// The number of reads that a lease has answered. A lease read counts if the first `Ready` after the
-    /// request contained its result.
+    /// The number of reads that a lease has answered. A lease read counts if the first `Ready`
+    /// after the request contained its result.
     pub(super) by_lease: u64,
 }
 
 impl Reads {
-    /// Creates an empty list of reads for a node. `is_silent` is true if the node may drop reads without a
-    /// report.
+    /// Creates an empty list of reads for a node. `is_silent` is true if the node may drop reads
+    /// without a report.
     pub(super) const fn new(is_silent: bool) -> Self {
         Self {
             waiting: Vec::new(),
@@ -135,7 +136,8 @@ impl Reads {
         Ok(())
     }
 
-    /// Returns a description of the oldest read that has no result yet, or `None` if no result is missing.
+    /// Returns a description of the oldest read that has no result yet, or `None` if no result is
+    /// missing.
     pub(super) fn without_end(&self) -> Option<String> {
         let question = self.waiting.first().filter(|_| !self.is_silent)?;
         Some(format!("the read {:?}", question.context))

@@ -1,7 +1,8 @@
 //! The local rules on which safe elections and membership changes depend.
 //!
-//! Owns the checks of these rules. A broken rule causes damage only in rare schedules, but is itself frequent.
-//! The model checker uses the free functions too. `promises.rs` has the rules for messages.
+//! Owns the checks of these rules. A broken rule causes damage only in rare schedules, but is
+//! itself frequent. The model checker uses the free functions too. `promises.rs` has the rules for
+//! messages.
 
 use almadia::{Entry, HardState, LogIndex, NodeId, Payload, RoleKind, Term};
 
@@ -51,8 +52,8 @@ pub(super) fn check_first_entry<E: Embedder>(host: &Host<E>, entry: &Entry) -> C
 }
 
 impl Checker {
-    /// Checks the rules for the commit index of a node whose log is known. Nodes of raft-rs break them, and
-    /// pass the results on.
+    /// Checks the rules for the commit index of a node whose log is known. Nodes of raft-rs break
+    /// them, and pass the results on.
     pub(super) fn check_commit_rules<E: Embedder>(&self, host: &Host<E>, at: usize) -> Checked {
         if !self.checks.durability || self.has_seen_raft_rs || self.has_lost_commits {
             return Ok(());

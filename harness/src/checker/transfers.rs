@@ -1,11 +1,12 @@
-//! The check of leadership transfers (Thesis 3.10). The node must report the result of each accepted
-//! transfer. It must never report a success that did not happen.
+//! The check of leadership transfers (Thesis 3.10). The node must report the result of each
+//! accepted transfer. It must never report a success that did not happen.
 //!
-//! Owns the transfers of each node that have no result yet. Must not know how a transfer is carried out.
+//! Owns the transfers of each node that have no result yet. Must not know how a transfer is carried
+//! out.
 //!
-//! A node carries out only one transfer at a time. If the same transfer is requested again in the same term,
-//! both requests share one result. A request for any other transfer ends the current transfer. So results
-//! are reported in the order of the requests.
+//! A node carries out only one transfer at a time. If the same transfer is requested again in the
+//! same term, both requests share one result. A request for any other transfer ends the current
+//! transfer. So results are reported in the order of the requests.
 
 use std::collections::VecDeque;
 
@@ -37,8 +38,9 @@ pub(super) struct TransferCounts {
 }
 
 impl Transfers {
-    /// Notes a transfer that the node has accepted in `term`. `untold` is the number of earlier transfers
-    /// that have already ended, but whose results were not reported yet. The next `Ready` will report them.
+    /// Notes a transfer that the node has accepted in `term`. `untold` is the number of earlier
+    /// transfers that have already ended, but whose results were not reported yet. The next `Ready`
+    /// will report them.
     pub(super) fn asked(&mut self, transferee: NodeId, term: Term, untold: usize) {
         let request = Request { transferee, term };
         let awaited = self.waiting.iter().skip(untold).next_back();
@@ -47,9 +49,9 @@ impl Transfers {
         }
     }
 
-    /// Checks the transfer results in a `Ready`. After a successful transfer, the transferee must have been
-    /// the leader in a later term than the term of the request. `led_after` returns whether a node has been
-    /// the leader in any term after the given term.
+    /// Checks the transfer results in a `Ready`. After a successful transfer, the transferee must
+    /// have been the leader in a later term than the term of the request. `led_after` returns
+    /// whether a node has been the leader in any term after the given term.
     pub(super) fn on_ready(
         &mut self,
         node: NodeId,
@@ -80,8 +82,8 @@ impl Transfers {
         Ok(())
     }
 
-    /// Returns a description of the oldest transfer that has no result yet, or `None` if no result is
-    /// missing.
+    /// Returns a description of the oldest transfer that has no result yet, or `None` if no result
+    /// is missing.
     pub(super) fn without_end(&self) -> Option<String> {
         let request = self.waiting.front()?;
         Some(format!("the transfer to {}", request.transferee))

@@ -1,8 +1,8 @@
 //! The check of a leader's limits: the amount of data in flight to each peer, and the amount of
 //! uncommitted data.
 //!
-//! Owns separate counts of the sent and proposed data. Must not ask the node how much data it has sent
-//! or proposed, because the node's own counts may be wrong.
+//! Owns separate counts of the sent and proposed data. Must not ask the node how much data it has
+//! sent or proposed, because the node's own counts may be wrong.
 
 use std::collections::BTreeMap;
 
@@ -29,10 +29,10 @@ pub(super) struct Windows {
 }
 
 impl Windows {
-    /// Checks that an append message does not exceed the window, which is the limit for unacknowledged
-    /// appends to one peer. `node` is the leader that sends the message. Must be called before the
-    /// state of the leader changes again, because the check reads the progress of the peer from the
-    /// leader.
+    /// Checks that an append message does not exceed the window, which is the limit for
+    /// unacknowledged appends to one peer. `node` is the leader that sends the message. Must be
+    /// called before the state of the leader changes again, because the check reads the progress of
+    /// the peer from the leader.
     pub(super) fn on_send<S: Storage>(
         &mut self,
         node: &Recorded<S>,
@@ -58,8 +58,8 @@ impl Windows {
             return Ok(());
         };
         let sent = self.sent.entry(message.to).or_default();
-        // Before a leader sends entries again, it gives up the earlier append with these entries and
-        // all later appends.
+        // Before a leader sends entries again, it gives up the earlier append with these entries
+        // and all later appends.
         let before = append.prev_log.index;
         sent.retain(|it| it.last > progress.match_index() && it.last <= before);
         let allowed = progress.window(node.config());
@@ -82,9 +82,9 @@ impl Windows {
         Ok(())
     }
 
-    /// Checks that a proposal of `bytes` bytes does not exceed the limit for uncommitted entries. There
-    /// is one exception: a node without uncommitted entries accepts a proposal of any size. `committed`
-    /// is the commit index at the time when the node accepted the proposal.
+    /// Checks that a proposal of `bytes` bytes does not exceed the limit for uncommitted entries.
+    /// There is one exception: a node without uncommitted entries accepts a proposal of any size.
+    /// `committed` is the commit index at the time when the node accepted the proposal.
     pub(super) fn on_proposal<S: Storage>(
         &mut self,
         node: &Recorded<S>,

@@ -1,7 +1,8 @@
 //! The checks for clusters with a witness: a witness must never lead, and data nodes must store
 //! complete entries.
 //!
-//! Owns these rules for a simulated cluster. Must not know when a leader sends messages to a witness.
+//! Owns these rules for a simulated cluster. Must not know when a leader sends messages to a
+//! witness.
 
 use almadia::{Entry, LogId, Term};
 

@@ -22,8 +22,9 @@ use clap::builder::PossibleValuesParser;
 
 /// Tests almadia-host with random runs of simulated clusters.
 ///
-/// Each seed produces one run, and draws its cluster, groups, faults and operations. During a run, processes crash, disks and state machines fail, connections die,
-/// files are lost, and groups and members come and go. A failed run prints its events.
+/// Each seed produces one run, and draws its cluster, groups, faults and operations. During a run,
+/// processes crash, disks and state machines fail, connections die, files are lost, and groups and
+/// members come and go. A failed run prints its events.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// The number of runs.
@@ -50,13 +51,15 @@ pub(crate) struct Arguments {
     /// Let each run lose a majority of its voters, and recover the cluster.
     #[arg(long)]
     recovery: bool,
-    /// Make short runs that lose all their hosts, and restore a backup under faults while clients call.
+    /// Make short runs that lose all their hosts, and restore a backup under faults while clients
+    /// call.
     #[arg(long, conflicts_with_all = ["recovery", "permanent", "large", "scenario", "collisions"])]
     restore: bool,
     /// Let each run upgrade services in placed groups.
     #[arg(long, conflicts_with_all = ["no_services", "no_placement", "large"])]
     upgrade: bool,
-    /// Let each run end with permanent faults on single hosts, around which the cluster has to work.
+    /// Let each run end with permanent faults on single hosts, around which the cluster has to
+    /// work.
     #[arg(long, conflicts_with = "recovery")]
     permanent: bool,
     /// Let each run use fenced writes, local reads, splits without a copy, and streamed snapshots.
@@ -65,7 +68,8 @@ pub(crate) struct Arguments {
     /// Let each run have 50 hosts and 10,000 groups, and lose a whole zone. It prints its costs.
     #[arg(long, requires = "placement", conflicts_with_all = ["no_placement", "recovery", "scenario"])]
     large: bool,
-    /// Run this scenario with each seed, in place of a random run. `all` runs each scenario. An unknown name lists them.
+    /// Run this scenario with each seed, in place of a random run. `all` runs each scenario. An
+    /// unknown name lists them.
     #[arg(
         long,
         value_name = "NAME",
@@ -77,13 +81,16 @@ pub(crate) struct Arguments {
     /// Make only the short runs in which one fault begins in the middle of one operation.
     #[arg(long, conflicts_with_all = ["services", "no_services", "placement", "no_placement", "recovery", "upgrade", "permanent", "scenario"])]
     collisions: bool,
-    /// List each pair of a fault and an operation with the number of runs in which they have overlapped.
+    /// List each pair of a fault and an operation with the number of runs in which they have
+    /// overlapped.
     #[arg(long, conflicts_with_all = ["scenario", "large"])]
     pairs: bool,
-    /// List the rare situations that the runs have reached, each with the number of these runs and their first seeds.
+    /// List the rare situations that the runs have reached, each with the number of these runs and
+    /// their first seeds.
     #[arg(long)]
     situations: bool,
-    /// Print the log messages of the hosts from this level on, between the faults and the operations of the run.
+    /// Print the log messages of the hosts from this level on, between the faults and the
+    /// operations of the run.
     #[arg(long, value_name = "LEVEL", num_args = 0..=1, default_missing_value = "info")]
     log: Option<tracing::Level>,
 }
@@ -138,8 +145,8 @@ type Outcome = Result<(Summary, BTreeSet<&'static str>), String>;
 
 /// The time between two progress reports.
 const REPORT: Duration = Duration::from_secs(10);
-/// The number of seeds in a block. The command runs all seeds of a block, and then reports the failed runs
-/// in the order of their seeds.
+/// The number of seeds in a block. The command runs all seeds of a block, and then reports the
+/// failed runs in the order of their seeds.
 const BLOCK: u64 = 64;
 
 thread_local! {
@@ -169,7 +176,8 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
     panic::set_hook(Box::new(|info| {
         REASON.with_borrow_mut(|last| *last = info.to_string());
     }));
-    // After a large block is freed, glibc keeps freed memory. Otherwise, page faults take a fifth of the time.
+    // After a large block is freed, glibc keeps freed memory. Otherwise, page faults take a fifth
+    // of the time.
     drop(std::hint::black_box(vec![0_u8; 30 << 20]));
     let (mut passed, mut failed) = (0_u64, 0_u64);
     let (mut totals, mut pairs) = Summary::default();
@@ -223,7 +231,8 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
     })
 }
 
-/// Makes one run for each seed, and uses all processors. Returns the results in the order of the seeds.
+/// Makes one run for each seed, and uses all processors. Returns the results in the order of the
+/// seeds.
 fn run_all(seeds: &Range<u64>, arguments: &Arguments) -> Vec<(u64, Outcome)> {
     let threads = match arguments.log {
         Some(_) => 1,

@@ -11,8 +11,8 @@ use almadia_harness::model;
 /// Explores all states that small clusters can reach, and checks the safety properties of Raft.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// The name of the only preset to explore. A preset is a cluster with the events that can happen in
-    /// it. By default, the command explores all presets.
+    /// The name of the only preset to explore. A preset is a cluster with the events that can
+    /// happen in it. By default, the command explores all presets.
     #[arg(long, value_name = "NAME")]
     preset: Option<String>,
 }

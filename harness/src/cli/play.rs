@@ -1,7 +1,7 @@
 //! `almadia-harness play`: serves a web page that shows a cluster of real nodes in slow motion.
 //!
-//! Owns the command-line arguments and the web server. The server listens only on the loopback address,
-//! so other machines cannot reach it.
+//! Owns the command-line arguments and the web server. The server listens only on the loopback
+//! address, so other machines cannot reach it.
 
 mod history;
 mod scenario;
@@ -46,7 +46,8 @@ const MAX_BYTES: usize = 4096;
 
 /// Serves a web page that shows five Raft nodes in slow motion.
 ///
-/// On the page, you can propose values, stop nodes, cut them off from the network, and go back in time.
+/// On the page, you can propose values, stop nodes, cut them off from the network, and go back in
+/// time.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// The TCP port of the page. If it is 0, the operating system chooses a free port.

@@ -19,8 +19,8 @@ use super::{NOTHING_DONE, unwritten};
 pub(crate) struct Arguments {
     /// The file that contains the recording.
     file: PathBuf,
-    /// Stop after the step with this number, and print the status of the node. Each recorded call is a
-    /// step.
+    /// Stop after the step with this number, and print the status of the node. Each recorded call
+    /// is a step.
     #[arg(long, value_name = "STEP")]
     until: Option<u64>,
     /// Print each call and its result.
@@ -28,8 +28,8 @@ pub(crate) struct Arguments {
     dump: bool,
 }
 
-/// The error that prevented a complete report: the recording cannot be read, or the report cannot be
-/// written.
+/// The error that prevented a complete report: the recording cannot be read, or the report cannot
+/// be written.
 enum Problem {
     Recording(RecordingError),
     Report(io::Error),
@@ -54,8 +54,8 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(Problem::Report(error)) => {
-            // Discard the buffered output. Otherwise, `BufWriter` would try to write it again when it
-            // is dropped.
+            // Discard the buffered output. Otherwise, `BufWriter` would try to write it again when
+            // it is dropped.
             let (_, _) = out.into_parts();
             unwritten(&error)
         }
@@ -72,8 +72,8 @@ struct Summary {
     steps: u64,
     calls: BTreeMap<&'static str, u64>,
     terms: Option<(Term, Term)>,
-    /// Each role of the node, with the number of times that the node entered it. A new term in the same
-    /// role counts as another time. The roles are in the order of their first appearance.
+    /// Each role of the node, with the number of times that the node entered it. A new term in the
+    /// same role counts as another time. The roles are in the order of their first appearance.
     roles: Vec<(RoleKind, u64)>,
     last: Option<(RoleKind, Term)>,
 }
@@ -114,8 +114,8 @@ impl Summary {
     }
 }
 
-/// Replays the recording and writes the report. Returns `true` if there was no problem and the replay
-/// reached the requested step.
+/// Replays the recording and writes the report. Returns `true` if there was no problem and the
+/// replay reached the requested step.
 fn report(arguments: &Arguments, out: &mut impl Write) -> Result<bool, Problem> {
     let file = BufReader::new(File::open(&arguments.file).map_err(RecordingError::from)?);
     let mut replay = Replay::<MemStorage>::new(Recording::open(file)?);
@@ -185,7 +185,8 @@ fn report(arguments: &Arguments, out: &mut impl Write) -> Result<bool, Problem> 
     Ok(is_fine && is_whole)
 }
 
-/// Prints a divergence. If changed rules can be its cause, `--dump` continues with the recorded results.
+/// Prints a divergence. If changed rules can be its cause, `--dump` continues with the recorded
+/// results.
 fn report_divergence(
     arguments: &Arguments,
     replay: &mut Replay<MemStorage>,
@@ -215,8 +216,9 @@ fn report_divergence(
     Ok(())
 }
 
-/// Prints the status of the node if `--until` is set. Returns whether the replay reached the step that
-/// `--until` selects. Without `--until`, returns whether the replay completed at least one step.
+/// Prints the status of the node if `--until` is set. Returns whether the replay reached the step
+/// that `--until` selects. Without `--until`, returns whether the replay completed at least one
+/// step.
 fn show_node(
     arguments: &Arguments,
     replay: &Replay<MemStorage>,

@@ -13,20 +13,20 @@ use almadia_harness::text::read_file;
 
 use super::NOTHING_DONE;
 
-/// Runs the test scripts of etcd/raft in a directory, and compares the output of almadia with the expected
-/// output.
+/// Runs the test scripts of etcd/raft in a directory, and compares the output of almadia with the
+/// expected output.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// The directory that contains the scripts. Each file whose name ends in `.txt` is a script. The command
-    /// also runs the scripts in subdirectories.
+    /// The directory that contains the scripts. Each file whose name ends in `.txt` is a script.
+    /// The command also runs the scripts in subdirectories.
     #[arg(value_name = "DIR")]
     folder: PathBuf,
     /// Show every output that differs from the expected output.
     #[arg(long)]
     differences: bool,
     /// A Markdown file that lists the scripts in which the state of a node is known to differ from
-    /// etcd/raft. The command fails if the state differs in any other script, or if it does not differ in a
-    /// listed script.
+    /// etcd/raft. The command fails if the state differs in any other script, or if it does not
+    /// differ in a listed script.
     #[arg(long, value_name = "FILE")]
     known: Option<PathBuf>,
 }
@@ -42,8 +42,8 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// Reads the list of known differences, and runs the scripts. Returns the names of the scripts in the list,
-/// and the results of all scripts.
+/// Reads the list of known differences, and runs the scripts. Returns the names of the scripts in
+/// the list, and the results of all scripts.
 fn prepare(arguments: &Arguments) -> Result<(BTreeSet<String>, Vec<Checked>), String> {
     let problem = |path: &Path, error: io::Error| format!("{}: {error}", path.display());
     let known = match &arguments.known {

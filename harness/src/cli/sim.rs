@@ -1,7 +1,7 @@
 //! `almadia-harness sim`: makes random runs of simulated clusters.
 //!
-//! Owns the command-line arguments and the report. The library makes and checks the runs. It also searches
-//! for shorter runs with the same violation.
+//! Owns the command-line arguments and the report. The library makes and checks the runs. It also
+//! searches for shorter runs with the same violation.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,14 +15,15 @@ use almadia_harness::{Profile, Scenario, Simulated, Stats, Violation, record};
 
 use super::NOTHING_DONE;
 
-/// Makes one random run of a simulated cluster for each seed, and checks the properties of Raft after every
-/// step.
+/// Makes one random run of a simulated cluster for each seed, and checks the properties of Raft
+/// after every step.
 ///
-/// The seed determines the whole run: the cluster, its settings, the requests of clients, and the faults.
+/// The seed determines the whole run: the cluster, its settings, the requests of clients, and the
+/// faults.
 ///
-/// If a run violates a property of Raft, the command searches for a shorter run with the same violation. It
-/// writes that run to two files in the current directory. The `.txt` file lists the actions. The `.trace`
-/// file is the input of `almadia-harness timeline`.
+/// If a run violates a property of Raft, the command searches for a shorter run with the same
+/// violation. It writes that run to two files in the current directory. The `.txt` file lists the
+/// actions. The `.trace` file is the input of `almadia-harness timeline`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// The number of runs.
@@ -35,8 +36,8 @@ pub(crate) struct Arguments {
     /// default, the profile determines the number.
     #[arg(long, value_name = "K")]
     steps: Option<u64>,
-    /// The profile of all runs, which determines the cluster, the faults and the requests. By default, each
-    /// seed selects its own profile. `--list` prints the names of the profiles.
+    /// The profile of all runs, which determines the cluster, the faults and the requests. By
+    /// default, each seed selects its own profile. `--list` prints the names of the profiles.
     #[arg(long, value_name = "NAME")]
     profile: Option<String>,
     /// Print the names of the profiles and exit.
@@ -103,7 +104,8 @@ fn list(out: &mut dyn Write) -> io::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns a function that selects the profile of each seed, or the reason why the arguments are invalid.
+/// Returns a function that selects the profile of each seed, or the reason why the arguments are
+/// invalid.
 fn profiles(arguments: &Arguments) -> Result<impl Fn(u64) -> Profile, String> {
     let (seeds, from) = (arguments.seeds.unwrap_or(0), arguments.from);
     if from.checked_add(seeds.saturating_sub(1)).is_none() {
@@ -186,8 +188,8 @@ fn simulate(
     })
 }
 
-/// The number of failed runs for each error message, and the first seed with this message. Messages that
-/// differ only in their digits count as the same message.
+/// The number of failed runs for each error message, and the first seed with this message. Messages
+/// that differ only in their digits count as the same message.
 #[derive(Default)]
 struct Tally(BTreeMap<String, (u64, u64)>);
 
@@ -218,8 +220,8 @@ fn command(seed: u64, profile: &str, steps: Option<u64>) -> String {
     format!("almadia-harness sim --seeds 1 --from {seed} --profile {profile}{steps}")
 }
 
-/// Calls `run` without printing messages about panics. The search for a shorter run repeats the failed run
-/// up to thousands of times, and each of these runs can panic.
+/// Calls `run` without printing messages about panics. The search for a shorter run repeats the
+/// failed run up to thousands of times, and each of these runs can panic.
 fn quietly<T>(run: impl FnOnce() -> T) -> T {
     let told = panic::take_hook();
     panic::set_hook(Box::new(|_| {}));
@@ -228,8 +230,8 @@ fn quietly<T>(run: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Searches for a shorter run with the same kind of violation as the failed run. Reports the shortest run
-/// that was found, and writes it to files.
+/// Searches for a shorter run with the same kind of violation as the failed run. Reports the
+/// shortest run that was found, and writes it to files.
 fn report(
     profile: &Profile,
     scenario: &Scenario,
@@ -270,7 +272,8 @@ fn report(
     }
 }
 
-/// Writes the actions of the scenario to a `.txt` file, and the trace of its run to a `.trace` file.
+/// Writes the actions of the scenario to a `.txt` file, and the trace of its run to a `.trace`
+/// file.
 fn write_scenario(scenario: &Scenario, name: &str, profile: &str) -> io::Result<()> {
     let path = |ending| PathBuf::from(format!("{name}.{ending}"));
     fs::write(path("txt"), format!("{scenario:#?}\n"))?;

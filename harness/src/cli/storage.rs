@@ -1,7 +1,7 @@
 //! `almadia-harness storage`: runs the storage suite on `MemStorage`, the store in memory.
 //!
-//! Owns the command-line arguments and the report. The command shows what the suite checks, and how long
-//! this takes. To test your own store, call the suite from your own tests.
+//! Owns the command-line arguments and the report. The command shows what the suite checks, and how
+//! long this takes. To test your own store, call the suite from your own tests.
 
 use std::process::ExitCode;
 
@@ -10,8 +10,8 @@ use almadia_harness::storage::{MemSubject, Suite};
 /// Runs the tests for log stores on `MemStorage`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// The number of random sequences of calls without crashes. The command also runs the same number of
-    /// sequences with crashes.
+    /// The number of random sequences of calls without crashes. The command also runs the same
+    /// number of sequences with crashes.
     #[arg(long, value_name = "N", default_value_t = Suite::new().sequences)]
     sequences: u64,
     /// The maximum number of steps in each sequence.

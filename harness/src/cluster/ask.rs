@@ -1,8 +1,8 @@
 //! Requests of users and operators: writes, reads, transfers, membership changes and snapshots.
 //!
-//! Owns the requests, and the calls that inform the checkers about them. For example, the checkers note
-//! the commit index before each read, because the result of the read must not be lower. Must not check the
-//! results.
+//! Owns the requests, and the calls that inform the checkers about them. For example, the checkers
+//! note the commit index before each read, because the result of the read must not be lower. Must
+//! not check the results.
 
 use std::num::NonZeroU64;
 
@@ -53,8 +53,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Proposes a write. Returns the position of the write in the log. Returns `None` if the node rejects
-    /// the write, is down or is busy.
+    /// Proposes a write. Returns the position of the write in the log. Returns `None` if the node
+    /// rejects the write, is down or is busy.
     pub(crate) fn write_at(&mut self, at: usize, number: u64, padding: usize) -> Option<LogId> {
         let (context, data) = E::Machine::command(number, padding);
         let bytes = Proposal {
@@ -78,8 +78,8 @@ impl<E: Embedder> Cluster<E> {
         Some(id)
     }
 
-    /// Makes a node forward writes to the leader that it knows. Has no effect if the node knows no leader,
-    /// or if it is the leader.
+    /// Makes a node forward writes to the leader that it knows. Has no effect if the node knows no
+    /// leader, or if it is the leader.
     pub(crate) fn forward_at(&mut self, at: usize, number: u64, count: u64, padding: usize) {
         let host = &self.hosts[at];
         let node = host.node.as_ref().filter(|_| host.busy.is_none());
@@ -110,8 +110,8 @@ impl<E: Embedder> Cluster<E> {
         self.post(message);
     }
 
-    /// Requests a membership change. If the node rejects the change, checks that the change is not in its
-    /// log.
+    /// Requests a membership change. If the node rejects the change, checks that the change is not
+    /// in its log.
     pub(crate) fn change_at(&mut self, at: usize, change: MembershipChange) {
         if !self.bears(at, &change) || !self.keeps_quorum(at, &change) {
             return;
@@ -138,10 +138,10 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Returns whether the simulated operator may request this change. If the cluster can contain raft-rs
-    /// nodes, at least two voters must remain after the change. The reason is a defect of raft-rs: a node
-    /// that is the only voter becomes leader before its own vote is durable. Runs that search for defects
-    /// of raft-rs have no such limit.
+    /// Returns whether the simulated operator may request this change. If the cluster can contain
+    /// raft-rs nodes, at least two voters must remain after the change. The reason is a defect of
+    /// raft-rs: a node that is the only voter becomes leader before its own vote is durable. Runs
+    /// that search for defects of raft-rs have no such limit.
     fn bears(&self, at: usize, change: &MembershipChange) -> bool {
         let is_trusting = |host: &Host<E>| host.kind == Kind::RaftRs(Embedding::Trusting);
         if !self.talks_in_bytes() || self.hosts.iter().any(is_trusting) {
@@ -166,8 +166,9 @@ impl<E: Embedder> Cluster<E> {
         });
     }
 
-    /// Notes a change of commit groups for the checkers. Must be called before the node receives the
-    /// change, because the change itself may commit entries. Has no effect if the node is down or busy.
+    /// Notes a change of commit groups for the checkers. Must be called before the node receives
+    /// the change, because the change itself may commit entries. Has no effect if the node is down
+    /// or busy.
     pub(super) fn regroup_at(&mut self, at: usize, change: impl FnOnce(&mut Groups)) {
         let host = &mut self.hosts[at];
         if host.node.is_some() && host.busy.is_none() {

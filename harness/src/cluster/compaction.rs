@@ -1,6 +1,7 @@
 //! The snapshots that a simulated machine makes, and the compaction of its log.
 //!
-//! Owns how far a log is compacted, and the start from its snapshot. Must not decide when these happen.
+//! Owns how far a log is compacted, and the start from its snapshot. Must not decide when these
+//! happen.
 
 use almadia::{ConfState, LogIndex, Storage};
 
@@ -57,7 +58,8 @@ impl<E: Embedder> Cluster<E> {
         Some(through)
     }
 
-    /// Compacts as far as the node allows. If that is too far, the machine cannot start after a crash.
+    /// Compacts as far as the node allows. If that is too far, the machine cannot start after a
+    /// crash.
     pub(super) fn compact_unneeded(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         let is_idle =

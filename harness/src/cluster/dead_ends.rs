@@ -1,7 +1,8 @@
 //! The check for dead ends: states from which a running quorum never commits.
 //!
-//! Owns the copy of a cluster in which only a minimal quorum continues, and the states that the manual excuses. The quorum
-//! belongs to the newest applied membership, and one of its nodes has applied that membership.
+//! Owns the copy of a cluster in which only a minimal quorum continues, and the states that the
+//! manual excuses. The quorum belongs to the newest applied membership, and one of its nodes has
+//! applied that membership.
 
 use almadia::{
     EntriesRequest, Entry, LogId, LogIndex, Membership, NodeId, Payload, Purpose, Storage,
@@ -78,8 +79,9 @@ impl<E: Embedder> Cluster<E> {
             .changes_through(host.remaining_machine().applied_index())
     }
 
-    /// Returns a quorum of the newest applied membership with a node that has applied it. It contains the nodes `kept`, and
-    /// no further one that it can spare. If no voter has applied the membership, another node that has done so runs too.
+    /// Returns a quorum of the newest applied membership with a node that has applied it. It
+    /// contains the nodes `kept`, and no further one that it can spare. If no voter has applied the
+    /// membership, another node that has done so runs too.
     fn choose_quorum(&self, kept: &[NodeId], dice: &mut Dice) -> Option<Vec<NodeId>> {
         let hosts = self
             .hosts
@@ -176,7 +178,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Returns the running witnesses, or the running data nodes, that have a vote in the newest membership.
+    /// Returns the running witnesses, or the running data nodes, that have a vote in the newest
+    /// membership.
     fn running_voters(&self, is_witness: bool) -> impl Iterator<Item = &Node<E::Store>> {
         let running = self.hosts.iter().filter_map(|it| it.node.as_ref());
         let members = running
@@ -195,7 +198,8 @@ impl<E: Embedder> Cluster<E> {
         longest(true) > longest(false)
     }
 
-    /// Returns whether the leader keeps its own removal from a witness, because no other data voter runs.
+    /// Returns whether the leader keeps its own removal from a witness, because no other data voter
+    /// runs.
     fn waits_for_removal(&self) -> bool {
         let Some(leader) = self.leader().map(|it| self.running(it)) else {
             return false;

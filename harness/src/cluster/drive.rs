@@ -1,7 +1,7 @@
 //! The run loop of a simulated machine.
 //!
-//! Owns how each `Ready` is processed, for both disk modes, and how a machine crashes. Must not decide when
-//! an event happens, because the caller decides that.
+//! Owns how each `Ready` is processed, for both disk modes, and how a machine crashes. Must not
+//! decide when an event happens, because the caller decides that.
 
 use almadia::{
     Body, ConfState, Entry, LogIndex, Message, NodeId, Payload, Snapshot, SnapshotStatus,
@@ -23,8 +23,8 @@ use crate::violation::ViolationKind;
 impl<E: Embedder> Cluster<E> {
     // --- Inputs ---
 
-    /// Reports to the node all ticks that it has not received yet. Must be called before any other call on
-    /// the node, because leases depend on the clock.
+    /// Reports to the node all ticks that it has not received yet. Must be called before any other
+    /// call on the node, because leases depend on the clock.
     pub(crate) fn settle_clock(&mut self, at: usize) {
         let ticks = std::mem::take(&mut self.hosts[at].owed_ticks);
         if ticks > 0 {
@@ -32,8 +32,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Advances the clock by `ticks` in one call, even if the node is waiting for its disk. Checks that
-    /// single ticks would have the same effect.
+    /// Advances the clock by `ticks` in one call, even if the node is waiting for its disk. Checks
+    /// that single ticks would have the same effect.
     pub(crate) fn tick_many_at(&mut self, at: usize, ticks: u32) {
         self.apply_late_changes(at);
         let voting = self.checker.voting(&self.hosts[at]);
@@ -52,7 +52,8 @@ impl<E: Embedder> Cluster<E> {
     }
 
     /// Counts a tick of the machine's clock, but does not report it to the node yet.
-    /// [`settle_clock`](Self::settle_clock) reports the counted ticks before any other call on the node.
+    /// [`settle_clock`](Self::settle_clock) reports the counted ticks before any other call on the
+    /// node.
     pub(crate) fn owe_tick_at(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         host.owed_ticks += u32::from(host.node.is_some());
@@ -168,8 +169,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Loses a message. If the message is a snapshot, the transport reports the loss to the sender some
-    /// ticks later.
+    /// Loses a message. If the message is a snapshot, the transport reports the loss to the sender
+    /// some ticks later.
     pub(crate) fn lose(&mut self, message: &Message) {
         self.stats.dropped += 1;
         self.tell_lost(message);
@@ -256,12 +257,13 @@ impl<E: Embedder> Cluster<E> {
         self.expect(at, "ready", Err(error));
     }
 
-    /// Processes a `Ready` of a node: sends its messages, and queues its write and its committed entries.
+    /// Processes a `Ready` of a node: sends its messages, and queues its write and its committed
+    /// entries.
     fn handle(&mut self, at: usize, mut batch: Batch) {
         let checked = self.checker.on_ready(&self.hosts[at], at, &batch);
         self.check(checked);
-        // For a node that is run with `drive`, the batch number depends on whether the run is recorded,
-        // so the trace does not contain it.
+        // For a node that is run with `drive`, the batch number depends on whether the run is
+        // recorded, so the trace does not contain it.
         let number = batch.number * u64::from(!self.hosts[at].prefers_drive);
         self.trace(&(at, number, batch.hard_state, batch.entries.len()));
         if self.drops(at, &batch) {
@@ -329,8 +331,8 @@ impl<E: Embedder> Cluster<E> {
         false
     }
 
-    /// Returns the message as the receiver gets it. If the cluster contains raft-rs nodes, the message is
-    /// encoded to bytes and decoded again.
+    /// Returns the message as the receiver gets it. If the cluster contains raft-rs nodes, the
+    /// message is encoded to bytes and decoded again.
     fn carried(&self, message: Message) -> Message {
         #[cfg(feature = "raft-rs")]
         if self.talks_in_bytes {
@@ -385,8 +387,8 @@ impl<E: Embedder> Cluster<E> {
         true
     }
 
-    /// Makes the written data readable for the node, acknowledges the write, and sends the messages that
-    /// waited for it.
+    /// Makes the written data readable for the node, acknowledges the write, and sends the messages
+    /// that waited for it.
     fn acknowledge(&mut self, at: usize, write: &mut Write) {
         write.is_acknowledged = true;
         let host = &mut self.hosts[at];
@@ -431,8 +433,8 @@ impl<E: Embedder> Cluster<E> {
         while self.apply_job(at) {}
     }
 
-    /// Does the next job of the state machine. Returns false if there is no job, or if the job must wait
-    /// for a write.
+    /// Does the next job of the state machine. Returns false if there is no job, or if the job must
+    /// wait for a write.
     pub(crate) fn apply_job(&mut self, at: usize) -> bool {
         if self.violation.is_some() {
             return false;
@@ -475,8 +477,8 @@ impl<E: Embedder> Cluster<E> {
         true
     }
 
-    /// Replaces the state machine with a snapshot. Returns the last index of the snapshot, or `None` if
-    /// the snapshot is invalid.
+    /// Replaces the state machine with a snapshot. Returns the last index of the snapshot, or
+    /// `None` if the snapshot is invalid.
     pub(super) fn restore_at(&mut self, at: usize, snapshot: &Snapshot) -> Option<LogIndex> {
         let through = snapshot.last_included.index;
         let Some(machine) = StateMachine::restored(snapshot) else {
@@ -537,8 +539,8 @@ impl<E: Embedder> Cluster<E> {
         self.apply_to_machine(at, entry, conf_state);
     }
 
-    /// Applies an entry to the state machine. `conf_state` is the new membership if the entry changes the
-    /// membership.
+    /// Applies an entry to the state machine. `conf_state` is the new membership if the entry
+    /// changes the membership.
     pub(super) fn apply_to_machine(
         &mut self,
         at: usize,
@@ -615,8 +617,8 @@ impl<E: Embedder> Cluster<E> {
         self.check(checked);
     }
 
-    /// Reports a violation if `result` is an error. There is one exception: if the node has halted because
-    /// its storage failed, stops the machine instead.
+    /// Reports a violation if `result` is an error. There is one exception: if the node has halted
+    /// because its storage failed, stops the machine instead.
     pub(crate) fn expect(&mut self, at: usize, call: &'static str, result: Result<(), String>) {
         if result.is_err() && self.hosts[at].has_halted() {
             self.stats.halts += 1;

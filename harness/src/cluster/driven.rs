@@ -1,9 +1,9 @@
 //! Machines whose nodes use the run loop of the core, `RawNode::drive`.
 //!
-//! Owns the simulator's implementation of `Duties`, the callbacks of `drive`. During a call of `drive`,
-//! the callbacks have access only to the node's storage. So they write to the storage, and record
-//! everything else. After the call, the network, the disk, the state machine and the checkers process the
-//! records in the same order.
+//! Owns the simulator's implementation of `Duties`, the callbacks of `drive`. During a call of
+//! `drive`, the callbacks have access only to the node's storage. So they write to the storage, and
+//! record everything else. After the call, the network, the disk, the state machine and the
+//! checkers process the records in the same order.
 
 use std::io;
 use std::mem::take;
@@ -35,7 +35,8 @@ enum Output {
 }
 
 impl Output {
-    /// Returns the commit index that a write shows. A write without a hard state shows that it has not risen.
+    /// Returns the commit index that a write shows. A write without a hard state shows that it has
+    /// not risen.
     fn commit_index(&self) -> Option<LogIndex> {
         match self {
             Self::Sent(_) => None,
@@ -58,11 +59,12 @@ enum Step {
 /// A planned power failure during a write of a node that uses `drive`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PowerFailure {
-    /// A countdown to the power failure. Each call of `drive` that writes data reduces it by one. When it
-    /// is 0, the power fails during the next write.
+    /// A countdown to the power failure. Each call of `drive` that writes data reduces it by one.
+    /// When it is 0, the power fails during the next write.
     writes_left: u64,
-    /// Whether the disk completes the write that the power failure interrupts. A completed write survives
-    /// the crash if the node has requested an fsync for it. All other interrupted writes are lost.
+    /// Whether the disk completes the write that the power failure interrupts. A completed write
+    /// survives the crash if the node has requested an fsync for it. All other interrupted writes
+    /// are lost.
     is_durable: bool,
 }
 
@@ -71,12 +73,13 @@ pub(crate) struct PowerFailure {
 struct Record {
     outputs: Vec<Output>,
     steps: Vec<Step>,
-    /// For each step of the state machine: the number of earlier outputs, and its position in `steps`.
+    /// For each step of the state machine: the number of earlier outputs, and its position in
+    /// `steps`.
     applies: Vec<(usize, usize)>,
     transfers: Vec<TransferOutcome>,
-    /// Whether a power failure interrupts the next write. `None` means that there is no power failure.
-    /// `Some(true)` means that the disk completes the interrupted write anyway, and `Some(false)` means
-    /// that the write is lost.
+    /// Whether a power failure interrupts the next write. `None` means that there is no power
+    /// failure. `Some(true)` means that the disk completes the interrupted write anyway, and
+    /// `Some(false)` means that the write is lost.
     power_failure: Option<bool>,
     has_failed: bool,
 }
@@ -155,8 +158,8 @@ impl<S: Store> Duties<Unreliable<S>> for Record {
 }
 
 impl Record {
-    /// Reports the callbacks in their order. `before` is the node before the call, and `commit` its commit index
-    /// afterwards.
+    /// Reports the callbacks in their order. `before` is the node before the call, and `commit` its
+    /// commit index afterwards.
     fn translate(
         &self,
         trace: &mut NodeTrace<'_>,
@@ -201,7 +204,8 @@ impl Record {
                 Some(Output::Written(write)) => {
                     trace.begin_write(write);
                     trace.complete_write(write);
-                    // If the node stops before it has restored this snapshot, the machine does so at its start.
+                    // If the node stops before it has restored this snapshot, the machine does so
+                    // at its start.
                     trace.restore(
                         write
                             .snapshot
@@ -217,9 +221,9 @@ impl Record {
 }
 
 impl<E: Embedder> Host<E> {
-    /// Returns whether the machine will run its next node with `RawNode::drive`, the run loop of the
-    /// core. Otherwise, the machine uses the simulator's own run loop. Injected faults, asynchronous
-    /// disks and raft-rs work only with the simulator's run loop.
+    /// Returns whether the machine will run its next node with `RawNode::drive`, the run loop of
+    /// the core. Otherwise, the machine uses the simulator's own run loop. Injected faults,
+    /// asynchronous disks and raft-rs work only with the simulator's run loop.
     pub(crate) fn can_drive(&self) -> bool {
         self.prefers_drive
             && self.kind == Kind::Almadia
@@ -230,8 +234,9 @@ impl<E: Embedder> Host<E> {
 }
 
 impl<E: Embedder> Cluster<E> {
-    /// Chooses about half of the machines at random. A chosen machine runs its node with `RawNode::drive`
-    /// if [`can_drive`](Host::can_drive) returns true. For example, this requires a synchronous disk.
+    /// Chooses about half of the machines at random. A chosen machine runs its node with
+    /// `RawNode::drive` if [`can_drive`](Host::can_drive) returns true. For example, this requires
+    /// a synchronous disk.
     pub(crate) fn choose_driven(&mut self) {
         // Uses a separate random stream, so that all other decisions of the run stay the same.
         let mut dice = Dice::new(self.seed ^ 0x00d2_17e5);
@@ -241,8 +246,8 @@ impl<E: Embedder> Cluster<E> {
     }
 
     /// Decides whether a machine that has just crashed will crash again soon after its restart. The
-    /// probability is about one half if the machine uses `drive`, and zero otherwise. The second crash is
-    /// a power failure during one of the first writes after the restart.
+    /// probability is about one half if the machine uses `drive`, and zero otherwise. The second
+    /// crash is a power failure during one of the first writes after the restart.
     pub(super) fn plan_power_failure(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         let chance = Digest::of(&(self.seed, self.now, host.id, "power"));
@@ -335,9 +340,9 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Processes an output that the callbacks of `drive` have recorded. Sends it if it is a message, and
-    /// completes it if it is a write. A write that was lost in a power failure is only reported to the
-    /// checkers.
+    /// Processes an output that the callbacks of `drive` have recorded. Sends it if it is a
+    /// message, and completes it if it is a write. A write that was lost in a power failure is only
+    /// reported to the checkers.
     fn carry_out(&mut self, at: usize, output: Output) {
         let (Output::Written(write) | Output::Lost(write)) = &output else {
             if let Output::Sent(message) = output {
@@ -359,8 +364,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Processes a step that the callbacks of `drive` have recorded. It is a request of the node to its
-    /// state machine, or the result of a read.
+    /// Processes a step that the callbacks of `drive` have recorded. It is a request of the node to
+    /// its state machine, or the result of a read.
     fn follow(&mut self, at: usize, step: Step, batch: &mut Batch) {
         if self.violation.is_some() {
             return;

@@ -32,9 +32,9 @@ impl<E: Embedder> Cluster<E> {
         [from, to].map(|id| self.kind_of(id))
     }
 
-    /// Examines a message for the statistics, before its receiver processes it. Counts the result of a
-    /// forwarded read immediately. For a snapshot or `TimeoutNow`, only stores the sender, because the
-    /// snapshot or leadership transfer is not complete yet.
+    /// Examines a message for the statistics, before its receiver processes it. Counts the result
+    /// of a forwarded read immediately. For a snapshot or `TimeoutNow`, only stores the sender,
+    /// because the snapshot or leadership transfer is not complete yet.
     pub(super) fn before_step(&mut self, message: &Message) {
         let &Message { from, to, term, .. } = message;
         match &message.body {

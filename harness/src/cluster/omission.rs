@@ -1,7 +1,7 @@
 //! Faulty run loops that omit one of their duties, for example to persist entries.
 //!
-//! Owns how each [`Duty`] is omitted. Must not detect the omission, because the node, its storage and
-//! the checkers do that.
+//! Owns how each [`Duty`] is omitted. Must not detect the omission, because the node, its storage
+//! and the checkers do that.
 
 use almadia::{ConfState, Entry, Membership, MembershipChange};
 
@@ -34,9 +34,9 @@ impl<E: Embedder> Cluster<E> {
         self.omits(at, Duty::ProcessReady) && has_write && is_due
     }
 
-    /// Changes a write if the run loop omits a duty. If the duty is to store some data, removes this data
-    /// from the write. If the duty is to wait for the write, sends the messages or acknowledges the write
-    /// immediately.
+    /// Changes a write if the run loop omits a duty. If the duty is to store some data, removes
+    /// this data from the write. If the duty is to wait for the write, sends the messages or
+    /// acknowledges the write immediately.
     pub(super) fn omit_from(&mut self, at: usize, write: &mut Write) {
         match self.hosts[at].omits {
             Some(Duty::AppendEntries) => write.entries.clear(),
@@ -57,8 +57,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Applies a membership change to the state machine, but does not report it to the node. Returns the
-    /// new membership.
+    /// Applies a membership change to the state machine, but does not report it to the node.
+    /// Returns the new membership.
     pub(super) fn apply_without_node(
         &mut self,
         at: usize,
@@ -78,9 +78,9 @@ impl<E: Embedder> Cluster<E> {
         after.ok().map(|after| after.to_conf_state())
     }
 
-    /// Calls `apply_conf_change` for delayed membership changes. Such changes exist only if the run loop
-    /// omits [`Duty::ApplyChangeFirst`]. It then reports the entry of a change as applied before it calls
-    /// `apply_conf_change`.
+    /// Calls `apply_conf_change` for delayed membership changes. Such changes exist only if the run
+    /// loop omits [`Duty::ApplyChangeFirst`]. It then reports the entry of a change as applied
+    /// before it calls `apply_conf_change`.
     pub(super) fn apply_late_changes(&mut self, at: usize) {
         while let Some(change) = self.hosts[at].late_changes.pop_front() {
             let result = match self.hosts[at].node.as_mut().and_then(Node::as_almadia_mut) {
@@ -96,18 +96,18 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Returns whether the node and its state machine have the same membership. If they do, it is no
-    /// violation if a delayed call of `apply_conf_change` fails. The node may already have received the
-    /// membership in a snapshot.
+    /// Returns whether the node and its state machine have the same membership. If they do, it is
+    /// no violation if a delayed call of `apply_conf_change` fails. The node may already have
+    /// received the membership in a snapshot.
     fn has_applied_membership(&self, at: usize) -> bool {
         let host = &self.hosts[at];
         let node = host.node.as_ref();
         node.is_some_and(|node| node.membership().to_conf_state() == *host.machine.conf_state())
     }
 
-    /// Fails the run if the node has reported a fault of its run loop. There is one exception: if the run
-    /// injects an [`EmbedderFault`], it continues. Such a run tests whether the checkers detect the
-    /// consequences of the fault.
+    /// Fails the run if the node has reported a fault of its run loop. There is one exception: if
+    /// the run injects an [`EmbedderFault`], it continues. Such a run tests whether the checkers
+    /// detect the consequences of the fault.
     pub(super) fn check_reports(&mut self, at: usize) {
         let Some(report) = self.hosts[at].tap.take_report() else {
             return;

@@ -1,7 +1,7 @@
 //! The check that a cluster makes progress while some links between its nodes are cut.
 //!
-//! Owns the definition of progress: which voters count as connected, and how soon they must commit. Must
-//! not choose the links to cut, because the run does that.
+//! Owns the definition of progress: which voters count as connected, and how soon they must commit.
+//! Must not choose the links to cut, because the run does that.
 
 use almadia::{ConfState, EntriesRequest, LogId, NodeId, Payload, Purpose, RoleKind, Storage};
 
@@ -12,12 +12,12 @@ use crate::host::{Groups, Host, Settings};
 use crate::node::Node;
 use crate::violation::ViolationKind;
 
-/// The maximum number of ticks until the cluster must commit the next command while some links are cut.
-/// This limit applies only if the voters of at least one quorum can all send to each other.
+/// The maximum number of ticks until the cluster must commit the next command while some links are
+/// cut. This limit applies only if the voters of at least one quorum can all send to each other.
 pub const PARTITION_TICKS: u64 = 400;
 
-/// The number of proposals that a connected quorum must commit, one after the other, to show progress. An
-/// elected leader alone is not enough.
+/// The number of proposals that a connected quorum must commit, one after the other, to show
+/// progress. An elected leader alone is not enough.
 const PROPOSALS: u64 = 3;
 
 /// The election settings that all nodes have in common.
@@ -30,8 +30,8 @@ enum Elections {
 }
 
 impl<E: Embedder> Cluster<E> {
-    /// Ends all faults except cut links. If the remaining links connect a quorum of voters, that quorum
-    /// must elect a leader and continue to commit entries.
+    /// Ends all faults except cut links. If the remaining links connect a quorum of voters, that
+    /// quorum must elect a leader and continue to commit entries.
     pub(super) fn recover_partitioned(&mut self) {
         self.end_faults();
         if let Some(quorum) = self.connected_quorum() {
@@ -94,10 +94,10 @@ impl<E: Embedder> Cluster<E> {
         Ok(())
     }
 
-    /// Returns running voters that form a quorum and can all send to each other. Returns `None` if there is
-    /// no such quorum, or if the settings of the nodes do not guarantee progress. Also returns `None` if a
-    /// node has not yet applied a membership change that is in its log. Such a change can alter which
-    /// voters form a quorum.
+    /// Returns running voters that form a quorum and can all send to each other. Returns `None` if
+    /// there is no such quorum, or if the settings of the nodes do not guarantee progress. Also
+    /// returns `None` if a node has not yet applied a membership change that is in its log. Such a
+    /// change can alter which voters form a quorum.
     fn connected_quorum(&self) -> Option<Vec<NodeId>> {
         if self.has_unapplied_change() {
             return None;
@@ -115,22 +115,23 @@ impl<E: Embedder> Cluster<E> {
         self.connected(&mut Vec::new(), &voters, &is_quorum)
     }
 
-    /// Returns whether the settings of the nodes guarantee progress during the current partial partition.
-    /// Pre-vote and check-quorum together always guarantee progress. With other settings, the result can
-    /// depend on the cut links, the election timeouts, and the last log entries of the voters.
+    /// Returns whether the settings of the nodes guarantee progress during the current partial
+    /// partition. Pre-vote and check-quorum together always guarantee progress. With other
+    /// settings, the result can depend on the cut links, the election timeouts, and the last log
+    /// entries of the voters.
     fn promises_progress(&self, voters: &[NodeId]) -> bool {
         let voters = self.hosts.iter().filter(|host| voters.contains(&host.id));
-        // A leader that receives no messages from its followers still prevents them from electing another
-        // leader. Only check-quorum makes such a leader step down.
+        // A leader that receives no messages from its followers still prevents them from electing
+        // another leader. Only check-quorum makes such a leader step down.
         let checks_quorum = self.hosts.iter().all(|host| host.settings.check_quorum);
         if !checks_quorum && !self.network.is_cut_both_ways() {
             return false;
         }
         match self.elections() {
             Elections::Safe => true,
-            // A node that cannot win an election can still get votes, and each vote restarts the election
-            // timeout of the voter. If the node has a shorter timeout than the voter, the voter never
-            // becomes a candidate.
+            // A node that cannot win an election can still get votes, and each vote restarts the
+            // election timeout of the voter. If the node has a shorter timeout than the voter, the
+            // voter never becomes a candidate.
             Elections::WithoutPreVote => {
                 let timeouts = |host: &Host<E>| {
                     let settings = &host.settings;
@@ -140,9 +141,9 @@ impl<E: Embedder> Cluster<E> {
                 let first = timeouts.next();
                 timeouts.all(|it| Some(it) == first)
             }
-            // A leader that has lost its quorum remains the leader, and the voters that it reaches remain
-            // followers. If only one of these voters has the longest log, no other voter can win an
-            // election.
+            // A leader that has lost its quorum remains the leader, and the voters that it reaches
+            // remain followers. If only one of these voters has the longest log, no other voter can
+            // win an election.
             Elections::PreVoteOnly => {
                 let mut logs = voters.map(|host| host.node.as_ref().map(Node::last_log));
                 let first = logs.next();
@@ -160,11 +161,11 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Returns whether the progress check may propose commands to this node if it is the leader. Returns
-    /// false only if the nodes use pre-vote without check-quorum, and this node is not connected to a
-    /// quorum. Such a leader does not step down, and would send new entries to only some voters. The logs
-    /// of the voters would then end with different entries, and pre-vote alone would no longer guarantee
-    /// progress.
+    /// Returns whether the progress check may propose commands to this node if it is the leader.
+    /// Returns false only if the nodes use pre-vote without check-quorum, and this node is not
+    /// connected to a quorum. Such a leader does not step down, and would send new entries to only
+    /// some voters. The logs of the voters would then end with different entries, and pre-vote
+    /// alone would no longer guarantee progress.
     fn may_propose(&self, id: NodeId) -> bool {
         let is_near = |voter: NodeId| self.is_up(voter.get()) && self.are_connected(id, voter);
         self.elections() != Elections::PreVoteOnly
@@ -184,7 +185,8 @@ impl<E: Embedder> Cluster<E> {
     }
 
     /// Searches for a set of nodes for which `is_enough` returns true. All nodes in the set must be
-    /// connected with each other. Begins with the nodes in `chosen`, and adds nodes from `candidates`.
+    /// connected with each other. Begins with the nodes in `chosen`, and adds nodes from
+    /// `candidates`.
     fn connected(
         &self,
         chosen: &mut Vec<NodeId>,
@@ -206,7 +208,8 @@ impl<E: Embedder> Cluster<E> {
         self.connected(chosen, others, is_enough)
     }
 
-    /// Returns whether the log of any node contains a membership change that the node has not applied yet.
+    /// Returns whether the log of any node contains a membership change that the node has not
+    /// applied yet.
     fn has_unapplied_change(&self) -> bool {
         let mut hosts = self.hosts.iter().filter(|host| !host.is_lost);
         hosts.any(|host| {

@@ -74,7 +74,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Returns the position of the given node in the list of machines, or `None` if the node does not exist.
+    /// Returns the position of the given node in the list of machines, or `None` if the node does
+    /// not exist.
     pub(super) fn find(&self, id: u64) -> Option<usize> {
         let position = usize::try_from(id).ok()?.checked_sub(1)?;
         (position < self.hosts.len()).then_some(position)
@@ -174,8 +175,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Restarts machines with the commit indexes that they have lost. Without these, a group is safe, but its only
-    /// voter may not know that it has a vote.
+    /// Restarts machines with the commit indexes that they have lost. Without these, a group is
+    /// safe, but its only voter may not know that it has a vote.
     fn return_commits(&mut self) {
         for at in 0..self.hosts.len() {
             let lost = std::mem::take(&mut self.hosts[at].disk.lost_commit);
@@ -194,9 +195,9 @@ impl<E: Embedder> Cluster<E> {
     /// Sets whether the node's storage returns correct results, delays them, or fails.
     pub(super) fn answer_at(&mut self, at: usize, answers: Answers) {
         let host = &self.hosts[at];
-        // The core's run loop applies entries from memory, but a recorded node may have to read them again.
-        // To keep both runs equal, the storage of a node that is run with `drive` answers correctly
-        // unless all entries stay in memory.
+        // The core's run loop applies entries from memory, but a recorded node may have to read
+        // them again. To keep both runs equal, the storage of a node that is run with `drive`
+        // answers correctly unless all entries stay in memory.
         let reads_again = host.is_driven && host.settings.max_tail_bytes < 1 << 20;
         if reads_again && answers != Answers::Sound {
             return;

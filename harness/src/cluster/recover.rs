@@ -1,7 +1,7 @@
 //! The check that a cluster recovers after all faults have ended.
 //!
-//! Owns the definition of recovery, and how long it may take. A cluster must recover with all nodes, and also
-//! with only a majority of its voters.
+//! Owns the definition of recovery, and how long it may take. A cluster must recover with all
+//! nodes, and also with only a majority of its voters.
 
 use almadia::{LogId, NodeId, RoleKind};
 
@@ -11,8 +11,8 @@ use crate::node::{Kind, Node};
 use crate::unreliable::Answers;
 use crate::violation::ViolationKind;
 
-/// The maximum number of ticks from the end of all faults until the cluster has a leader and commits
-/// entries.
+/// The maximum number of ticks from the end of all faults until the cluster has a leader and
+/// commits entries.
 pub const RECOVERY_TICKS: u64 = 400;
 
 /// The number of the first command that the cluster itself proposes. It is higher than all command
@@ -25,8 +25,8 @@ impl<E: Embedder> Cluster<E> {
         self.heal();
         self.end_faults();
         if self.hosts.iter().any(|host| host.is_lost) {
-            // Disable group commit. Otherwise a group that has lost its last machine would block all
-            // commits.
+            // Disable group commit. Otherwise a group that has lost its last machine would block
+            // all commits.
             for at in 0..self.hosts.len() {
                 self.set_group_commit_at(at, false);
             }
@@ -40,8 +40,8 @@ impl<E: Embedder> Cluster<E> {
         self.check(result);
     }
 
-    /// Ends all faults except cut links. Also sets [`Self::is_instant`]. From then on, each call on a node
-    /// also completes its writes and applies its committed entries.
+    /// Ends all faults except cut links. Also sets [`Self::is_instant`]. From then on, each call on
+    /// a node also completes its writes and applies its committed entries.
     pub(super) fn end_faults(&mut self) {
         self.network.release(u64::MAX);
         self.is_instant = true;
@@ -57,10 +57,10 @@ impl<E: Embedder> Cluster<E> {
 
     /// Advances the clocks by one tick, and delivers all messages.
     ///
-    /// At every tenth tick, raft-rs nodes also save a snapshot and compact their logs. They need regular
-    /// snapshots because a raft-rs leader does not report that it needs a snapshot for a peer. If the seed is
-    /// even, almadia nodes do the same. If the seed is odd, almadia nodes keep their logs, so a new node can
-    /// join while the leader still has its complete log.
+    /// At every tenth tick, raft-rs nodes also save a snapshot and compact their logs. They need
+    /// regular snapshots because a raft-rs leader does not report that it needs a snapshot for a
+    /// peer. If the seed is even, almadia nodes do the same. If the seed is odd, almadia nodes keep
+    /// their logs, so a new node can join while the leader still has its complete log.
     pub(super) fn pass_tick(&mut self, tick: u64) {
         self.tick_all();
         self.deliver_all();
@@ -74,8 +74,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Proposes an additional command on the given node. The simulated cluster needs this command for its own
-    /// checks. The command does not count as a command of the run.
+    /// Proposes an additional command on the given node. The simulated cluster needs this command
+    /// for its own checks. The command does not count as a command of the run.
     pub(super) fn propose_own(&mut self, at: usize) -> Option<LogId> {
         self.own_commands += 1;
         self.write_at(at, FIRST_NUMBER + self.own_commands, 0)
@@ -104,9 +104,10 @@ impl<E: Embedder> Cluster<E> {
 
     /// Checks that a majority is enough for progress (Raft 5).
     ///
-    /// The leader crashes, together with as many other voters as the cluster can lose. The remaining nodes
-    /// must recover and keep their leader. Then the crashed nodes restart, and the whole cluster must
-    /// recover. Group commit is disabled, because the remaining nodes may all be in one group.
+    /// The leader crashes, together with as many other voters as the cluster can lose. The
+    /// remaining nodes must recover and keep their leader. Then the crashed nodes restart, and the
+    /// whole cluster must recover. Group commit is disabled, because the remaining nodes may all be
+    /// in one group.
     fn come_back_without_a_minority(&mut self) -> Result<(), ViolationKind> {
         let Some(leader) = self.leader().filter(|_| self.violation.is_none()) else {
             return Ok(());
@@ -135,9 +136,10 @@ impl<E: Embedder> Cluster<E> {
         result.and_then(|()| self.come_back())
     }
 
-    /// Returns the nodes that must be shut down because they are no longer members. A node does not always
-    /// know that it was removed. It would then repeatedly start elections, and depose leaders (Thesis 4.2.3).
-    /// If every node uses pre-vote or check-quorum, this cannot happen, and the list is empty.
+    /// Returns the nodes that must be shut down because they are no longer members. A node does not
+    /// always know that it was removed. It would then repeatedly start elections, and depose
+    /// leaders (Thesis 4.2.3). If every node uses pre-vote or check-quorum, this cannot happen, and
+    /// the list is empty.
     fn disturbing(&self, members: &[NodeId]) -> Vec<NodeId> {
         let mut hosts = self.hosts.iter();
         if hosts.all(|host| host.settings.pre_vote || host.settings.check_quorum) {

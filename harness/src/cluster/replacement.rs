@@ -1,8 +1,8 @@
 //! Machines that lose their disk, and the new machines that replace them.
 //!
-//! Owns the safe procedure: a machine that has lost its disk never starts again under its old id. It is
-//! removed from the membership, and a new machine with a new id and an empty disk is added. Must not
-//! choose when a disk is lost, because the run does that.
+//! Owns the safe procedure: a machine that has lost its disk never starts again under its old id.
+//! It is removed from the membership, and a new machine with a new id and an empty disk is added.
+//! Must not choose when a disk is lost, because the run does that.
 
 use almadia::{ConfState, HardState, MemberChange, MembershipChange, NodeId, RoleKind, Transition};
 
@@ -14,9 +14,9 @@ use crate::trace::What;
 use crate::violation::ViolationKind;
 
 impl<E: Embedder> Cluster<E> {
-    /// Stops this machine forever and deletes its disk. Before that, checks that the other machines can
-    /// form a quorum in every configuration that may still be in use. If they cannot, this method has
-    /// no effect.
+    /// Stops this machine forever and deletes its disk. Before that, checks that the other machines
+    /// can form a quorum in every configuration that may still be in use. If they cannot, this
+    /// method has no effect.
     pub(super) fn lose_disk_at(&mut self, at: usize) {
         if self.hosts[at].is_lost || !self.can_lose(at) {
             return;
@@ -57,8 +57,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Returns whether the other machines can form a quorum in every configuration that may still be in
-    /// use.
+    /// Returns whether the other machines can form a quorum in every configuration that may still
+    /// be in use.
     fn can_lose(&self, lost: usize) -> bool {
         let lost = self.hosts[lost].id;
         let remains = |voter: NodeId| voter != lost && self.has_disk(voter);
@@ -101,9 +101,9 @@ impl<E: Embedder> Cluster<E> {
         configurations
     }
 
-    /// Returns whether the members that still have their disk form a quorum after a membership change.
-    /// Also returns false if a member has no machine. This can happen in a shortened run that no longer
-    /// contains the action that starts the machine.
+    /// Returns whether the members that still have their disk form a quorum after a membership
+    /// change. Also returns false if a member has no machine. This can happen in a shortened run
+    /// that no longer contains the action that starts the machine.
     pub(super) fn keeps_quorum(&self, at: usize, change: &MembershipChange) -> bool {
         let node = self.hosts[at].node.as_ref();
         let node = node.filter(|node| node.role() == RoleKind::Leader);
@@ -115,9 +115,10 @@ impl<E: Embedder> Cluster<E> {
         })
     }
 
-    /// Returns the next membership change that replaces lost machines with new machines, or `None` if no
-    /// change is necessary or possible now. If `at_once` is true, one change removes a lost machine and
-    /// adds a new one. Otherwise, these are separate changes, and the removal comes first.
+    /// Returns the next membership change that replaces lost machines with new machines, or `None`
+    /// if no change is necessary or possible now. If `at_once` is true, one change removes a lost
+    /// machine and adds a new one. Otherwise, these are separate changes, and the removal comes
+    /// first.
     pub(crate) fn next_replacement(&self, at_once: bool) -> Option<MembershipChange> {
         let leader = self.leader()?;
         let membership = self.running(leader).membership();

@@ -1,7 +1,7 @@
 //! The recording of a cluster's run as a [`Trace`].
 //!
-//! Owns the choice of recorded events. Must not change the run. If there is no recorder, each call costs one
-//! comparison.
+//! Owns the choice of recorded events. Must not change the run. If there is no recorder, each call
+//! costs one comparison.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -39,15 +39,15 @@ impl Tap {
         self.lock().as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Discards the collected events. Call this after a trial on a clone, because a clone reports its
-    /// events to the observer of the original node.
+    /// Discards the collected events. Call this after a trial on a clone, because a clone reports
+    /// its events to the observer of the original node.
     pub(crate) fn forget(&self) {
         drop(self.take());
         drop(self.take_report());
     }
 
-    /// Returns the first fault of the run loop that the node has reported since the last call of this
-    /// method. Returns `None` if there was no report.
+    /// Returns the first fault of the run loop that the node has reported since the last call of
+    /// this method. Returns `None` if there was no report.
     pub(crate) fn take_report(&self) -> Option<String> {
         if !self.has_report.swap(false, Ordering::Relaxed) {
             return None;
@@ -56,8 +56,8 @@ impl Tap {
         report.take()
     }
 
-    /// Locks the list of events. A panic of a node does not damage this list, so a poisoned lock can still
-    /// be used.
+    /// Locks the list of events. A panic of a node does not damage this list, so a poisoned lock
+    /// can still be used.
     fn lock(&self) -> MutexGuard<'_, Option<Vec<What>>> {
         self.told.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -77,9 +77,9 @@ impl Observer for Tap {
 }
 
 impl<E: Embedder> Cluster<E> {
-    /// Records the run from now on, under this name. Keeps about `max_events` events, and removes older
-    /// events if there are more. [`Trace::DEFAULT_MAX_EVENTS`] is suitable for most runs. Recording does not
-    /// change the run.
+    /// Records the run from now on, under this name. Keeps about `max_events` events, and removes
+    /// older events if there are more. [`Trace::DEFAULT_MAX_EVENTS`] is suitable for most runs.
+    /// Recording does not change the run.
     ///
     /// ```
     /// use almadia_harness::{Cluster, Trace};
@@ -109,8 +109,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Ends the recording and returns it. Returns `None` if [`record`](Self::record) was not called. You can
-    /// also call this after a panic.
+    /// Ends the recording and returns it. Returns `None` if [`record`](Self::record) was not
+    /// called. You can also call this after a panic.
     pub fn take_trace(&mut self) -> Option<Trace> {
         // After a panic, the tap may still contain events of an incomplete call.
         for at in 0..self.hosts.len() {
@@ -120,8 +120,8 @@ impl<E: Embedder> Cluster<E> {
         self.recorder.take().map(|recorder| recorder.finish())
     }
 
-    /// Returns the recorder, and sets its step and time to the current values. Returns `None` if the run is
-    /// not recorded.
+    /// Returns the recorder, and sets its step and time to the current values. Returns `None` if
+    /// the run is not recorded.
     fn recorder(&self) -> Option<&TraceRecorder> {
         let recorder = self.recorder.as_ref()?;
         recorder.set_step(self.stats.steps);
@@ -136,7 +136,8 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Records the events that a node has reported during a call, and the changes of its visible state.
+    /// Records the events that a node has reported during a call, and the changes of its visible
+    /// state.
     pub(super) fn tell_changes(&self, at: usize) {
         let Some(recorder) = self.recorder() else {
             return;
@@ -264,8 +265,8 @@ mod tests {
         notes.count()
     }
 
-    /// Tests that the recording contains each event of `tick_many` only once. The simulator first tries this
-    /// call on a clone of the node, and must discard the events of the clone.
+    /// Tests that the recording contains each event of `tick_many` only once. The simulator first
+    /// tries this call on a clone of the node, and must discard the events of the clone.
     #[test]
     fn what_a_clone_tells_of_ticks_is_not_recorded() {
         // Node 2 is not a voter. It reports this fact whenever an election is due.
@@ -275,9 +276,9 @@ mod tests {
         assert_eq!(at_once, one_by_one);
     }
 
-    /// Before a leadership transfer, the simulator counts the earlier transfers whose results the node has
-    /// not reported yet. To count them, it calls `ready` on a clone of the node. The events of the clone
-    /// must not be recorded.
+    /// Before a leadership transfer, the simulator counts the earlier transfers whose results the
+    /// node has not reported yet. To count them, it calls `ready` on a clone of the node. The
+    /// events of the clone must not be recorded.
     #[test]
     fn what_a_clone_tells_of_transfers_is_not_recorded() {
         let told = notes(3, 0, |cluster| {
@@ -286,8 +287,8 @@ mod tests {
             cluster.propose(1, "what nobody has yet");
             cluster.is_instant = false;
             let [_, second, third] = [0, 1, 2].map(|at| cluster.hosts[at].id);
-            // Each request replaces the previous one. The node still has to report the result of the
-            // replaced request.
+            // Each request replaces the previous one. The node still has to report the result of
+            // the replaced request.
             for transferee in [second, third, second] {
                 cluster.transfer_at(0, transferee);
             }

@@ -1,8 +1,8 @@
 //! Witnesses in a simulated cluster.
 //!
-//! Owns how a machine becomes a witness, which nodes know the witness, and which payloads the transport
-//! removes. Also prepares the most dangerous crash of a leader: only the witness has received the leader's
-//! last entry.
+//! Owns how a machine becomes a witness, which nodes know the witness, and which payloads the
+//! transport removes. Also prepares the most dangerous crash of a leader: only the witness has
+//! received the leader's last entry.
 
 use almadia::{Message, NodeId, Storage};
 
@@ -22,8 +22,8 @@ impl<E: Embedder> Cluster<E> {
         }
         self.crash_at(at, 0, false);
         self.hosts[at].is_witness = true;
-        // Hide the witness only if no machines can join later. In this case, a committed entry never depends
-        // on a single data node and the witness.
+        // Hide the witness only if no machines can join later. In this case, a committed entry
+        // never depends on a single data node and the witness.
         self.hides_witnesses = self.seed % 4 == 0 && at + 1 == self.hosts.len();
         self.tell(at, || What::Note {
             text: "is a witness from now on".into(),
@@ -39,8 +39,9 @@ impl<E: Embedder> Cluster<E> {
         self.hosts.iter().any(|host| host.is_witness)
     }
 
-    /// Reports to a node which members are witnesses. In some runs, this happens only after all faults have
-    /// ended. These runs test that committed entries stay safe if the nodes do not know the witnesses.
+    /// Reports to a node which members are witnesses. In some runs, this happens only after all
+    /// faults have ended. These runs test that committed entries stay safe if the nodes do not know
+    /// the witnesses.
     pub(super) fn report_witnesses_at(&mut self, at: usize) {
         if self.hides_witnesses {
             return;
@@ -63,9 +64,9 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Returns the message as the transport delivers it. The transport often removes the payloads of messages
-    /// to a witness. During faults, the transport sometimes treats a data node as a witness, and the data
-    /// node must then reject the message.
+    /// Returns the message as the transport delivers it. The transport often removes the payloads
+    /// of messages to a witness. During faults, the transport sometimes treats a data node as a
+    /// witness, and the data node must then reject the message.
     pub(super) fn without_payloads(&self, mut message: Message) -> Message {
         if !self.has_witness() {
             return message;
@@ -82,9 +83,9 @@ impl<E: Embedder> Cluster<E> {
         message
     }
 
-    /// Proposes an entry, and delivers the leader's messages only to the witnesses. Loses all other messages
-    /// of the leader. The caller then stops the leader, and the remaining nodes must still be able to elect a
-    /// new leader.
+    /// Proposes an entry, and delivers the leader's messages only to the witnesses. Loses all other
+    /// messages of the leader. The caller then stops the leader, and the remaining nodes must still
+    /// be able to elect a new leader.
     pub(super) fn fail_after_witness_was_served(&mut self, leader: u64) {
         if !self.has_witness() {
             return;

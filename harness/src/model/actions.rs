@@ -84,11 +84,11 @@ impl Cluster<'_> {
         situation.spent[resource as usize] < self.preset.bounds.of(resource)
     }
 
-    /// Returns whether the search may try an event on the machine `at`. Some machines of a preset are
-    /// interchangeable, because they differ only in their ids. Their first events must happen in the
-    /// order of their ids. For example, if the machines 2 and 3 are interchangeable, machine 3 must
-    /// wait until machine 2 has had an event. Otherwise, the search would repeat each run with these
-    /// ids exchanged.
+    /// Returns whether the search may try an event on the machine `at`. Some machines of a preset
+    /// are interchangeable, because they differ only in their ids. Their first events must happen
+    /// in the order of their ids. For example, if the machines 2 and 3 are interchangeable, machine
+    /// 3 must wait until machine 2 has had an event. Otherwise, the search would repeat each run
+    /// with these ids exchanged.
     fn may_be_touched(&self, situation: &Situation, at: usize) -> bool {
         let is_touched = |at: usize| situation.touched & (1 << at) != 0;
         let id_at = |at: usize| self.preset.machines[at].0;
@@ -152,8 +152,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// Returns whether the clock of a machine may advance. Clocks differ by at most one tick. The clock
-    /// of a stopped machine also advances.
+    /// Returns whether the clock of a machine may advance. Clocks differ by at most one tick. The
+    /// clock of a stopped machine also advances.
     fn may_tick(&self, situation: &Situation, at: usize) -> bool {
         let ticks = &situation.ticks[..situation.machines.len()];
         let is_first = ticks.iter().all(|&other| ticks[at] <= other);

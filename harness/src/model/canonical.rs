@@ -1,19 +1,20 @@
-//! The keys of machine states. The model checker compares keys to recognize a state that it has already
-//! seen.
+//! The keys of machine states. The model checker compares keys to recognize a state that it has
+//! already seen.
 //!
 //! Owns the key that identifies a state of a machine. Must not know how machines work.
 //!
-//! The key is a hash of the machine's `Debug` output, without the numbers of `Ready`s. These numbers have no
-//! effect on the later behavior of a node. So machines that differ only in these numbers must have the same
-//! key. The derived `Hash` of a node is not suitable, because it includes the numbers. The key still depends
-//! on the order of the pending writes, because the `Debug` output lists the writes in this order.
+//! The key is a hash of the machine's `Debug` output, without the numbers of `Ready`s. These
+//! numbers have no effect on the later behavior of a node. So machines that differ only in these
+//! numbers must have the same key. The derived `Hash` of a node is not suitable, because it
+//! includes the numbers. The key still depends on the order of the pending writes, because the
+//! `Debug` output lists the writes in this order.
 
 use std::fmt::{self, Debug, Write};
 
 use crate::digest::Digest;
 
-/// The key of a value: two different hashes of its `Debug` output. For a million machines, the probability
-/// that any two of them have the same key is below 10⁻²⁶.
+/// The key of a value: two different hashes of its `Debug` output. For a million machines, the
+/// probability that any two of them have the same key is below 10⁻²⁶.
 pub(super) type Key = (u64, u64);
 
 /// Returns the key of a value, from its `Debug` output.
@@ -32,16 +33,16 @@ struct Text {
     place: Place,
 }
 
-/// The current position in the `Debug` output. [`Text`] uses it to find the numbers of `Ready`s, and leaves
-/// these numbers out. It must remember the position, because a derived `Debug` writes a struct in several
-/// chunks. For example, it writes the name `Write`, then `{`, the field name `number`, `:` and the value
-/// `7`.
+/// The current position in the `Debug` output. [`Text`] uses it to find the numbers of `Ready`s,
+/// and leaves these numbers out. It must remember the position, because a derived `Debug` writes a
+/// struct in several chunks. For example, it writes the name `Write`, then `{`, the field name
+/// `number`, `:` and the value `7`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Place {
     #[default]
     Elsewhere,
-    /// Between the name of the struct `Write` and its first field. The first field is `number`, which
-    /// contains the number of a `Ready`.
+    /// Between the name of the struct `Write` and its first field. The first field is `number`,
+    /// which contains the number of a `Ready`.
     InWrite,
     /// Before the number of a `Ready`.
     BeforeNumber,

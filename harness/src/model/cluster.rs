@@ -1,9 +1,9 @@
-//! The states of a cluster, as short lists of numbers. Tables assign a number to each different state of a
-//! machine, each message and each history. The effect of an input on a machine is also stored in a table, so
-//! it is computed only once.
+//! The states of a cluster, as short lists of numbers. Tables assign a number to each different
+//! state of a machine, each message and each history. The effect of an input on a machine is also
+//! stored in a table, so it is computed only once.
 //!
-//! Owns these tables, and the effect of an action on a state. Must not know which actions are possible, or
-//! the order of the search.
+//! Owns these tables, and the effect of an action on a state. Must not know which actions are
+//! possible, or the order of the search.
 
 use almadia::{Membership, Message, NodeId};
 use rustc_hash::FxHashMap;
@@ -31,8 +31,8 @@ pub(super) enum Resource {
     Pings,
 }
 
-/// One state of the cluster. The tables of [`Cluster`] assign a number to each state of a machine, each
-/// message and each history. This type contains these numbers instead of the data.
+/// One state of the cluster. The tables of [`Cluster`] assign a number to each state of a machine,
+/// each message and each history. This type contains these numbers instead of the data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Situation {
     pub(super) machines: Vec<u32>,
@@ -62,8 +62,8 @@ impl Situation {
         }
     }
 
-    /// Replaces this state with the state that `bytes` contains. Both states must have the same number of
-    /// machines.
+    /// Replaces this state with the state that `bytes` contains. Both states must have the same
+    /// number of machines.
     pub(super) fn read(&mut self, mut bytes: &[u8]) {
         for machine in &mut self.machines {
             *machine = read_number(&mut bytes);
@@ -129,7 +129,8 @@ struct Transition {
     changes_role: bool,
 }
 
-/// The tables that assign numbers to machines, messages and histories, and the stored effects of inputs.
+/// The tables that assign numbers to machines, messages and histories, and the stored effects of
+/// inputs.
 pub(super) struct Cluster<'a> {
     pub(super) preset: &'a Preset,
     membership: Membership,
@@ -137,8 +138,8 @@ pub(super) struct Cluster<'a> {
     machine_numbers: FxHashMap<Key, u32>,
     pub(super) letters: Vec<Letter>,
     letter_numbers: FxHashMap<Message, u32>,
-    /// The effect of each input on each machine, as a position in `transitions`. `None` if the node rejects
-    /// the input, or if the effect exceeds the bounds.
+    /// The effect of each input on each machine, as a position in `transitions`. `None` if the node
+    /// rejects the input, or if the effect exceeds the bounds.
     outcomes: FxHashMap<(u32, Input), Option<u32>>,
     transitions: Vec<Transition>,
     histories: Vec<History>,
@@ -181,8 +182,8 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Returns the number of a message. Returns `None` if the receiver is not in the cluster, or if the
-    /// preset always loses messages of this kind.
+    /// Returns the number of a message. Returns `None` if the receiver is not in the cluster, or if
+    /// the preset always loses messages of this kind.
     fn letter_number(&mut self, message: Message) -> Option<u32> {
         if self.preset.loses.contains(&message.body.kind()) {
             return None;
@@ -208,8 +209,8 @@ impl<'a> Cluster<'a> {
         number
     }
 
-    /// Returns the effect of an input on a machine, as a position in `transitions`. Returns `None` if the
-    /// node rejects the input, or if the effect exceeds the bounds.
+    /// Returns the effect of an input on a machine, as a position in `transitions`. Returns `None`
+    /// if the node rejects the input, or if the effect exceeds the bounds.
     fn transition(&mut self, from: u32, input: Input) -> Result<Option<u32>, ViolationKind> {
         if let Some(&outcome) = self.outcomes.get(&(from, input)) {
             return Ok(outcome);
@@ -260,8 +261,8 @@ impl<'a> Cluster<'a> {
         number_of_last(self.transitions.len())
     }
 
-    /// Applies an action to the state `before`, and stores the new state in `after`. Returns false if the
-    /// action is not possible.
+    /// Applies an action to the state `before`, and stores the new state in `after`. Returns false
+    /// if the action is not possible.
     ///
     /// # Errors
     ///
@@ -313,10 +314,10 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Returns whether the search can remove a message because the receiver will always ignore it. Two
-    /// conditions must hold: the rule of [`Letter`] says so, and the message has no effect on a copy of the
-    /// receiver. If a faulty node reacts to a message that it should ignore, the message stays, and the
-    /// search explores the effect.
+    /// Returns whether the search can remove a message because the receiver will always ignore it.
+    /// Two conditions must hold: the rule of [`Letter`] says so, and the message has no effect on a
+    /// copy of the receiver. If a faulty node reacts to a message that it should ignore, the
+    /// message stays, and the search explores the effect.
     fn is_idle(&mut self, letter: u32, situation: &Situation) -> bool {
         let Letter { to, .. } = self.letters[letter as usize];
         let receiver = situation.machines[to];

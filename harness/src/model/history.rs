@@ -1,7 +1,8 @@
 //! The past events that the checks need: leaders, committed entries and pending reads.
 //!
-//! Owns the properties that involve several machines, especially the properties of Raft's Figure 3. Contains
-//! as little data as possible, because states with different histories count as different states.
+//! Owns the properties that involve several machines, especially the properties of Raft's Figure 3.
+//! Contains as little data as possible, because states with different histories count as different
+//! states.
 
 use almadia::{LogId, LogIndex, Membership, NodeId, RawNode, Storage, Term};
 
@@ -15,8 +16,8 @@ type Checked = Result<(), ViolationKind>;
 pub(super) struct History {
     /// The leaders, by term.
     leaders: Vec<(Term, NodeId)>,
-    /// The entries that leaders have committed, from index 1 on. The second value is the earliest term whose
-    /// leader has committed the entry.
+    /// The entries that leaders have committed, from index 1 on. The second value is the earliest
+    /// term whose leader has committed the entry.
     committed: Vec<(Place, Term)>,
     /// The pending reads: number, requesting node, and the commit index at the time of the request.
     reads: Vec<(u8, NodeId, LogIndex)>,
@@ -28,8 +29,8 @@ impl History {
         LogIndex(self.committed.len() as u64)
     }
 
-    /// Adds the effects of an input, and checks them. `machines` are all machines after the input, including
-    /// the machine that received it.
+    /// Adds the effects of an input, and checks them. `machines` are all machines after the input,
+    /// including the machine that received it.
     pub(super) fn take(
         &mut self,
         effects: &[Effect],
@@ -83,9 +84,9 @@ impl History {
         self.check_completeness(machine, term)
     }
 
-    /// Notes newly committed entries, and checks that a quorum has them on disk. Also checks that the
-    /// leaders of later terms have these entries. Such leaders can exist, because the leader that commits
-    /// the entries may already be deposed.
+    /// Notes newly committed entries, and checks that a quorum has them on disk. Also checks that
+    /// the leaders of later terms have these entries. Such leaders can exist, because the leader
+    /// that commits the entries may already be deposed.
     fn commits(
         &mut self,
         machine: &Machine,
@@ -121,10 +122,10 @@ impl History {
         Ok(())
     }
 
-    /// Checks Leader Completeness: a leader must have all entries that were committed in earlier terms.
-    /// Entries that were committed in later terms may be missing. For example, the votes for a candidate in
-    /// term 2 can arrive late. When it becomes the leader of term 2, the leader of term 3 may already have
-    /// committed entries.
+    /// Checks Leader Completeness: a leader must have all entries that were committed in earlier
+    /// terms. Entries that were committed in later terms may be missing. For example, the votes for
+    /// a candidate in term 2 can arrive late. When it becomes the leader of term 2, the leader of
+    /// term 3 may already have committed entries.
     fn check_completeness(&self, leader: &Machine, term: Term) -> Checked {
         let earlier = self.committed.iter().filter(|&&(_, by)| by < term);
         for (committed, _) in earlier {
@@ -139,8 +140,8 @@ impl History {
         Ok(())
     }
 
-    /// Checks State Machine Safety: a machine's committed entries must equal the entries that leaders have
-    /// committed.
+    /// Checks State Machine Safety: a machine's committed entries must equal the entries that
+    /// leaders have committed.
     pub(super) fn check_committed(&self, machine: &Machine) -> Checked {
         let commit = machine.commit_index();
         if commit > self.last_committed() {
@@ -168,8 +169,8 @@ impl History {
         Ok(())
     }
 
-    /// Checks that committed entries stay durable on a quorum. Can be used only if the membership does not
-    /// change.
+    /// Checks that committed entries stay durable on a quorum. Can be used only if the membership
+    /// does not change.
     pub(super) fn check_durable(&self, membership: &Membership, machines: &[&Machine]) -> Checked {
         for (committed, _) in &self.committed {
             if !is_durable(committed.id, membership, machines) {
@@ -184,8 +185,8 @@ impl History {
     }
 }
 
-/// Returns whether the given entry is on the disks of a quorum, and also on the disk of a data node. (A
-/// witness is not a data node.)
+/// Returns whether the given entry is on the disks of a quorum, and also on the disk of a data
+/// node. (A witness is not a data node.)
 fn is_durable(entry: LogId, membership: &Membership, machines: &[&Machine]) -> bool {
     let is_on_quorum = has_quorum(membership, |voter| {
         let mut holders = machines.iter();
@@ -195,11 +196,12 @@ fn is_durable(entry: LogId, membership: &Membership, machines: &[&Machine]) -> b
     is_on_quorum && data_nodes.any(|machine| machine.has_durable(entry))
 }
 
-/// Checks that every data voter has all entries of every witness. This must be true because a leader sends
-/// an entry to a witness only after all data voters have stored it. If the membership can change
-/// (`may_change`), new voters may still lack entries, and the leader does not wait for them. Then one data
-/// voter with all entries of the witness is enough. Use this check only for presets without ticks. With
-/// ticks, the leader does not wait for a data voter that has not answered for an election timeout.
+/// Checks that every data voter has all entries of every witness. This must be true because a
+/// leader sends an entry to a witness only after all data voters have stored it. If the membership
+/// can change (`may_change`), new voters may still lack entries, and the leader does not wait for
+/// them. Then one data voter with all entries of the witness is enough. Use this check only for
+/// presets without ticks. With ticks, the leader does not wait for a data voter that has not
+/// answered for an election timeout.
 pub(super) fn check_witnesses(machines: &[&Machine], may_change: bool) -> Checked {
     for witness in machines.iter().filter(|machine| machine.is_witness) {
         let Some(node) = witness.node() else {
@@ -227,9 +229,9 @@ pub(super) fn check_witnesses(machines: &[&Machine], may_change: bool) -> Checke
     Ok(())
 }
 
-/// Returns whether the nodes for which `is_among` returns true are a majority of the voters. In a joint
-/// membership, they must be a majority in both configurations. Does not use the core's own function, because
-/// that function is also tested here.
+/// Returns whether the nodes for which `is_among` returns true are a majority of the voters. In a
+/// joint membership, they must be a majority in both configurations. Does not use the core's own
+/// function, because that function is also tested here.
 pub(super) fn has_quorum(membership: &Membership, is_among: impl Fn(NodeId) -> bool) -> bool {
     let is_majority = |voters: &[NodeId]| {
         let count = voters.iter().filter(|&&voter| is_among(voter)).count();
@@ -238,8 +240,9 @@ pub(super) fn has_quorum(membership: &Membership, is_among: impl Fn(NodeId) -> b
     is_majority(membership.incoming()) && is_majority(membership.outgoing())
 }
 
-/// Checks the match indexes of a leader: each peer must really have the leader's entries up to this index on
-/// its disk. Ignores a peer in a later term, because another leader may have replaced these entries.
+/// Checks the match indexes of a leader: each peer must really have the leader's entries up to this
+/// index on its disk. Ignores a peer in a later term, because another leader may have replaced
+/// these entries.
 pub(super) fn check_matches(leader: &Machine, machines: &[&Machine]) -> Checked {
     let Some(node) = leader.node() else {
         return Ok(());
@@ -256,9 +259,9 @@ pub(super) fn check_matches(leader: &Machine, machines: &[&Machine]) -> Checked 
     Ok(())
 }
 
-/// Checks an acknowledgement that `node` has sent to the leader `claim.to`. At the acknowledged index, the
-/// disk of `node` and the leader's log must contain the same entry. Checks nothing if `claim.to` is no
-/// longer the leader in `claim.term`.
+/// Checks an acknowledgement that `node` has sent to the leader `claim.to`. At the acknowledged
+/// index, the disk of `node` and the leader's log must contain the same entry. Checks nothing if
+/// `claim.to` is no longer the leader in `claim.term`.
 pub(super) fn check_claim(node: NodeId, claim: &Claim, machines: &[&Machine]) -> Checked {
     let mut leaders = machines.iter().filter(|machine| {
         let term = machine.node().map(RawNode::current_term);
@@ -293,8 +296,8 @@ fn check_read(node: NodeId, read_index: LogIndex, committed: LogIndex) -> Checke
     Ok(())
 }
 
-/// Checks Log Matching: if two logs have the same entry at an index, all earlier entries must also be
-/// equal.
+/// Checks Log Matching: if two logs have the same entry at an index, all earlier entries must also
+/// be equal.
 pub(super) fn check_log_matching(one: &Machine, other: &Machine) -> Checked {
     let mut agree: Option<LogId> = None;
     for (here, there) in one.log.iter().zip(&other.log).rev() {

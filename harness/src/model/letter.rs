@@ -1,7 +1,7 @@
 //! An undelivered message, and the rule that decides whether its receiver will always ignore it.
 //!
-//! Owns this rule. The search removes messages that have no effect, so that there are fewer different
-//! states. Must not know the other messages.
+//! Owns this rule. The search removes messages that have no effect, so that there are fewer
+//! different states. Must not know the other messages.
 
 use almadia::{Body, LogId, Message, RoleKind, VoteResponse};
 
@@ -16,12 +16,13 @@ pub(super) struct Letter {
     waits_for: Waiting,
 }
 
-/// The role that the receiver must have to process a message. In any other role, it ignores the message.
+/// The role that the receiver must have to process a message. In any other role, it ignores the
+/// message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Waiting {
-    /// Any role, because every node must react to some messages, such as a vote request. The rejection of
-    /// a vote request also belongs here if it contains a commit index, which is useful in any role and
-    /// term.
+    /// Any role, because every node must react to some messages, such as a vote request. The
+    /// rejection of a vote request also belongs here if it contains a commit index, which is useful
+    /// in any role and term.
     Always,
     /// A pre-candidate whose term is one lower than the term of the message.
     BeforeTerm,
@@ -41,12 +42,12 @@ impl Letter {
         }
     }
 
-    /// Returns whether the receiver will always ignore the message. For example, a granted vote in term 5
-    /// is useful only to a candidate in term 5. If the receiver's durable term is lower, it can still
-    /// become this candidate, so the result is false. If the durable term is 5, the result is true,
-    /// unless the receiver already is this candidate. If the durable term is higher, the result is true.
-    /// Other messages need another role, but the rule is the same. The caller checks whether the node
-    /// really ignores the message.
+    /// Returns whether the receiver will always ignore the message. For example, a granted vote in
+    /// term 5 is useful only to a candidate in term 5. If the receiver's durable term is lower, it
+    /// can still become this candidate, so the result is false. If the durable term is 5, the
+    /// result is true, unless the receiver already is this candidate. If the durable term is
+    /// higher, the result is true. Other messages need another role, but the rule is the same. The
+    /// caller checks whether the node really ignores the message.
     pub(super) fn is_idle(&self, receiver: &Machine) -> bool {
         if self.waits_for == Waiting::Always {
             return false;

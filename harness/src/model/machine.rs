@@ -1,8 +1,8 @@
 //! One machine: a node, its disk and its state machine.
 //!
-//! Owns the run loop, and the checks that involve only one machine. Must not know other machines, the network
-//! or the bounds. So the effect of an input depends only on the machine and the input, and can be computed
-//! once and stored.
+//! Owns the run loop, and the checks that involve only one machine. Must not know other machines,
+//! the network or the bounds. So the effect of an input depends only on the machine and the input,
+//! and can be computed once and stored.
 
 mod run;
 mod watch;
@@ -48,20 +48,21 @@ pub(super) enum Input {
     Acknowledge(u8),
     /// The state machine applies the next batch of committed entries.
     Apply,
-    /// The process crashes. `kept` is the number of incomplete writes that become durable anyway. If
-    /// `unsynced_kept` is true, data that was written without an fsync also becomes durable.
+    /// The process crashes. `kept` is the number of incomplete writes that become durable anyway.
+    /// If `unsynced_kept` is true, data that was written without an fsync also becomes durable.
     Crash { kept: u8, unsynced_kept: bool },
     /// The process starts.
     Start,
 }
 
-/// An effect of an input on one machine. The checks that involve several machines need these effects.
+/// An effect of an input on one machine. The checks that involve several machines need these
+/// effects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Effect {
     /// The node became leader of this term.
     Leads(Term),
-    /// The node committed entries up to this index, as the leader of this term and with a quorum of this
-    /// membership.
+    /// The node committed entries up to this index, as the leader of this term and with a quorum of
+    /// this membership.
     Commits(Term, LogIndex, Membership),
     /// The read with this number was requested.
     Asks(u8),
@@ -93,8 +94,8 @@ impl Place {
     }
 }
 
-/// An acknowledgement that a follower sends to a leader. It means that the follower's disk contains the
-/// leader's log up to the entry `held`.
+/// An acknowledgement that a follower sends to a leader. It means that the follower's disk contains
+/// the leader's log up to the entry `held`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) to: NodeId,
@@ -108,8 +109,8 @@ pub(super) struct Claim {
 pub(super) struct Machine {
     pub(super) id: NodeId,
     pub(super) is_witness: bool,
-    /// The number of starts. It is `None` if the preset has no reads, because only reads depend on this
-    /// number.
+    /// The number of starts. It is `None` if the preset has no reads, because only reads depend on
+    /// this number.
     incarnation: Option<u32>,
     pub(super) life: Life,
     pub(super) state_machine: StateMachine,
@@ -125,7 +126,8 @@ pub(super) enum Life {
     Down(Box<MemStorage>),
 }
 
-/// A running process. The storage of the node is the disk itself, so it contains only completed writes.
+/// A running process. The storage of the node is the disk itself, so it contains only completed
+/// writes.
 #[derive(Clone, Debug)]
 pub(super) struct Process {
     pub(super) node: RawNode<MemStorage>,
@@ -133,10 +135,10 @@ pub(super) struct Process {
     writes: VecDeque<Write>,
     /// The number of writes in `writes` that the disk has already completed.
     written: usize,
-    /// The newest hard state, if it was written without an fsync. Only its commit index is new. It was
-    /// written after everything in `writes`. So a crash that loses one of these writes also loses this hard
-    /// state. A crash that keeps all of them may keep or lose it. The next write that is added to `writes`
-    /// includes this hard state, and this field becomes `None`.
+    /// The newest hard state, if it was written without an fsync. Only its commit index is new. It
+    /// was written after everything in `writes`. So a crash that loses one of these writes also
+    /// loses this hard state. A crash that keeps all of them may keep or lose it. The next write
+    /// that is added to `writes` includes this hard state, and this field becomes `None`.
     unsynced: Option<HardState>,
     /// Committed entries that the state machine has not applied yet.
     to_apply: VecDeque<Entries>,
@@ -201,14 +203,15 @@ impl Machine {
         matches!(&self.life, Life::Up(process) if !process.to_apply.is_empty())
     }
 
-    /// Returns whether the machine has data that was written without an fsync. A crash can keep or lose this
-    /// data.
+    /// Returns whether the machine has data that was written without an fsync. A crash can keep or
+    /// lose this data.
     pub(super) fn has_unsynced(&self) -> bool {
         let commit = self.disk().hard_state().committed();
         self.state_machine.applied_index() > LogIndex::ZERO || self.commit_index() > commit
     }
 
-    /// Returns the match index of each peer, if this machine is the leader. Omits match indexes of zero.
+    /// Returns the match index of each peer, if this machine is the leader. Omits match indexes of
+    /// zero.
     pub(super) fn matches(&self) -> Vec<(NodeId, LogIndex)> {
         let Some(node) = self.node().filter(|_| self.leads()) else {
             return Vec::new();

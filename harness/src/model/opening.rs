@@ -10,8 +10,8 @@ use super::preset::{DiskKind, Opening};
 use crate::violation::ViolationKind;
 
 impl Cluster<'_> {
-    /// Starts all machines and carries out the initial steps of the preset. Passes a description of every
-    /// step to `tell`.
+    /// Starts all machines and carries out the initial steps of the preset. Passes a description of
+    /// every step to `tell`.
     pub(super) fn open(
         &mut self,
         tell: &mut impl FnMut(String),
@@ -131,8 +131,8 @@ impl Cluster<'_> {
         })
     }
 
-    /// Returns the next event that involves only the given machines. Pending work on a machine comes
-    /// before messages. `arrives` decides which messages may be delivered.
+    /// Returns the next event that involves only the given machines. Pending work on a machine
+    /// comes before messages. `arrives` decides which messages may be delivered.
     fn next_among(
         &self,
         situation: &Situation,

@@ -9,32 +9,33 @@ use almadia::{ConfState, Config, ConfigBuilder, MembershipChange, MessageKind, N
 /// How soon the writes of a simulated disk become durable, and how soon the node learns of this.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum DiskKind {
-    /// Each write becomes durable as soon as the node returns it. Before that, the machine sends only the
-    /// messages that do not depend on the write.
+    /// Each write becomes durable as soon as the node returns it. Before that, the machine sends
+    /// only the messages that do not depend on the write.
     #[default]
     Immediate,
-    /// Writes stay pending. They become durable later, in order, one or several at a time. The node receives
-    /// a report as soon as a write is durable. A crash keeps any number of the oldest pending writes.
+    /// Writes stay pending. They become durable later, in order, one or several at a time. The node
+    /// receives a report as soon as a write is durable. A crash keeps any number of the oldest
+    /// pending writes.
     Delayed,
-    /// Like `Delayed`, but the node does not learn immediately that a write is durable. Before the node
-    /// receives this report, the disk can complete further writes.
+    /// Like `Delayed`, but the node does not learn immediately that a write is durable. Before the
+    /// node receives this report, the disk can complete further writes.
     LateWord,
 }
 
-/// The maximum number of events of each kind in one run. Zero means that such events never happen, unless
-/// the description of the field says something else.
+/// The maximum number of events of each kind in one run. Zero means that such events never happen,
+/// unless the description of the field says something else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
     /// The highest term. Events that lead to a higher term are not explored.
     pub max_term: u64,
-    /// The maximum number of elections that start independently of the clocks. If [`ticks`](Self::ticks) is
-    /// not zero, an election also starts when the clock of a node reaches its timeout. Such elections do not
-    /// count.
+    /// The maximum number of elections that start independently of the clocks. If
+    /// [`ticks`](Self::ticks) is not zero, an election also starts when the clock of a node reaches
+    /// its timeout. Such elections do not count.
     pub campaigns: u8,
     /// Commands that are proposed to leaders.
     pub proposals: u8,
-    /// The maximum number of membership changes that are proposed to leaders. The changes themselves are
-    /// listed in [`Preset::changes`], in order.
+    /// The maximum number of membership changes that are proposed to leaders. The changes
+    /// themselves are listed in [`Preset::changes`], in order.
     pub changes: u8,
     /// Crashes. A stopped machine may restart at any time.
     pub crashes: u8,
@@ -45,13 +46,13 @@ pub struct Bounds {
     /// Messages that arrive twice.
     pub duplicates: u8,
     /// The maximum number of heartbeats that leaders send independently of the clocks. If
-    /// [`ticks`](Self::ticks) is not zero, leaders also send heartbeats when their clock reaches the
-    /// interval. Such heartbeats do not count.
+    /// [`ticks`](Self::ticks) is not zero, leaders also send heartbeats when their clock reaches
+    /// the interval. Such heartbeats do not count.
     pub pings: u8,
     /// Ticks on each node. Clocks never differ by more than one tick.
     pub ticks: u8,
-    /// The maximum number of undelivered messages, or zero for no limit. While there are more messages than
-    /// this maximum, the only possible events are losses of messages.
+    /// The maximum number of undelivered messages, or zero for no limit. While there are more
+    /// messages than this maximum, the only possible events are losses of messages.
     pub in_flight: u8,
 }
 
@@ -86,15 +87,16 @@ pub enum Opening {
     Campaign(NodeId),
     /// The clock of the given node advances by the given number of ticks.
     Tick(NodeId, u8),
-    /// This node starts an election. Messages about votes are delivered until the node is the leader.
+    /// This node starts an election. Messages about votes are delivered until the node is the
+    /// leader.
     Elect(NodeId),
     /// The command with the given number is proposed to the given leader.
     Propose(NodeId, u8),
-    /// The given machines complete all writes, apply all committed entries, and receive all messages from
-    /// each other. Messages from and to other machines stay undelivered.
+    /// The given machines complete all writes, apply all committed entries, and receive all
+    /// messages from each other. Messages from and to other machines stay undelivered.
     Settle(Vec<NodeId>),
-    /// The messages from one machine to another are delivered. Writes that are pending stay pending during
-    /// this step.
+    /// The messages from one machine to another are delivered. Writes that are pending stay pending
+    /// during this step.
     Deliver {
         /// The sender.
         from: NodeId,
@@ -135,9 +137,9 @@ pub struct Preset {
     pub reading: Vec<NodeId>,
     /// The nodes that may crash. An empty list stands for all nodes.
     pub crashing: Vec<NodeId>,
-    /// The machines that are interchangeable after the initial steps: they differ only in their ids. The
-    /// search explores only runs in which the first events on these machines occur in the order of their
-    /// ids. All other runs would be the same, except for the ids.
+    /// The machines that are interchangeable after the initial steps: they differ only in their
+    /// ids. The search explores only runs in which the first events on these machines occur in the
+    /// order of their ids. All other runs would be the same, except for the ids.
     pub alike: Vec<NodeId>,
 }
 

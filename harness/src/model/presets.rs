@@ -18,8 +18,8 @@ fn bare(builder: ConfigBuilder) -> ConfigBuilder {
     builder.pre_vote(false).check_quorum(false)
 }
 
-/// Configures the same protocol as `bare`, but leaders send a new commit index only with entries and
-/// heartbeats.
+/// Configures the same protocol as `bare`, but leaders send a new commit index only with entries
+/// and heartbeats.
 fn quiet(builder: ConfigBuilder) -> ConfigBuilder {
     bare(builder).skip_commit_broadcast(true)
 }
@@ -265,9 +265,9 @@ fn lost_overwrites() -> Preset {
     let all = [1, 2, 3, 4, 5].map(node);
     Preset {
         configure: |builder| bare(builder).max_message_bytes(1),
-        // Node 1 was leader and has two more entries than the others. Node 2 has the first of these two
-        // entries. Then node 3 became leader and replaced both entries, but this change is not on node 1's
-        // disk yet.
+        // Node 1 was leader and has two more entries than the others. Node 2 has the first of these
+        // two entries. Then node 3 became leader and replaced both entries, but this change is not
+        // on node 1's disk yet.
         opening: vec![
             Opening::Campaign(node(1)),
             Opening::Settle(all.to_vec()),

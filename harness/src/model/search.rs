@@ -7,13 +7,13 @@ use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 /// The hashes of all visited states, and the path to each state.
 ///
-/// Two states with the same hash count as one state. For n states, the probability that two have the same
-/// hash is below n² / 2⁶⁵. For sixty million states, this is one in ten thousand.
+/// Two states with the same hash count as one state. For n states, the probability that two have
+/// the same hash is below n² / 2⁶⁵. For sixty million states, this is one in ten thousand.
 #[derive(Debug, Default)]
 pub(super) struct Visited {
     fingerprints: HashSet<u64, BuildHasherDefault<Itself>>,
-    /// For each state, the number of the state from which it was first reached. States are numbered in
-    /// the order of discovery.
+    /// For each state, the number of the state from which it was first reached. States are numbered
+    /// in the order of discovery.
     parents: Vec<u32>,
     /// For each state, the action that led to it, as a position in the list of possible actions.
     actions: Vec<u16>,
@@ -62,8 +62,8 @@ impl Visited {
         self.parents.len()
     }
 
-    /// Returns the actions that lead to the state with the given number. Each action is a position in the
-    /// list of possible actions. The first state has the number 0.
+    /// Returns the actions that lead to the state with the given number. Each action is a position
+    /// in the list of possible actions. The first state has the number 0.
     pub(super) fn way_to(&self, number: usize) -> Vec<usize> {
         let mut way = Vec::new();
         let mut at = number;
@@ -76,13 +76,13 @@ impl Visited {
     }
 }
 
-/// States that the search has reached, but has not compared with the visited states yet. It is faster to
-/// look up many states together, because the memory accesses overlap.
+/// States that the search has reached, but has not compared with the visited states yet. It is
+/// faster to look up many states together, because the memory accesses overlap.
 #[derive(Debug, Default)]
 pub(super) struct Reached {
     situations: Row,
-    /// For each state: its hash, the number of the previous state, and the position of the action that
-    /// led to it.
+    /// For each state: its hash, the number of the previous state, and the position of the action
+    /// that led to it.
     ways: Vec<(u64, usize, usize)>,
 }
 

@@ -16,7 +16,8 @@ impl Profile {
     /// * `early-changes`: nodes apply a change before its commit is durable, as in `almadia-raft`.
     /// * `reelections`: acknowledgements arrive when their receiver leads a later term.
     /// * `unneeded-entries`: logs are compacted as far as `RawNode::needed_log_start` allows.
-    /// * `empty-starts`: `RawNode::drive` starts with a state machine that is behind the snapshot of its log.
+    /// * `empty-starts`: `RawNode::drive` starts with a state machine that is behind the snapshot
+    ///   of its log.
     /// * `quickest`: run loops use the quickest order that `Ready` allows, and state machines often
     ///   become durable before the log.
     #[must_use]

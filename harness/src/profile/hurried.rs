@@ -11,9 +11,9 @@ const LATE_CALLS: &str = "hurried-late-calls";
 const LOSING_COMMITS: &str = "hurried-lost-commits";
 
 impl Profile {
-    /// Returns the profiles in which leaders receive a membership change in most steps. Messages outlast the
-    /// restarts of their senders and receivers. In the last two profiles, run loops call `apply_conf_change` late, and
-    /// disks lose their commit index.
+    /// Returns the profiles in which leaders receive a membership change in most steps. Messages
+    /// outlast the restarts of their senders and receivers. In the last two profiles, run loops
+    /// call `apply_conf_change` late, and disks lose their commit index.
     #[must_use]
     pub fn hurried() -> Vec<Self> {
         let of = |name, membership| Self {

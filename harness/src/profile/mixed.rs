@@ -1,7 +1,8 @@
 //! Profiles of clusters with nodes of raft-rs 0.7.
 //!
-//! Owns the faults and calls that these profiles must omit because of raft-rs, with the reason for each
-//! omission. Must not know how the run loop calls a raft-rs node, because `raft_rs.rs` defines that.
+//! Owns the faults and calls that these profiles must omit because of raft-rs, with the reason for
+//! each omission. Must not know how the run loop calls a raft-rs node, because `raft_rs.rs` defines
+//! that.
 
 use super::{Calls, Membership, Mix, Profile, Ticking};
 use crate::dice::Dice;
@@ -9,8 +10,9 @@ use crate::host::Settings;
 use crate::node::Embedding;
 
 impl Profile {
-    /// Returns profiles of clusters with nodes of both almadia and raft-rs, and of clusters that are
-    /// upgraded to almadia and back. These clusters must pass the same checks as all other clusters.
+    /// Returns profiles of clusters with nodes of both almadia and raft-rs, and of clusters that
+    /// are upgraded to almadia and back. These clusters must pass the same checks as all other
+    /// clusters.
     #[must_use]
     pub fn mixed() -> [Self; 18] {
         [
@@ -56,9 +58,9 @@ impl Profile {
         ]
     }
 
-    /// Returns profiles that test the checkers: they must find the known defects of raft-rs. All nodes run
-    /// raft-rs, and their run loops rely on its documentation. A defect that would end every run has its
-    /// own profile.
+    /// Returns profiles that test the checkers: they must find the known defects of raft-rs. All
+    /// nodes run raft-rs, and their run loops rely on its documentation. A defect that would end
+    /// every run has its own profile.
     #[must_use]
     pub fn calibration() -> [Self; 15] {
         let alone = Self {
@@ -109,8 +111,8 @@ impl Profile {
         ]
     }
 
-    /// Returns a random mixture of all faults and calls, which depends on `seed`. The cluster contains
-    /// nodes of both implementations, or is upgraded from raft-rs to almadia.
+    /// Returns a random mixture of all faults and calls, which depends on `seed`. The cluster
+    /// contains nodes of both implementations, or is upgraded from raft-rs to almadia.
     #[must_use]
     pub fn mixed_anything(seed: u64) -> Self {
         let anything = Self::anything(seed);
@@ -160,8 +162,9 @@ impl Profile {
         }
     }
 
-    /// Adds leadership transfers, and removes all other possible causes of a stale lease read. Clocks are
-    /// regular, and disks are fast and regular. Even delayed messages usually arrive within one tick.
+    /// Adds leadership transfers, and removes all other possible causes of a stale lease read.
+    /// Clocks are regular, and disks are fast and regular. Even delayed messages usually arrive
+    /// within one tick.
     const fn only_transferring(self) -> Self {
         Self {
             steps: 1600,
@@ -219,8 +222,8 @@ impl Profile {
         }
     }
 
-    /// Starts with raft-rs on all nodes. Then upgrades the cluster to almadia node by node, and changes it
-    /// back to raft-rs.
+    /// Starts with raft-rs on all nodes. Then upgrades the cluster to almadia node by node, and
+    /// changes it back to raft-rs.
     const fn upgrading(self) -> Self {
         let before = self.of_raft_rs().meeting();
         Self {
@@ -235,8 +238,9 @@ impl Profile {
     }
 
     /// Makes all nodes run raft-rs, with run loops that do only what the documentation of raft-rs
-    /// requires. Omits storage errors, priorities and commit groups, because they cause frequent failures
-    /// of raft-rs. Nearly every run would end with such a failure, before a rare defect could occur.
+    /// requires. Omits storage errors, priorities and commit groups, because they cause frequent
+    /// failures of raft-rs. Nearly every run would end with such a failure, before a rare defect
+    /// could occur.
     const fn trusting(self) -> Self {
         let lease_read = self.calls.lease_read;
         let bearable = self.bearable();
@@ -263,10 +267,10 @@ impl Profile {
             calls: Calls {
                 // raft-rs forgets the groups of new members, and all groups after a snapshot.
                 group_commit: 0,
-                // A raft-rs node votes for a candidate with a lower priority only if the candidate has a
-                // longer log. But even a vote request that it rejects restarts its election timeout. If
-                // this timeout is longer than the timeout of the candidate, the raft-rs node never
-                // campaigns. Then the group can stay without a leader.
+                // A raft-rs node votes for a candidate with a lower priority only if the candidate
+                // has a longer log. But even a vote request that it rejects restarts its election
+                // timeout. If this timeout is longer than the timeout of the candidate, the raft-rs
+                // node never campaigns. Then the group can stay without a leader.
                 set_priority: 0,
                 // The leases of raft-rs have no margin, and do not end with a transfer.
                 lease_read: 0,

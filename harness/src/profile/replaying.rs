@@ -1,6 +1,7 @@
 //! Profiles of clusters whose nodes build their membership from the log.
 //!
-//! Owns the faults in these clusters. `simulation.rs` lets the first voter add itself and the others.
+//! Owns the faults in these clusters. `simulation.rs` lets the first voter add itself and the
+//! others.
 
 use super::{Membership, Profile};
 

@@ -5,8 +5,8 @@
 use super::Profile;
 
 impl Profile {
-    /// Returns the profiles of correct almadia nodes in turn. A disk that loses commit indexes has no atomic writes,
-    /// and the specification has no start behind a snapshot.
+    /// Returns the profiles of correct almadia nodes in turn. A disk that loses commit indexes has
+    /// no atomic writes, and the specification has no start behind a snapshot.
     pub(crate) fn specified(seed: u64) -> Self {
         let all = Self::named()
             .into_iter()

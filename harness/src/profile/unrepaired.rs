@@ -2,15 +2,15 @@
 //! progress before the links are repaired. The profiles differ in the number of voters, and in the
 //! settings for pre-vote and check-quorum.
 //!
-//! Owns the combinations of these settings. Must not know how links are cut or disks are lost, because
-//! `simulation.rs` does that.
+//! Owns the combinations of these settings. Must not know how links are cut or disks are lost,
+//! because `simulation.rs` does that.
 
 use super::Profile;
 use crate::host::Settings;
 
 impl Profile {
-    /// Returns profiles for the phase with cut links at the end of a run. They cover combinations of
-    /// voters, pre-vote and check-quorum that the [`named`](Self::named) profiles do not use.
+    /// Returns profiles for the phase with cut links at the end of a run. They cover combinations
+    /// of voters, pre-vote and check-quorum that the [`named`](Self::named) profiles do not use.
     #[must_use]
     pub fn unrepaired() -> Vec<Self> {
         vec![
@@ -22,9 +22,9 @@ impl Profile {
         ]
     }
 
-    /// Returns the [`unrepaired`](Self::unrepaired) profile for a seed. Of every 40 consecutive seeds,
-    /// the last three use such a profile. `round` is the seed divided by 40, rounded down. `position`
-    /// is 0, 1 or 2 for these three seeds.
+    /// Returns the [`unrepaired`](Self::unrepaired) profile for a seed. Of every 40 consecutive
+    /// seeds, the last three use such a profile. `round` is the seed divided by 40, rounded down.
+    /// `position` is 0, 1 or 2 for these three seeds.
     pub(super) fn unrepaired_of(round: u64, position: u64) -> Self {
         let profiles = Self::unrepaired();
         profiles[usize::try_from(round * 3 + position).unwrap_or(0) % profiles.len()]

@@ -32,8 +32,8 @@ impl Profile {
         ]
     }
 
-    /// Returns the [`with_witness`](Self::with_witness) profile for a seed. One of every 40 consecutive
-    /// seeds uses such a profile. `round` is the seed divided by 40, rounded down.
+    /// Returns the [`with_witness`](Self::with_witness) profile for a seed. One of every 40
+    /// consecutive seeds uses such a profile. `round` is the seed divided by 40, rounded down.
     pub(super) fn with_witness_of(round: u64) -> Self {
         let profiles = Self::with_witness();
         profiles[usize::try_from(round).unwrap_or(0) % profiles.len()]

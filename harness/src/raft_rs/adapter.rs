@@ -19,9 +19,10 @@ use crate::unreliable::{Answers, Unreliable};
 /// The log store of a raft-rs node, and the requests that it could not answer immediately.
 pub(super) struct Adapter<S> {
     pub(super) store: Unreliable<S>,
-    /// The last index that the state machine had applied when the node started. The stored commit index
-    /// can be lower, because it is written without an fsync. raft-rs would panic if it started with a
-    /// commit index below `applied`. So the adapter returns a commit index of at least `applied`.
+    /// The last index that the state machine had applied when the node started. The stored commit
+    /// index can be lower, because it is written without an fsync. raft-rs would panic if it
+    /// started with a commit index below `applied`. So the adapter returns a commit index of at
+    /// least `applied`.
     applied: LogIndex,
     /// The requests for entries that the store could not return yet. raft-rs repeats them later.
     pub(super) to_fetch: RefCell<Vec<GetEntriesContext>>,
@@ -78,8 +79,8 @@ impl<S: Store> raft::Storage for Adapter<S> {
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
         let [first, last] = [LogIndex(low), LogIndex(high).previous()];
         let request = EntriesRequest::new(first, last, max_bytes, Purpose::Scan);
-        // raft-rs can wait only for entries that it wants to send to a peer. All other requests must be
-        // answered immediately.
+        // raft-rs can wait only for entries that it wants to send to a peer. All other requests
+        // must be answered immediately.
         let is_late = self.store.answers() == Answers::Later;
         let result = if is_late && !context.can_async() {
             self.store.inner().entries(&request)
@@ -113,7 +114,8 @@ impl<S: Store> raft::Storage for Adapter<S> {
         let late = || raft::Error::Store(TheirError::SnapshotTemporarilyUnavailable);
         let to = NodeId::new(to).ok_or_else(late)?;
         match self.store.snapshot(LogIndex(request_index), to) {
-            // A snapshot that was made before the peer became a member cannot be used for that peer.
+            // A snapshot that was made before the peer became a member cannot be used for that
+            // peer.
             Ok(snapshot) if !is_for(&snapshot, to) => Err(late()),
             Ok(snapshot) => Ok(to_raft_rs(&snapshot)),
             Err(StorageError::TemporarilyUnavailable) => Err(late()),

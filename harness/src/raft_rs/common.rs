@@ -1,8 +1,9 @@
-//! What every program around a raft-rs node needs: its start, its values as bytes, and membership changes.
+//! What every program around a raft-rs node needs: its start, its values as bytes, and membership
+//! changes.
 //!
-//! Owns only these helpers. The tests of the harness include this file too, so it must not depend on other
-//! modules. If a value cannot be converted, one of the two codecs has an error. Then the conversion panics,
-//! so that the run reports the error.
+//! Owns only these helpers. The tests of the harness include this file too, so it must not depend
+//! on other modules. If a value cannot be converted, one of the two codecs has an error. Then the
+//! conversion panics, so that the run reports the error.
 
 use almadia_proto::{Decode, Encode};
 use protobuf_of_raft_rs::Message;

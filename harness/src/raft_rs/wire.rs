@@ -1,8 +1,9 @@
-//! The conversion between the values of almadia and raft-rs. One library encodes a value, and the other
-//! library decodes the bytes, as if the nodes ran in two processes.
+//! The conversion between the values of almadia and raft-rs. One library encodes a value, and the
+//! other library decodes the bytes, as if the nodes ran in two processes.
 //!
-//! Owns the conversions. Must not depend on how the values are used. If a value cannot be converted,
-//! one of the two codecs has an error. Then the conversion panics, so that the run reports the error.
+//! Owns the conversions. Must not depend on how the values are used. If a value cannot be
+//! converted, one of the two codecs has an error. Then the conversion panics, so that the run
+//! reports the error.
 
 use std::fmt::Debug;
 
@@ -38,8 +39,8 @@ pub(super) fn conf_state_from_raft_rs(state: &eraftpb::ConfState) -> ConfState {
     state
 }
 
-/// Converts a membership change to a raft-rs entry. The caller uses only the type and the data of this
-/// entry.
+/// Converts a membership change to a raft-rs entry. The caller uses only the type and the data of
+/// this entry.
 pub(super) fn change_to_raft_rs(change: &MembershipChange) -> eraftpb::Entry {
     let entry = Entry {
         id: almadia::LogId::new(1, 1),

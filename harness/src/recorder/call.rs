@@ -1,8 +1,9 @@
 //! The calls that change a node, as values that can be recorded and replayed.
 //!
-//! Owns the table of calls. Each line of the table defines the recorded form of a call, its number in the
-//! recording, and the method of the node. The recorder and the replay both use this table, so they cannot
-//! differ. A test compares the table with the methods of [`RawNode`]. Must not know tapes or files.
+//! Owns the table of calls. Each line of the table defines the recorded form of a call, its number
+//! in the recording, and the method of the node. The recorder and the replay both use this table,
+//! so they cannot differ. A test compares the table with the methods of [`RawNode`]. Must not know
+//! tapes or files.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -53,10 +54,11 @@ macro_rules! calls {
         #[derive(Clone)]
         pub(super) enum Input {
             $($name($name),)*
-            /// A call of `RawNode::advance`. It is not in the table, because a replay cannot create its
-            /// argument, a `Ready`.
+            /// A call of `RawNode::advance`. It is not in the table, because a replay cannot create
+            /// its argument, a `Ready`.
             Advance(Advance),
-            /// A call of `RawNode::drive`. It is not in the table, because it needs callbacks (`Duties`).
+            /// A call of `RawNode::drive`. It is not in the table, because it needs callbacks
+            /// (`Duties`).
             Drive,
         }
 
@@ -157,14 +159,15 @@ calls! {
 
 const DRIVE_TAG: u8 = 26;
 
-/// Encodes a call of `RawNode::drive`. The callbacks during this call are recorded in the same way as
-/// results of the storage.
+/// Encodes a call of `RawNode::drive`. The callbacks during this call are recorded in the same way
+/// as results of the storage.
 pub(super) fn encode_drive(out: &mut Writer) {
     out.byte(DRIVE_TAG);
 }
 
 /// A call of `RawNode::advance`. Its argument is a [`Ready`], which only a node can create. So the
-/// recording contains only the number of the `Ready`, and the index up to which its entries were applied.
+/// recording contains only the number of the `Ready`, and the index up to which its entries were
+/// applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Advance {
     pub(super) number: u64,
@@ -195,8 +198,8 @@ impl Advance {
     }
 }
 
-/// Processes the results of calls. Also makes the two calls that are not in the table: `advance` and
-/// `drive`.
+/// Processes the results of calls. Also makes the two calls that are not in the table: `advance`
+/// and `drive`.
 pub(super) trait Visitor<S> {
     type Seen;
 

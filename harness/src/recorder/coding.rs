@@ -1,10 +1,10 @@
 //! Encoding and decoding of recorded values.
 //!
-//! Owns the basic types: numbers, byte strings, lists and options. `coding/core.rs` contains the types
-//! of the core. The callers decide which values are recorded, and when.
+//! Owns the basic types: numbers, byte strings, lists and options. `coding/core.rs` contains the
+//! types of the core. The callers decide which values are recorded, and when.
 //!
-//! Invalid bytes always cause an error. A large length in the input does not cause a large allocation
-//! if the data is missing.
+//! Invalid bytes always cause an error. A large length in the input does not cause a large
+//! allocation if the data is missing.
 
 mod core;
 
@@ -111,8 +111,8 @@ macro_rules! coded_struct {
     };
 }
 
-/// Implements [`Coded`] for an enum. The number of a variant must never change, because old recordings
-/// contain it.
+/// Implements [`Coded`] for an enum. The number of a variant must never change, because old
+/// recordings contain it.
 macro_rules! coded_enum {
     ($type:ident {
         $($tag:literal $variant:ident $(($($part:ident),*))? $({ $($field:ident),* })?),* $(,)?

@@ -112,8 +112,8 @@ impl Tally {
 }
 
 /// Forwards each callback to the user's implementation. Passes on the user's own log store, not the
-/// [`Witness`] that contains it in a recorded node. Also records a summary of all callbacks, and the
-/// error of a callback that failed.
+/// [`Witness`] that contains it in a recorded node. Also records a summary of all callbacks, and
+/// the error of a callback that failed.
 pub(super) struct Overheard<'a, S, D: ?Sized> {
     duties: &'a mut D,
     /// The tape of the node, or `None` if the node is not recorded.
@@ -264,8 +264,8 @@ impl<'a> Replayed<'a> {
             .map_or(Ok(()), Err)
     }
 
-    /// Compares the callbacks of this call with the recording. Returns their description, if the replay
-    /// includes descriptions.
+    /// Compares the callbacks of this call with the recording. Returns their description, if the
+    /// replay includes descriptions.
     pub(super) fn end(self) -> Option<String> {
         if self.tally != Tally::EMPTY {
             let question = Question::Duties(self.earlier.map_or(self.tally, EarlierTally::end));

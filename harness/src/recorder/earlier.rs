@@ -1,10 +1,10 @@
 //! Replays the formats 1 to 5, whose nodes followed earlier rules.
 //!
-//! Owns the translation of three differences. Those nodes sent vote requests before their vote was durable
-//! (Deviation D1). They also returned committed entries without waiting for a write (Deviations D12 and D13).
-//! And they waited for their whole timeout after a split vote (Deviation D16).
-//! A translated result must still have the recorded hash. All other differences remain divergences. Must use
-//! only the public API of a node.
+//! Owns the translation of three differences. Those nodes sent vote requests before their vote was
+//! durable (Deviation D1). They also returned committed entries without waiting for a write
+//! (Deviations D12 and D13). And they waited for their whole timeout after a split vote (Deviation
+//! D16). A translated result must still have the recorded hash. All other differences remain
+//! divergences. Must use only the public API of a node.
 
 use std::fmt;
 use std::mem::{swap, take};
@@ -116,7 +116,8 @@ fn join(first: &mut Ready, mut second: Box<Ready>) -> Box<Ready> {
     second
 }
 
-/// A result of `ready` with the recorded number. The number of the replayed node is higher by `shift`.
+/// A result of `ready` with the recorded number. The number of the replayed node is higher by
+/// `shift`.
 struct Translated {
     result: Result<Option<Box<Ready>>, Halted>,
     shift: u64,

@@ -1,15 +1,15 @@
 //! The format of a recording: a header, and blocks of items.
 //!
-//! Owns the header, the blocks and the items. An item is, for example, a call or the result of a call.
-//! Must not know nodes. The format is:
+//! Owns the header, the blocks and the items. An item is, for example, a call or the result of a
+//! call. Must not know nodes. The format is:
 //!
 //! ```text
 //! "almadiaR"  version: u32                        the header
 //! length: u32  crc32 of the items: u32  items     a block, as often as need be
 //! ```
 //!
-//! All numbers are little-endian. A reader must stop at the first block that is incomplete or has a wrong
-//! checksum.
+//! All numbers are little-endian. A reader must stop at the first block that is incomplete or has a
+//! wrong checksum.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -48,8 +48,8 @@ pub(super) fn header() -> [u8; 12] {
     [a, b, c, d, e, f, g, h, i, j, k, l]
 }
 
-/// Returns the length and the checksum that precede the given items in a file. Returns `None` if the
-/// items are too long.
+/// Returns the length and the checksum that precede the given items in a file. Returns `None` if
+/// the items are too long.
 pub(super) fn frame(items: &[u8]) -> Option<[u8; 8]> {
     let [a, b, c, d] = u32::try_from(items.len()).ok()?.to_le_bytes();
     let [e, f, g, h] = crc32fast::hash(items).to_le_bytes();
@@ -239,7 +239,8 @@ impl fmt::Display for Action {
     }
 }
 
-/// One step: a start or a call, the results of the storage during this call, and the result of the call.
+/// One step: a start or a call, the results of the storage during this call, and the result of the
+/// call.
 #[derive(Debug)]
 pub(super) struct Step {
     /// The number of the step, from 0 for the first start.
@@ -315,7 +316,8 @@ impl Recording {
         }
     }
 
-    /// Returns the reason why there are no more steps. Returns `None` while there are further steps.
+    /// Returns the reason why there are no more steps. Returns `None` while there are further
+    /// steps.
     #[must_use]
     pub const fn end(&self) -> Option<End> {
         self.end
@@ -348,8 +350,8 @@ impl Recording {
                 Some(Item::Answer(answer)) => step.answers.push_back(answer),
                 Some(Item::Outcome(outcome, node)) => {
                     step.outcome = Some(outcome);
-                    // In another format version, a node may have other fields, and therefore another
-                    // hash.
+                    // In another format version, a node may have other fields, and therefore
+                    // another hash.
                     step.node = node.filter(|_| self.version == VERSION);
                     break;
                 }

@@ -1,7 +1,7 @@
 //! The result of a call, in the short form that a recording contains.
 //!
-//! Owns [`Outcome`], and the choice of the fields of a [`Ready`] that are hashed. Must not know where the
-//! result is recorded.
+//! Owns [`Outcome`], and the choice of the fields of a [`Ready`] that are hashed. Must not know
+//! where the result is recorded.
 
 use std::error::Error;
 use std::fmt;
@@ -82,8 +82,8 @@ impl Outcome {
         }
     }
 
-    /// Returns whether both results are equal. For errors, compares only the hashes of the error values.
-    /// The error messages can differ between versions of the library.
+    /// Returns whether both results are equal. For errors, compares only the hashes of the error
+    /// values. The error messages can differ between versions of the library.
     pub(super) fn agrees_with(&self, other: &Self) -> bool {
         if let (Self::Refused { digest: one, .. }, Self::Refused { digest, .. }) = (self, other) {
             return one == digest;
@@ -128,7 +128,8 @@ impl fmt::Display for ReadyOutline {
 pub(super) trait Output: fmt::Debug + Sized {
     fn outcome(&self) -> Outcome;
 
-    /// Returns the `Ready` if the result contains one. The replay needs it for a later call of `advance`.
+    /// Returns the `Ready` if the result contains one. The replay needs it for a later call of
+    /// `advance`.
     fn into_ready(self) -> Option<Box<Ready>> {
         None
     }
@@ -221,7 +222,8 @@ impl Hash for Said<'_> {
             .for_each(|run| hash_ids(run, state));
         ready.read_states.hash(state);
         ready.transfer_outcomes.hash(state);
-        // Include this field only if it is set. So old recordings without this field keep their hashes.
+        // Include this field only if it is set. So old recordings without this field keep their
+        // hashes.
         if let Some(index) = ready.snapshot_wanted {
             index.hash(state);
         }

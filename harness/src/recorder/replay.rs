@@ -31,8 +31,9 @@ pub struct Replay<S = MemStorage> {
     earlier: Option<EarlierRules>,
     /// The `Ready`s that later calls of `advance` need.
     readies: BTreeMap<u64, Box<Ready>>,
-    /// All entries that the node has returned to be persisted. Recorded results of the storage can refer
-    /// to these entries instead of repeating them. `None` if the recording contains no such references.
+    /// All entries that the node has returned to be persisted. Recorded results of the storage can
+    /// refer to these entries instead of repeating them. `None` if the recording contains no such
+    /// references.
     known: Option<BTreeMap<LogId, Entry>>,
     /// The last step after which the hash of the replayed node was equal to the recorded hash.
     agreed: Option<u64>,
@@ -48,12 +49,14 @@ pub struct Replayed {
     pub step: u64,
     /// The called method of [`RawNode`], or `new` for a start.
     pub method: &'static str,
-    /// A description of the call and its result. It is `None` unless you have called [`Replay::told`].
+    /// A description of the call and its result. It is `None` unless you have called
+    /// [`Replay::told`].
     pub text: Option<String>,
-    /// The panic message, if the call panicked in the replay and did not return in the recording. If the
-    /// recorded call returned, a panic in the replay is a difference, and causes an error.
+    /// The panic message, if the call panicked in the replay and did not return in the recording.
+    /// If the recorded call returned, a panic in the replay is a difference, and causes an error.
     pub panic: Option<String>,
-    /// Whether the recording ends within this step. If so, the result of the call could not be compared.
+    /// Whether the recording ends within this step. If so, the result of the call could not be
+    /// compared.
     pub is_cut: bool,
 }
 
@@ -100,8 +103,8 @@ pub enum DivergenceKind {
         expected: u64,
         /// The hash of the replayed node.
         got: u64,
-        /// The last step after which the recorded hash was equal to the hash of the replayed node. `None`
-        /// if there was no earlier comparison since the start of the node.
+        /// The last step after which the recorded hash was equal to the hash of the replayed node.
+        /// `None` if there was no earlier comparison since the start of the node.
         agreed: Option<u64>,
     },
     /// The node sent a different request to its storage, or called different callbacks in `drive`.
@@ -112,8 +115,8 @@ pub enum DivergenceKind {
         /// The request in the replay.
         got: String,
     },
-    /// In the recorded run, the storage returned entries that differ from those that the node had written
-    /// to it before.
+    /// In the recorded run, the storage returned entries that differ from those that the node had
+    /// written to it before.
     #[error(
         "the storage has returned other entries than the node had written, somewhere from {first} to \
          {last}; to see their content, record with StoredEntries::Whole"
@@ -168,8 +171,8 @@ impl<S: Storage + Clone> Replay<S> {
         }
     }
 
-    /// Starts a replay with `base`, a copy of the node from before the recorded calls. Omits calls that
-    /// did not return in the recording.
+    /// Starts a replay with `base`, a copy of the node from before the recorded calls. Omits calls
+    /// that did not return in the recording.
     pub(super) fn from_base(base: Option<RawNode<Witness<S>>>, recording: Recording) -> Self {
         let script = Script::default();
         let node = base.map(|mut node| {
@@ -190,8 +193,8 @@ impl<S: Storage + Clone> Replay<S> {
         }
     }
 
-    /// Adds a description of the call and its result to each step. These descriptions make the replay
-    /// slower.
+    /// Adds a description of the call and its result to each step. These descriptions make the
+    /// replay slower.
     #[must_use]
     pub fn told(mut self) -> Self {
         self.is_told = true;
@@ -204,28 +207,30 @@ impl<S: Storage + Clone> Replay<S> {
         self.node.as_ref()
     }
 
-    /// Returns the version of this crate that recorded the last replayed start of a node. Returns `None`
-    /// before the first start.
+    /// Returns the version of this crate that recorded the last replayed start of a node. Returns
+    /// `None` before the first start.
     #[must_use]
     pub fn release(&self) -> Option<&str> {
         self.release.as_deref()
     }
 
-    /// Returns the reason why the recording has no more steps. Returns `None` while there are further
-    /// steps.
+    /// Returns the reason why the recording has no more steps. Returns `None` while there are
+    /// further steps.
     #[must_use]
     pub const fn end(&self) -> Option<End> {
         self.recording.end()
     }
 
-    /// Returns whether the rules of the node have changed since the recording. For the command `replay`.
+    /// Returns whether the rules of the node have changed since the recording. For the command
+    /// `replay`.
     #[doc(hidden)]
     #[must_use]
     pub const fn has_earlier_rules(&self) -> bool {
         self.recording.version < super::format::CURRENT_RULES_SINCE
     }
 
-    /// Returns the number and the text of the next step, without replaying it. For the command `replay`.
+    /// Returns the number and the text of the next step, without replaying it. For the command
+    /// `replay`.
     ///
     /// # Errors
     ///
@@ -245,8 +250,8 @@ impl<S: Storage + Clone> Replay<S> {
     ///
     /// # Errors
     ///
-    /// If the step cannot be read, or if its result differs from the recording. Do not continue after a
-    /// difference, because the later results have no meaning.
+    /// If the step cannot be read, or if its result differs from the recording. Do not continue
+    /// after a difference, because the later results have no meaning.
     pub fn next_step(&mut self) -> Result<Option<Replayed>, ReplayError> {
         let Some(mut step) = self.recording.next_step()? else {
             return Ok(None);
@@ -465,9 +470,9 @@ struct Eye<'a> {
 }
 
 impl Eye<'_> {
-    /// Has the same effect as `advance`, but does not need the `Ready`. The replay does not always have
-    /// the `Ready`. The node may have returned it before the recording began, or the recorded call may
-    /// have received the `Ready` of another node.
+    /// Has the same effect as `advance`, but does not need the `Ready`. The replay does not always
+    /// have the `Ready`. The node may have returned it before the recording began, or the recorded
+    /// call may have received the `Ready` of another node.
     fn advance_without<S: Storage + Clone>(
         &self,
         node: &mut RawNode<Witness<S>>,

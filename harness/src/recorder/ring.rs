@@ -1,5 +1,5 @@
-//! A recording in memory with a limited size. It contains the last calls, and a copy of the node from
-//! before these calls.
+//! A recording in memory with a limited size. It contains the last calls, and a copy of the node
+//! from before these calls.
 //!
 //! Owns the two halves of a ring, and the report. Must not know files.
 
@@ -17,9 +17,9 @@ use super::witness::{Witness, without_disk};
 /// A function that copies a node without its disk.
 pub(super) type Copy<S> = fn(&mut RawNode<Witness<S>>) -> RawNode<Witness<S>>;
 
-/// A ring stores the recorded calls in two halves. New calls are added to the newer half. When the newer
-/// half is full, it replaces the older half, and a new half begins. This type contains only the calls of
-/// the older half. The calls of the newer half are in the buffer of the tape.
+/// A ring stores the recorded calls in two halves. New calls are added to the newer half. When the
+/// newer half is full, it replaces the older half, and a new half begins. This type contains only
+/// the calls of the older half. The calls of the newer half are in the buffer of the tape.
 pub(super) struct Ring<S> {
     bytes: usize,
     copy: Copy<S>,
@@ -56,14 +56,14 @@ impl<S: Storage + Clone> Ring<S> {
 }
 
 impl<S> Ring<S> {
-    /// Returns the function that copies the node, if the newer half is full and a new half must begin.
-    /// Returns `None` if there is still space.
+    /// Returns the function that copies the node, if the newer half is full and a new half must
+    /// begin. Returns `None` if there is still space.
     pub(super) fn wants_copy(&self, newer: &super::coding::Writer) -> Option<Copy<S>> {
         (newer.0.len() > self.bytes / 2).then_some(self.copy)
     }
 
-    /// Makes the full newer half the older half, and begins a new half. Deletes the previous older half.
-    /// `items` contains the calls of the full half. `copy` is the node after these calls.
+    /// Makes the full newer half the older half, and begins a new half. Deletes the previous older
+    /// half. `items` contains the calls of the full half. `copy` is the node after these calls.
     pub(super) fn roll(&mut self, copy: RawNode<Witness<S>>, next_step: u64, items: Vec<u8>) {
         let newer = Base {
             node: Some(copy),
@@ -90,10 +90,11 @@ pub enum ReportError {
 }
 
 impl<S: Storage + Clone> Tape<S> {
-    /// Writes a report of a ring: the node before the recorded calls, each call with its result, and the
-    /// node after the calls. To create the report, this method replays the calls on a copy of the node. If
-    /// a call has not returned, the report lists this call, but the method does not replay it. So you can
-    /// use the method in a panic hook: it does not repeat the call that panicked.
+    /// Writes a report of a ring: the node before the recorded calls, each call with its result,
+    /// and the node after the calls. To create the report, this method replays the calls on a copy
+    /// of the node. If a call has not returned, the report lists this call, but the method does not
+    /// replay it. So you can use the method in a panic hook: it does not repeat the call that
+    /// panicked.
     ///
     /// # Errors
     ///
@@ -124,8 +125,8 @@ impl<S: Storage + Clone> Tape<S> {
         Ok(())
     }
 
-    /// Returns a replay of the calls in a ring. The replay begins with a copy of the node from before
-    /// these calls.
+    /// Returns a replay of the calls in a ring. The replay begins with a copy of the node from
+    /// before these calls.
     ///
     /// # Errors
     ///

@@ -30,21 +30,22 @@ pub struct Options {
     /// How the recorder stores entries that the storage returns. The default is
     /// [`StoredEntries::Whole`].
     pub stored_entries: StoredEntries,
-    /// The number of calls between two hashes of the complete node, or 0 for no hashes. The default is 4096.
-    /// A replay always compares the results of calls. But only a hash can show that the node's state already
-    /// differs while all results are still equal. Hashing takes longer if the node has many entries in
-    /// memory.
+    /// The number of calls between two hashes of the complete node, or 0 for no hashes. The default
+    /// is 4096. A replay always compares the results of calls. But only a hash can show that the
+    /// node's state already differs while all results are still equal. Hashing takes longer if the
+    /// node has many entries in memory.
     pub hash_every: u32,
-    /// The maximum size of the file in bytes. The recording stops before the file exceeds this size. By
-    /// default, there is no limit.
+    /// The maximum size of the file in bytes. The recording stops before the file exceeds this
+    /// size. By default, there is no limit.
     pub max_bytes: u64,
 }
 
 /// Determines when the recorder writes to the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flush {
-    /// Writes when 64 KiB are buffered, when the node is dropped (also during a panic that unwinds),
-    /// and in [`Tape::flush`]. If the process is killed or aborts, the last calls are missing.
+    /// Writes when 64 KiB are buffered, when the node is dropped (also during a panic that
+    /// unwinds), and in [`Tape::flush`]. If the process is killed or aborts, the last calls are
+    /// missing.
     WhenFull,
     /// Writes before each call. So even if the process stops during a call, the file contains this
     /// call. The cost is one system call each time. The file is not synced, so a power failure may
@@ -52,16 +53,17 @@ pub enum Flush {
     EachCall,
 }
 
-/// Determines how the recorder stores entries that the storage returns. A node reads entries from its
-/// storage to send them to a peer that is far behind, and to apply them after a restart. In normal
-/// operation, it reads no entries.
+/// Determines how the recorder stores entries that the storage returns. A node reads entries from
+/// its storage to send them to a peer that is far behind, and to apply them after a restart. In
+/// normal operation, it reads no entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoredEntries {
     /// Records the complete content of the entries.
     Whole,
-    /// Records only the ids and a hash of entries that the node has added to its log since its start. Omits
-    /// their content, because a replay creates these entries again. If the disk returned other data than the
-    /// node wrote, the replay cannot create this data, and stops with an error.
+    /// Records only the ids and a hash of entries that the node has added to its log since its
+    /// start. Omits their content, because a replay creates these entries again. If the disk
+    /// returned other data than the node wrote, the replay cannot create this data, and stops with
+    /// an error.
     Named,
 }
 
@@ -91,8 +93,8 @@ pub enum TapeStopped {
 /// The destination of a recording: a file, or a ring in memory. All clones of a tape share the same
 /// destination. So you can keep a clone to read or flush the recording.
 ///
-/// Use a tape for only one node at a time. After the node is dropped, you can start another node on the same
-/// tape. The new recording follows the first one.
+/// Use a tape for only one node at a time. After the node is dropped, you can start another node on
+/// the same tape. The new recording follows the first one.
 pub struct Tape<S>(Arc<Mutex<Reel<S>>>);
 
 pub(super) struct Reel<S> {
@@ -105,8 +107,8 @@ pub(super) struct Reel<S> {
     /// The number of started steps.
     pub(super) steps: u64,
     calls_unhashed: u32,
-    /// The last index of the log when the node was started. A replay creates all later entries again, so the
-    /// recording can omit their content.
+    /// The last index of the log when the node was started. A replay creates all later entries
+    /// again, so the recording can omit their content.
     log_end_at_start: LogIndex,
     stopped: Option<TapeStopped>,
 }
@@ -124,14 +126,14 @@ impl<S> Tape<S> {
     ///
     /// # Errors
     ///
-    /// If the file cannot be created, or if it already exists. An existing file may contain an earlier
-    /// recording.
+    /// If the file cannot be created, or if it already exists. An existing file may contain an
+    /// earlier recording.
     pub fn file(path: impl AsRef<Path>, options: Options) -> io::Result<Self> {
         Self::writer(File::create_new(path)?, options)
     }
 
-    /// Creates a new file in a directory, because each start of a node needs its own file. Creates the
-    /// directory if necessary. Removes the oldest recordings, so that `keep` recordings remain,
+    /// Creates a new file in a directory, because each start of a node needs its own file. Creates
+    /// the directory if necessary. Removes the oldest recordings, so that `keep` recordings remain,
     /// including the new one.
     ///
     /// # Errors
@@ -224,9 +226,9 @@ impl<S> Tape<S> {
         }
     }
 
-    /// Records the result of a call. After every [`Options::hash_every`] calls, also records a hash of the
-    /// node. If the newer half of a ring is full, returns a function that copies the node. The caller must
-    /// then pass this copy to [`roll`](Self::roll), which begins a new half.
+    /// Records the result of a call. After every [`Options::hash_every`] calls, also records a hash
+    /// of the node. If the newer half of a ring is full, returns a function that copies the node.
+    /// The caller must then pass this copy to [`roll`](Self::roll), which begins a new half.
     pub(super) fn outcome(
         &self,
         outcome: impl FnOnce() -> Outcome,
@@ -276,8 +278,8 @@ impl<S> Tape<S> {
 
 impl<S: Storage + Clone> Tape<S> {
     /// Creates a ring in memory. The ring keeps the last calls, and a copy of the node from before
-    /// these calls. The recorded calls use between `bytes / 2` and `bytes` bytes of memory, plus the
-    /// size of one call. The ring does not copy or read the storage.
+    /// these calls. The recorded calls use between `bytes / 2` and `bytes` bytes of memory, plus
+    /// the size of one call. The ring does not copy or read the storage.
     #[must_use]
     pub fn ring(bytes: usize) -> Self {
         let options = Options {
@@ -360,8 +362,8 @@ impl<S> Reel<S> {
     }
 }
 
-/// Returns the length and checksum that precede the given items in a file. Returns `None` if the file
-/// would exceed the limit.
+/// Returns the length and checksum that precede the given items in a file. Returns `None` if the
+/// file would exceed the limit.
 fn frame_within(items: &[u8], written: u64, limit: u64) -> Option<[u8; 8]> {
     let frame = format::frame(items)?;
     let length = (frame.len() + items.len()) as u64;

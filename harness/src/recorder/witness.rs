@@ -1,7 +1,8 @@
-//! The storage of a recorded or replayed node. In a recorded node, it records the results of the disk. In a
-//! replayed node, it returns the recorded results.
+//! The storage of a recorded or replayed node. In a recorded node, it records the results of the
+//! disk. In a replayed node, it returns the recorded results.
 //!
-//! Owns the requests of a node to its [`Storage`], and their results as values. Must not know their encoding.
+//! Owns the requests of a node to its [`Storage`], and their results as values. Must not know their
+//! encoding.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -37,8 +38,8 @@ pub(super) enum Question {
         current_term: Term,
         voted_for: Option<NodeId>,
     },
-    /// A callback of `RawNode::drive`, for example to write data. The number counts the callbacks during one
-    /// call of `drive`, from 1. The callback is recorded only if it failed.
+    /// A callback of `RawNode::drive`, for example to write data. The number counts the callbacks
+    /// during one call of `drive`, from 1. The callback is recorded only if it failed.
     Duty(u64),
     /// A summary of all callbacks in one call of `drive`.
     Duties(Tally),
@@ -49,8 +50,8 @@ pub(super) enum Question {
 pub(super) enum Reply {
     InitialState(InitialState),
     Entries(Entries),
-    /// References to entries that the node itself has returned since its start. In a replay, the node returns
-    /// the same entries again, so the recording does not repeat their content here.
+    /// References to entries that the node itself has returned since its start. In a replay, the
+    /// node returns the same entries again, so the recording does not repeat their content here.
     Known(KnownEntries),
     Term(Term),
     Index(LogIndex),
@@ -105,9 +106,9 @@ coded_enum!(Reply {
 coded_struct!(KnownEntries { ids, digest });
 coded_struct!(Answer { question, reply });
 
-/// The storage in a recorded or replayed node. All values of this type are equal, so that a recorded node can
-/// equal a replayed node. If you clone the storage of a recorded node, the clone contains a clone of the
-/// disk, but does not record anything.
+/// The storage in a recorded or replayed node. All values of this type are equal, so that a
+/// recorded node can equal a replayed node. If you clone the storage of a recorded node, the clone
+/// contains a clone of the disk, but does not record anything.
 pub struct Witness<S> {
     source: Source<S>,
 }
@@ -307,16 +308,16 @@ pub(super) struct Script(Arc<Mutex<Pages>>);
 #[derive(Debug, Default)]
 struct Pages {
     answers: VecDeque<Answer>,
-    /// Whether a recorded call is being replayed. At other times, there are no recorded results, so requests
-    /// for data return an error.
+    /// Whether a recorded call is being replayed. At other times, there are no recorded results, so
+    /// requests for data return an error.
     is_open: bool,
     /// The first request that differs from the recording.
     trouble: Option<Asked>,
 }
 
-/// The first difference between the requests of a replayed call and of the recorded call. `now` is the
-/// request in the replay, and `then` is the request in the recording. If one of the two calls ended without a
-/// further request, its field is `None`.
+/// The first difference between the requests of a replayed call and of the recorded call. `now` is
+/// the request in the replay, and `then` is the request in the recording. If one of the two calls
+/// ended without a further request, its field is `None`.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub(super) now: Option<Question>,
@@ -347,9 +348,9 @@ impl Script {
         pages.trouble.or(unasked)
     }
 
-    /// Returns the recorded error of `question`, or `None` if the recording contains no error for it. Call
-    /// this function only for `Question::Acknowledged` and `Question::Duty`. These questions are recorded
-    /// only if they have failed, so `None` means success.
+    /// Returns the recorded error of `question`, or `None` if the recording contains no error for
+    /// it. Call this function only for `Question::Acknowledged` and `Question::Duty`. These
+    /// questions are recorded only if they have failed, so `None` means success.
     pub(super) fn failure(&self, question: &Question) -> Option<StorageError> {
         let mut pages = self.pages();
         let next = pages.answers.front()?;

@@ -1,10 +1,11 @@
 //! The commands in etcd/raft's scripts about membership changes.
 //!
-//! Owns the commands `simple`, `enter-joint` and `leave-joint`, their output, and the error texts. The core
-//! decides which changes are allowed.
+//! Owns the commands `simple`, `enter-joint` and `leave-joint`, their output, and the error texts.
+//! The core decides which changes are allowed.
 //!
-//! The input of a command lists changes, separated by one space. `v1` makes node 1 a voter, `l1` makes it a
-//! learner, and `r1` removes it. `u1` stands for a change of application data, which has no effect on Raft.
+//! The input of a command lists changes, separated by one space. `v1` makes node 1 a voter, `l1`
+//! makes it a learner, and `r1` removes it. `u1` stands for a change of application data, which has
+//! no effect on Raft.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,12 +15,12 @@ use almadia::{LogIndex, MemberChange, Membership, MembershipError, NodeId};
 use super::Commands;
 use super::parse::{BadDirective, Directive, number};
 
-/// The commands `simple`, `enter-joint` and `leave-joint`, with the membership that they change. The
-/// membership is empty at first.
+/// The commands `simple`, `enter-joint` and `leave-joint`, with the membership that they change.
+/// The membership is empty at first.
 ///
-/// The output shows the next index of each member. A new member begins with the last log index, but at
-/// least with 1. There is no real log. Instead, each command counts as one log entry, even if it is
-/// rejected. So the last log index is the number of earlier commands.
+/// The output shows the next index of each member. A new member begins with the last log index, but
+/// at least with 1. There is no real log. Instead, each command counts as one log entry, even if it
+/// is rejected. So the last log index is the number of earlier commands.
 #[derive(Clone, Debug, Default)]
 pub struct ConfChangeCommands {
     membership: Membership,
@@ -35,8 +36,8 @@ impl ConfChangeCommands {
         &self.membership
     }
 
-    /// Executes a command and returns its output. A rejected command changes neither the membership nor the
-    /// next indexes. The caller increases `last_index` after every command.
+    /// Executes a command and returns its output. A rejected command changes neither the membership
+    /// nor the next indexes. The caller increases `last_index` after every command.
     fn change(&mut self, directive: &Directive) -> Result<String, BadDirective> {
         let words = match read_changes(&directive.input) {
             Ok(words) => words,
@@ -85,8 +86,8 @@ impl ConfChangeCommands {
         }
     }
 
-    /// Replaces the membership, and updates the next indexes. `changes` contains the changes that led to
-    /// the new membership, in order.
+    /// Replaces the membership, and updates the next indexes. `changes` contains the changes that
+    /// led to the new membership, in order.
     fn adopt(&mut self, membership: Membership, changes: &[MemberChange]) {
         let next_index = self.last_index.max(LogIndex(1));
         for &change in changes {
@@ -97,8 +98,8 @@ impl ConfChangeCommands {
                 MemberChange::Nothing => {}
                 // An outgoing voter stays a member until the joint configuration is left.
                 MemberChange::Remove(id) if membership.outgoing().contains(&id) => {}
-                // A later change in the list can add the node again. It is then a new member with a new
-                // next index.
+                // A later change in the list can add the node again. It is then a new member with a
+                // new next index.
                 MemberChange::Remove(id) => {
                     self.next_indexes.remove(&id);
                 }
@@ -117,8 +118,8 @@ impl Commands for ConfChangeCommands {
     }
 }
 
-/// Shows the membership, and one line with the progress of each member. The match index is always 0,
-/// because the scripts send no messages.
+/// Shows the membership, and one line with the progress of each member. The match index is always
+/// 0, because the scripts send no messages.
 impl fmt::Display for ConfChangeCommands {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", describe(&self.membership))?;
@@ -161,8 +162,9 @@ fn read_auto_leave(directive: &Directive) -> Result<bool, BadDirective> {
     }
 }
 
-/// Parses the input of a command. Changes without an effect become `None`: changes of application data, and
-/// changes of node 0. If the input is invalid, returns the error message that the command must show.
+/// Parses the input of a command. Changes without an effect become `None`: changes of application
+/// data, and changes of node 0. If the input is invalid, returns the error message that the command
+/// must show.
 pub(super) fn read_changes(input: &str) -> Result<Vec<Option<MemberChange>>, String> {
     if input.is_empty() {
         return Ok(Vec::new());

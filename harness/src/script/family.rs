@@ -1,7 +1,7 @@
 //! The families of scripts. The scripts of a family use the same commands.
 //!
-//! Owns the list of families, and decides which part of an output must equal the expected output. Must
-//! not depend on where the scripts come from.
+//! Owns the list of families, and decides which part of an output must equal the expected output.
+//! Must not depend on where the scripts come from.
 
 use super::interaction::compare::{state_in, without_log};
 use super::{
@@ -33,8 +33,8 @@ pub enum Strength {
 }
 
 impl Family {
-    /// Returns the family of a script. The first command that belongs to only one family determines the
-    /// result. If there is no such command, the result is [`Family::Interaction`].
+    /// Returns the family of a script. The first command that belongs to only one family determines
+    /// the result. If there is no such command, the result is [`Family::Interaction`].
     #[must_use]
     pub fn of(directives: &[Directive]) -> Self {
         let own = |directive: &Directive| match directive.command.as_str() {
@@ -66,8 +66,8 @@ impl Family {
         Ok((family, outcomes?))
     }
 
-    /// Returns whether the actual output equals the expected output. `strength` selects the part of the
-    /// output that is compared.
+    /// Returns whether the actual output equals the expected output. `strength` selects the part of
+    /// the output that is compared.
     #[must_use]
     pub fn agrees(self, outcome: &Outcome, strength: Strength) -> bool {
         let Ok(actual) = &outcome.actual else {

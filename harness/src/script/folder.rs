@@ -1,7 +1,7 @@
 //! Runs all scripts in a directory.
 //!
-//! Owns the search for files, the statistics, and the list of known differences. Must not depend on the
-//! content of the scripts.
+//! Owns the search for files, the statistics, and the list of known differences. Must not depend on
+//! the content of the scripts.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,8 +18,8 @@ use crate::text::read_file;
 pub struct Checked {
     /// The path of the script.
     pub path: PathBuf,
-    /// The results of the script's directives. There is an error instead if the script is invalid, or if an
-    /// assertion of the core failed.
+    /// The results of the script's directives. There is an error instead if the script is invalid,
+    /// or if an assertion of the core failed.
     pub result: Result<Vec<Judged>, String>,
 }
 
@@ -34,8 +34,8 @@ pub struct Judged {
     pub agrees: bool,
 }
 
-/// Runs all scripts in a directory and its subdirectories, in the order of their paths. Each file whose name
-/// ends in `.txt` is a script.
+/// Runs all scripts in a directory and its subdirectories, in the order of their paths. Each file
+/// whose name ends in `.txt` is a script.
 ///
 /// # Errors
 ///
@@ -102,8 +102,8 @@ impl Checked {
     }
 }
 
-/// Shows one line: whether the state was always as expected, and the number of directives whose whole output
-/// was as expected.
+/// Shows one line: whether the state was always as expected, and the number of directives whose
+/// whole output was as expected.
 impl fmt::Display for Checked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = self.path.display();
@@ -171,9 +171,9 @@ impl fmt::Display for Totals {
     }
 }
 
-/// Returns the names of the scripts after which the state of a node is known to differ from etcd/raft. Reads
-/// them from the section `Where etcd's scripts differ` of a Markdown document. Each list item there begins
-/// with the name of a script in backticks.
+/// Returns the names of the scripts after which the state of a node is known to differ from
+/// etcd/raft. Reads them from the section `Where etcd's scripts differ` of a Markdown document.
+/// Each list item there begins with the name of a script in backticks.
 #[must_use]
 pub fn known_to_differ(document: &str) -> BTreeSet<String> {
     let lines = document

@@ -1,60 +1,65 @@
 //! Runs the interaction scripts of etcd/raft, which test several communicating nodes.
 //!
-//! Owns the nodes of a script, the undelivered messages, and the execution of commands. [`command`] defines
-//! the commands, `node.rs` runs a node, `describe.rs` formats the output, and [`compare`] compares it. Must
-//! not contain special cases for individual scripts.
+//! Owns the nodes of a script, the undelivered messages, and the execution of commands. [`command`]
+//! defines the commands, `node.rs` runs a node, `describe.rs` formats the output, and [`compare`]
+//! compares it. Must not contain special cases for individual scripts.
 //!
 //! # Adaptations
 //!
-//! Almadia and etcd/raft do not send the same messages at the same times. The following adaptations make
-//! the outputs comparable. Some adaptations only change the output. All others use only the public API of a
-//! node.
+//! Almadia and etcd/raft do not send the same messages at the same times. The following adaptations
+//! make the outputs comparable. Some adaptations only change the output. All others use only the
+//! public API of a node.
 //!
 //! * **When a node sends.** An almadia node creates messages when the caller requests a
-//!   [`Ready`](almadia::Ready). A node of etcd/raft creates its messages immediately, and the caller
-//!   requests them later. So this module calls `ready()` after every call to a node, and merges the
-//!   `Ready`s until the script processes them. There is one exception: this module does not call `ready()`
-//!   after it reports a peer as unreachable, because etcd/raft sends nothing at that moment.
-//! * **Acknowledgements.** This module acknowledges each `Ready` separately and in order, because a leader
-//!   of etcd/raft also acknowledges each of its appends separately. Each acknowledgement can increase the
-//!   commit index, and then the leader sends new messages.
-//! * **The order of messages.** In etcd/raft, some responses wait for the disk, and come last in a `Ready`.
-//!   They also come last here, even if almadia could send them immediately.
-//! * **Internal messages.** In etcd/raft, separate storage threads can write and apply entries. A node
-//!   sends its writes and its committed entries to these threads in messages. When a thread has done this
-//!   work, it answers with a message. A node also sends some responses to itself. Almadia has no such
-//!   messages, so this module simulates them. When one of them arrives at the node, this module calls
-//!   `persisted` or `applied`.
-//! * **Nodes without storage threads.** In etcd/raft, such a node applies committed entries even before
-//!   they are written. Almadia nodes do the same here, because a setting allows it
+//!   [`Ready`](almadia::Ready). A node of etcd/raft creates its messages immediately, and the
+//!   caller requests them later. So this module calls `ready()` after every call to a node, and
+//!   merges the `Ready`s until the script processes them. There is one exception: this module does
+//!   not call `ready()` after it reports a peer as unreachable, because etcd/raft sends nothing at
+//!   that moment.
+//! * **Acknowledgements.** This module acknowledges each `Ready` separately and in order, because a
+//!   leader of etcd/raft also acknowledges each of its appends separately. Each acknowledgement can
+//!   increase the commit index, and then the leader sends new messages.
+//! * **The order of messages.** In etcd/raft, some responses wait for the disk, and come last in a
+//!   `Ready`. They also come last here, even if almadia could send them immediately.
+//! * **Internal messages.** In etcd/raft, separate storage threads can write and apply entries. A
+//!   node sends its writes and its committed entries to these threads in messages. When a thread
+//!   has done this work, it answers with a message. A node also sends some responses to itself.
+//!   Almadia has no such messages, so this module simulates them. When one of them arrives at the
+//!   node, this module calls `persisted` or `applied`.
+//! * **Nodes without storage threads.** In etcd/raft, such a node applies committed entries even
+//!   before they are written. Almadia nodes do the same here, because a setting allows it
 //!   ([`Config::max_apply_unpersisted_entries`](almadia::Config)).
-//! * **Entries that wait for a write.** Almadia returns a membership change only after an fsync of its commit
-//!   index, and an entry of an earlier term only after that of the term (Deviations D12 and D13). For a node
-//!   without storage threads, this module reports the write first, and shows these entries in the `Ready` that
-//!   has committed them. `MustSync` omits an fsync of only the commit index if it releases a change. With
-//!   storage threads, the output shows the fsync, its report and the later `Ready`.
-//! * **Vote requests** wait for the candidate's disk in almadia (Deviation D1), but not in etcd/raft. This
-//!   module sends them immediately. That is safe only because no node of a script crashes, so an embedder must
-//!   not do it. The output still marks a request that the node itself releases too early.
-//! * **Proposals.** In etcd/raft, followers forward proposals to the leader, and a leader replaces a
-//!   rejected membership change by an empty entry. Almadia leaves both to the embedder, so this module does
-//!   both.
-//! * **Time.** Scripts determine when elections start. So the nodes have election timeouts that are too
-//!   long to end during a script. Instead, this module counts the ticks since the node last reset its own
-//!   election timer. When the script's timeout has passed, this module calls `campaign()`.
-//! * **Leases.** An almadia node with leases neither votes nor campaigns until one election timeout has
-//!   passed since its start. Before that, a leader could still have an earlier lease. A node of etcd/raft
-//!   does not wait. So this module lets the time pass before the script uses the node.
-//! * **Terms** are shown one lower than they are in almadia. In the scripts, a node starts with a log that
-//!   contains term 1. A node of etcd/raft nevertheless starts in term 0. Almadia rejects this combination:
-//!   if the log contains term 1, but the stored term is 0, the hard state seems to be lost. So almadia
-//!   nodes start in term 1.
-//! * **Output.** Messages show the same fields as in etcd/raft. For example, vote requests and all kinds of
-//!   responses show no commit index. `MustSync` has the value that it would have in etcd/raft. The progress
-//!   list of a leader also contains the leader itself, as in etcd/raft. If etcd/raft has an equivalent
-//!   error, the output contains the text of that error.
-//! * **Log lines** begin with a log level, for example `INFO`. Only nodes of etcd/raft write them, so this
-//!   module removes them from the expected output. If nothing else remains, `ok` is expected.
+//! * **Entries that wait for a write.** Almadia returns a membership change only after an fsync of
+//!   its commit index, and an entry of an earlier term only after that of the term (Deviations D12
+//!   and D13). For a node without storage threads, this module reports the write first, and shows
+//!   these entries in the `Ready` that has committed them. `MustSync` omits an fsync of only the
+//!   commit index if it releases a change. With storage threads, the output shows the fsync, its
+//!   report and the later `Ready`.
+//! * **Vote requests** wait for the candidate's disk in almadia (Deviation D1), but not in
+//!   etcd/raft. This module sends them immediately. That is safe only because no node of a script
+//!   crashes, so an embedder must not do it. The output still marks a request that the node itself
+//!   releases too early.
+//! * **Proposals.** In etcd/raft, followers forward proposals to the leader, and a leader replaces
+//!   a rejected membership change by an empty entry. Almadia leaves both to the embedder, so this
+//!   module does both.
+//! * **Time.** Scripts determine when elections start. So the nodes have election timeouts that are
+//!   too long to end during a script. Instead, this module counts the ticks since the node last
+//!   reset its own election timer. When the script's timeout has passed, this module calls
+//!   `campaign()`.
+//! * **Leases.** An almadia node with leases neither votes nor campaigns until one election timeout
+//!   has passed since its start. Before that, a leader could still have an earlier lease. A node of
+//!   etcd/raft does not wait. So this module lets the time pass before the script uses the node.
+//! * **Terms** are shown one lower than they are in almadia. In the scripts, a node starts with a
+//!   log that contains term 1. A node of etcd/raft nevertheless starts in term 0. Almadia rejects
+//!   this combination: if the log contains term 1, but the stored term is 0, the hard state seems
+//!   to be lost. So almadia nodes start in term 1.
+//! * **Output.** Messages show the same fields as in etcd/raft. For example, vote requests and all
+//!   kinds of responses show no commit index. `MustSync` has the value that it would have in
+//!   etcd/raft. The progress list of a leader also contains the leader itself, as in etcd/raft. If
+//!   etcd/raft has an equivalent error, the output contains the text of that error.
+//! * **Log lines** begin with a log level, for example `INFO`. Only nodes of etcd/raft write them,
+//!   so this module removes them from the expected output. If nothing else remains, `ok` is
+//!   expected.
 mod clock;
 pub mod command;
 pub mod compare;
@@ -71,8 +76,8 @@ use self::node::Node;
 use super::Commands;
 use super::parse::{BadDirective, Directive};
 
-/// The nodes of one interaction script, and the messages between them. At first, there are no nodes. The
-/// script adds them.
+/// The nodes of one interaction script, and the messages between them. At first, there are no
+/// nodes. The script adds them.
 #[derive(Debug, Default)]
 pub struct InteractionCommands {
     nodes: Vec<Node>,
@@ -229,8 +234,8 @@ impl InteractionCommands {
         Ok(())
     }
 
-    /// Lets each of the given nodes do one piece of work. If there are several nodes, the output contains a
-    /// heading for each node.
+    /// Lets each of the given nodes do one piece of work. If there are several nodes, the output
+    /// contains a heading for each node.
     fn work_on_each(&mut self, ids: &[NodeId], work: Work, text: &mut String) -> Result<(), Stop> {
         for &id in ids {
             if ids.len() == 1 {
@@ -260,9 +265,9 @@ impl InteractionCommands {
 
     // --- Mail ---
 
-    /// Delivers the messages to the given recipients. If `is_drop` is set for a recipient, drops its
-    /// messages instead. If `only` is set, handles only messages of this type. Returns the number of
-    /// delivered and dropped messages.
+    /// Delivers the messages to the given recipients. If `is_drop` is set for a recipient, drops
+    /// its messages instead. If `only` is set, handles only messages of this type. Returns the
+    /// number of delivered and dropped messages.
     fn deliver(
         &mut self,
         recipients: &[Recipient],
@@ -320,8 +325,8 @@ impl InteractionCommands {
         Err(Stop::Failed("the nodes always have more work".to_owned()))
     }
 
-    /// Lets a node do its pending work of the given kind: one `Ready`, or all work of a storage thread.
-    /// Returns whether there was any work.
+    /// Lets a node do its pending work of the given kind: one `Ready`, or all work of a storage
+    /// thread. Returns whether there was any work.
     fn work_under_heading(
         &mut self,
         id: NodeId,

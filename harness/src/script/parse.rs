@@ -1,9 +1,10 @@
 //! The syntax of scripts.
 //!
-//! Owns the parser for directives and their arguments. Must not depend on the meaning of the commands.
+//! Owns the parser for directives and their arguments. Must not depend on the meaning of the
+//! commands.
 //!
-//! A script is a sequence of directives. Blank lines between them, and lines that begin with `#`, are
-//! ignored.
+//! A script is a sequence of directives. Blank lines between them, and lines that begin with `#`,
+//! are ignored.
 //!
 //! ```text
 //! command key key=value key=(value, value) \
@@ -36,9 +37,9 @@ pub struct Directive {
     pub input: String,
     /// The expected output. Each line ends with a line break.
     pub expected: String,
-    /// The lines of the file that contain the expected output, numbered from 0. The range begins directly
-    /// after the first line `----`. If the output is between two pairs of `----` lines, the range also
-    /// contains the other three of these lines.
+    /// The lines of the file that contain the expected output, numbered from 0. The range begins
+    /// directly after the first line `----`. If the output is between two pairs of `----` lines,
+    /// the range also contains the other three of these lines.
     pub expected_lines: Range<usize>,
 }
 
@@ -49,8 +50,8 @@ impl Directive {
         self.arguments.iter().find(|argument| argument.key == key)
     }
 
-    /// Returns the argument at the given position. The first argument has the position 0. If there is no
-    /// such argument, the error contains `name`.
+    /// Returns the argument at the given position. The first argument has the position 0. If there
+    /// is no such argument, the error contains `name`.
     ///
     /// # Errors
     ///
@@ -65,8 +66,8 @@ impl Directive {
     }
 }
 
-/// An argument of a directive. It has no value (`key`), one value (`key=value`, which may be empty) or a
-/// list of values (`key=(value, value)`).
+/// An argument of a directive. It has no value (`key`), one value (`key=value`, which may be empty)
+/// or a list of values (`key=(value, value)`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Argument {
     /// The text before the `=`.
@@ -88,8 +89,8 @@ impl Argument {
         }
     }
 
-    /// Returns the only value of this argument as a boolean. `true`, `True`, `TRUE`, `t`, `T` and `1` mean
-    /// true. `false`, `False`, `FALSE`, `f`, `F` and `0` mean false.
+    /// Returns the only value of this argument as a boolean. `true`, `True`, `TRUE`, `t`, `T` and
+    /// `1` mean true. `false`, `False`, `FALSE`, `f`, `F` and `0` mean false.
     ///
     /// # Errors
     ///
@@ -129,8 +130,8 @@ impl Argument {
         number(text).map_err(|_| self.bad_value(text, "a number"))
     }
 
-    /// Returns an error which reports that `value` is invalid for this argument. `wanted` describes a valid
-    /// value.
+    /// Returns an error which reports that `value` is invalid for this argument. `wanted` describes
+    /// a valid value.
     #[must_use]
     pub fn bad_value(&self, value: &str, wanted: &'static str) -> BadDirective {
         BadDirective::BadValue {
@@ -210,8 +211,8 @@ pub enum ParseError {
         /// The line where the directive begins, from 1.
         line: usize,
     },
-    /// The expected output begins with a second line `----`, so it must end with two such lines. They are
-    /// missing.
+    /// The expected output begins with a second line `----`, so it must end with two such lines.
+    /// They are missing.
     #[error("line {line}: the expected output must end with two lines ----")]
     Unclosed {
         /// The line where the directive begins, from 1.
@@ -276,8 +277,8 @@ impl<'a> Reader<'a> {
         Some(line)
     }
 
-    /// Joins the first line of a directive with its continuation lines. If a line ends with a backslash, the
-    /// next line continues it.
+    /// Joins the first line of a directive with its continuation lines. If a line ends with a
+    /// backslash, the next line continues it.
     fn joined(&mut self, first: &str) -> String {
         let mut whole = first.to_owned();
         while whole.ends_with('\\') {
@@ -289,7 +290,8 @@ impl<'a> Reader<'a> {
         whole
     }
 
-    /// Reads the input of a directive, up to the separator. Returns `None` if there is no separator.
+    /// Reads the input of a directive, up to the separator. Returns `None` if there is no
+    /// separator.
     fn input(&mut self) -> Option<String> {
         let mut input = String::new();
         loop {
@@ -300,8 +302,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the expected output. Returns its lines, and the number of its last line in the file. Returns
-    /// `None` if the closing separators are missing.
+    /// Reads the expected output. Returns its lines, and the number of its last line in the file.
+    /// Returns `None` if the closing separators are missing.
     fn expected(&mut self) -> Option<(String, usize)> {
         let mut expected = String::new();
         if self.lines.peek() == Some(&SEPARATOR) {

@@ -1,13 +1,14 @@
 //! The commands in etcd/raft's scripts about majorities: commit indexes and votes.
 //!
-//! Owns the commands `committed` and `vote`, and their output. Also owns the cross-checks, which compute
-//! each result in other ways. The results themselves come from the core, through [`Arithmetic`].
+//! Owns the commands `committed` and `vote`, and their output. Also owns the cross-checks, which
+//! compute each result in other ways. The results themselves come from the core, through
+//! [`Arithmetic`].
 //!
-//! The argument `cfg` lists the voters. In a joint configuration, it lists the voters of the first half,
-//! and `cfgj` lists those of the second half. With `cfgj=zero`, the second half is empty. The arguments
-//! `idx` and `votes` contain one value for each voter. The values for the voters in `cfg` come first, in
-//! the order of that list. Then come the values for voters that are only in `cfgj`. The value `_` stands
-//! for an unknown index or a missing vote.
+//! The argument `cfg` lists the voters. In a joint configuration, it lists the voters of the first
+//! half, and `cfgj` lists those of the second half. With `cfgj=zero`, the second half is empty. The
+//! arguments `idx` and `votes` contain one value for each voter. The values for the voters in `cfg`
+//! come first, in the order of that list. Then come the values for voters that are only in `cfgj`.
+//! The value `_` stands for an unknown index or a missing vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,30 +21,31 @@ use super::parse::{Argument, BadDirective, Directive, number};
 /// The last index that each voter has acknowledged. Voters without a known index are missing.
 pub type Acknowledged = BTreeMap<NodeId, LogIndex>;
 
-/// The votes in an election. `true` means that the voter votes for the candidate. Voters that have not
-/// answered are missing.
+/// The votes in an election. `true` means that the voter votes for the candidate. Voters that have
+/// not answered are missing.
 pub type Votes = BTreeMap<NodeId, bool>;
 
-/// The commit index that stands for an empty set of voters. Without voters, nothing limits the commit
-/// index, so it has the highest possible value.
+/// The commit index that stands for an empty set of voters. Without voters, nothing limits the
+/// commit index, so it has the highest possible value.
 const INFINITY: LogIndex = LogIndex(u64::MAX);
 
-/// The functions that compute majorities. By default, these are the functions of the core. Use other
-/// functions to test that the cross-checks find errors.
+/// The functions that compute majorities. By default, these are the functions of the core. Use
+/// other functions to test that the cross-checks find errors.
 ///
-/// The voters are in ascending order, without duplicates. An empty set of voters agrees to everything.
+/// The voters are in ascending order, without duplicates. An empty set of voters agrees to
+/// everything.
 #[derive(Clone, Copy, Debug)]
 pub struct Arithmetic {
-    /// Returns the highest index that a majority of the voters has acknowledged, or `None` if there are
-    /// no voters.
+    /// Returns the highest index that a majority of the voters has acknowledged, or `None` if there
+    /// are no voters.
     pub majority_index: fn(&[NodeId], &Acknowledged) -> Option<LogIndex>,
-    /// Returns the highest index that a majority in each half of a joint configuration has acknowledged.
-    /// Returns `None` if both halves are empty.
+    /// Returns the highest index that a majority in each half of a joint configuration has
+    /// acknowledged. Returns `None` if both halves are empty.
     pub joint_index: fn(&[NodeId], &[NodeId], &Acknowledged) -> Option<LogIndex>,
     /// Returns the result of an election: won, lost or still open.
     pub majority_vote: fn(&[NodeId], &Votes) -> VoteResult,
-    /// Returns the result of an election in a joint configuration. The candidate needs a majority in each
-    /// half.
+    /// Returns the result of an election in a joint configuration. The candidate needs a majority
+    /// in each half.
     pub joint_vote: fn(&[NodeId], &[NodeId], &Votes) -> VoteResult,
 }
 
@@ -69,8 +71,8 @@ impl Default for Arithmetic {
 /// The commands `committed` and `vote` of etcd/raft's scripts.
 ///
 /// Each directive is independent of the others. The output contains the result of the core. If a
-/// cross-check computes a different value, the output has an additional line with an arrow. This line
-/// shows the other value, and how it was computed.
+/// cross-check computes a different value, the output has an additional line with an arrow. This
+/// line shows the other value, and how it was computed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QuorumCommands {
     arithmetic: Arithmetic,
@@ -105,9 +107,9 @@ impl QuorumCommands {
         format!("{described}{doubts}{}\n", shown(index))
     }
 
-    /// Cross-checks `index`, the commit index that the core has computed for a majority. Computes this
-    /// index in several other ways. For example, one way uses a joint configuration whose old and new
-    /// voters are the same. Returns one line for each result that differs from `index`.
+    /// Cross-checks `index`, the commit index that the core has computed for a majority. Computes
+    /// this index in several other ways. For example, one way uses a joint configuration whose old
+    /// and new voters are the same. Returns one line for each result that differs from `index`.
     fn majority_doubts(
         &self,
         voters: &[NodeId],
@@ -132,8 +134,8 @@ impl QuorumCommands {
         for (other, way) in others {
             doubts += &doubt(index, other, way);
         }
-        // A voter with a lower index than the result does not contribute to the result. So the result
-        // must stay the same if this voter's index is even lower.
+        // A voter with a lower index than the result does not contribute to the result. So the
+        // result must stay the same if this voter's index is even lower.
         for &voter in voters {
             let own = index_of(acknowledged, voter);
             if own == LogIndex::ZERO || own >= index {
@@ -243,8 +245,8 @@ impl Question {
         ascending(self.incoming.iter().chain(self.outgoing.iter().flatten()))
     }
 
-    /// Assigns the values in `said` to the voters, in the order in which the script first mentions the
-    /// voters. Returns `None` if the number of values differs from the number of voters.
+    /// Assigns the values in `said` to the voters, in the order in which the script first mentions
+    /// the voters. Returns `None` if the number of values differs from the number of voters.
     fn by_voter<T: Copy>(&self, said: &[Option<T>]) -> Option<BTreeMap<NodeId, T>> {
         let mut named = BTreeSet::new();
         let mut words = said.iter();
@@ -258,8 +260,8 @@ impl Question {
         words.next().is_none().then_some(by_voter)
     }
 
-    /// Returns the error message for a directive in which the number of values differs from the number of
-    /// voters.
+    /// Returns the error message for a directive in which the number of values differs from the
+    /// number of voters.
     fn mismatch<T: Copy>(&self, said: &[Option<T>], show: impl Fn(Option<T>) -> String) -> String {
         let voters = self
             .voters()
@@ -299,8 +301,8 @@ fn index_of(acknowledged: &Acknowledged, voter: NodeId) -> LogIndex {
     acknowledged.get(&voter).copied().unwrap_or_default()
 }
 
-/// Computes the highest index that a majority has acknowledged. For each acknowledged index, counts the
-/// voters that have reached it. This is a cross-check, so it uses no code of the core.
+/// Computes the highest index that a majority has acknowledged. For each acknowledged index, counts
+/// the voters that have reached it. This is a cross-check, so it uses no code of the core.
 fn counted_index(voters: &[NodeId], acknowledged: &Acknowledged) -> LogIndex {
     if voters.is_empty() {
         return INFINITY;
@@ -311,9 +313,9 @@ fn counted_index(voters: &[NodeId], acknowledged: &Acknowledged) -> LogIndex {
     agreed.max().copied().unwrap_or_default()
 }
 
-/// Compares `index`, the result of the core, with `other`, the result of a cross-check. If they differ,
-/// returns an output line, for example `5 <-- via symmetry`. `way` says how `other` was computed. If they
-/// are equal, returns an empty text.
+/// Compares `index`, the result of the core, with `other`, the result of a cross-check. If they
+/// differ, returns an output line, for example `5 <-- via symmetry`. `way` says how `other` was
+/// computed. If they are equal, returns an empty text.
 fn doubt(index: LogIndex, other: LogIndex, way: &str) -> String {
     if other == index {
         String::new()
@@ -322,8 +324,8 @@ fn doubt(index: LogIndex, other: LogIndex, way: &str) -> String {
     }
 }
 
-/// Draws a bar for the index of each voter. The length of the bar is the number of voters with a lower
-/// index.
+/// Draws a bar for the index of each voter. The length of the bar is the number of voters with a
+/// lower index.
 fn describe(voters: &[NodeId], acknowledged: &Acknowledged) -> String {
     if voters.is_empty() {
         return "<empty majority quorum>".to_owned();

@@ -1,13 +1,14 @@
-//! Runs the scenarios of this project. A scenario is a script that controls a simulated cluster, and shows
-//! its behavior in the terms of the Raft paper.
+//! Runs the scenarios of this project. A scenario is a script that controls a simulated cluster,
+//! and shows its behavior in the terms of the Raft paper.
 //!
-//! Owns the commands, and the output that shows their effects. The expected effects are only in the scripts.
-//! The safety checks of the cluster also run, and a violation causes a panic. `scenario/words.rs` formats
-//! the output.
+//! Owns the commands, and the output that shows their effects. The expected effects are only in the
+//! scripts. The safety checks of the cluster also run, and a violation causes a panic.
+//! `scenario/words.rs` formats the output.
 //!
-//! A scenario begins with the command `cluster`. After each command, the output shows every change on any
-//! node, one change per line. If nothing has changed, the output is `ok`. Each node writes and applies its
-//! data immediately, unless its disk is stalled. Messages stay in the network until a command delivers them.
+//! A scenario begins with the command `cluster`. After each command, the output shows every change
+//! on any node, one change per line. If nothing has changed, the output is `ok`. Each node writes
+//! and applies its data immediately, unless its disk is stalled. Messages stay in the network until
+//! a command delivers them.
 //!
 //! | command | effect |
 //! |---|---|
@@ -115,7 +116,8 @@ impl ScenarioCommands {
         Ok(())
     }
 
-    /// Delivers the selected messages one by one. Returns a text that shows each message and its effects.
+    /// Delivers the selected messages one by one. Returns a text that shows each message and its
+    /// effects.
     fn deliver(&mut self, wanted: Filter) -> String {
         let mut text = String::new();
         for _ in 0..MOST_DELIVERIES {

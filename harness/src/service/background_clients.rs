@@ -1,5 +1,5 @@
-//! The clients that run beside a host for as long as it does: watchers, and runners of effects. Like the other clients, they have only a
-//! [`Console`].
+//! The clients that run beside a host for as long as it does: watchers, and runners of effects.
+//! Like the other clients, they have only a [`Console`].
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,8 @@ pub(crate) struct BackgroundClients {
     pub(crate) database: Database,
 }
 
-/// A handler that often fails, and sometimes hangs or panics. The effect is the id of its command, and the command that removes it.
+/// A handler that often fails, and sometimes hangs or panics. The effect is the id of its command,
+/// and the command that removes it.
 struct FlakyHandler(History);
 
 impl EffectHandler<Wrapped<false>> for FlakyHandler {

@@ -1,5 +1,5 @@
-//! Tests how hosts with empty directories form a cluster, while messages are lost, processes restart,
-//! and directories are deleted.
+//! Tests how hosts with empty directories form a cluster, while messages are lost, processes
+//! restart, and directories are deleted.
 //!
 //! Owns the events of a run, and the check that there is only one cluster.
 
@@ -30,7 +30,8 @@ fn form(seed: u64, count: usize) {
             0 => run.restart(from),
             1 => run.wipe(from),
             2 if may_swap && run.disks.iter().all(|it| it.plan.is_none()) => {
-                // After a second swap, a host that has moved could not be distinguished from one with two addresses.
+                // After a second swap, a host that has moved could not be distinguished from one
+                // with two addresses.
                 may_swap = false;
                 run.swap(from, to);
             }
@@ -85,8 +86,8 @@ struct Run {
     hosts: Vec<Formation>,
     /// The identity that each directory stores.
     disks: Vec<Identity>,
-    /// All clusters that were started by a majority of their members at some time. There must never be
-    /// more than one.
+    /// All clusters that were started by a majority of their members at some time. There must never
+    /// be more than one.
     formed: BTreeSet<ClusterId>,
     used: u64,
     wiped: usize,
@@ -123,8 +124,9 @@ impl Run {
         self.hosts[at] = Formation::new(greeting(identity, self.hosts.len()), random);
     }
 
-    /// Deletes a directory, and restarts its host with an empty directory. In each run, only a minority
-    /// of the directories can be deleted. When this limit is reached, the function does nothing.
+    /// Deletes a directory, and restarts its host with an empty directory. In each run, only a
+    /// minority of the directories can be deleted. When this limit is reached, the function does
+    /// nothing.
     fn wipe(&mut self, at: usize) {
         if self.wiped + 1 > (self.hosts.len() - 1) / 2 {
             return;
@@ -149,9 +151,9 @@ impl Run {
         self.check();
     }
 
-    /// Simulates that host `from` connects to host `to`. Host `from` then receives a greeting from host
-    /// `to`. The greeting contains the identity that host `to` has stored, and the addresses of all
-    /// hosts.
+    /// Simulates that host `from` connects to host `to`. Host `from` then receives a greeting from
+    /// host `to`. The greeting contains the identity that host `to` has stored, and the addresses
+    /// of all hosts.
     fn exchange(&mut self, from: usize, to: usize) {
         let greeting = greeting(self.disks[to].clone(), self.hosts.len());
         self.hosts[from].greeted(&format!("host-{to}"), greeting);

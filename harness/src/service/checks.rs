@@ -1,6 +1,8 @@
-//! The checks of a run. They use the simulator's knowledge of all disks and engines, and do not trust the opinion of a host.
+//! The checks of a run. They use the simulator's knowledge of all disks and engines, and do not
+//! trust the opinion of a host.
 //!
-//! The checks change nothing in the world: they receive a [`View`] of it, and [`Record`]s of what has happened. A failed check panics.
+//! The checks change nothing in the world: they receive a [`View`] of it, and [`Record`]s of what
+//! has happened. A failed check panics.
 //!
 //! | module | check |
 //! |---|---|
@@ -124,11 +126,14 @@ pub(crate) enum Record {
     SettingPolicy(u64, usize),
     /// A call on the first machine removes the second one.
     Removing([usize; 2]),
-    /// A group has more replicas in its policy than there are members. It has that policy from one of these calls of `set_policy`.
+    /// A group has more replicas in its policy than there are members. It has that policy from one
+    /// of these calls of `set_policy`.
     TooFewMembers(BTreeSet<(u64, usize)>),
-    /// A machine does not know the outcome of its split. The number is that of the command for the parent, which has this name.
+    /// A machine does not know the outcome of its split. The number is that of the command for the
+    /// parent, which has this name.
     SplitInDoubt(usize, u64, String),
-    /// A transaction or a split has returned that it has no effect, perhaps with the state that it has read.
+    /// A transaction or a split has returned that it has no effect, perhaps with the state that it
+    /// has read.
     Declined(CallId, Option<Point>),
     /// The name of a placed group has led to another id.
     OtherGroup(String),
@@ -149,18 +154,22 @@ pub(crate) enum Record {
     Replacing(usize),
     /// A recovery of the cluster begins to ask the hosts, and no other one runs.
     TakingInventory,
-    /// `HostBuilder::recover` has failed because of the answer of the host with this name, which can be its own.
+    /// `HostBuilder::recover` has failed because of the answer of the host with this name, which
+    /// can be its own.
     Answered(usize, String),
-    /// An attempt to recover the cluster without these machines begins. It concerns these groups, or all.
+    /// An attempt to recover the cluster without these machines begins. It concerns these groups,
+    /// or all.
     Recovering(BTreeSet<usize>, Option<Vec<u64>>),
     RecoveryFailed(usize, RecoveryError),
-    /// The recovery on a machine has ended. It has excluded these machines, and has kept these groups, but not those wanted ones.
+    /// The recovery on a machine has ended. It has excluded these machines, and has kept these
+    /// groups, but not those wanted ones.
     Recovered(usize, BTreeSet<usize>, BTreeSet<u64>, BTreeSet<u64>),
     /// No attempt has changed anything.
     NotRecovered,
     RecoveringGroup(u64),
     RecoveredGroup(usize, u64, Result<(), PlacementError>),
-    /// All hosts are lost, and a new cluster begins with these states. Only a placed group has a name.
+    /// All hosts are lost, and a new cluster begins with these states. Only a placed group has a
+    /// name.
     Restoring(Vec<(u64, Option<String>, Point)>),
     /// The same for deleted groups of a running cluster.
     RestoringPlaced(Vec<(u64, Option<String>, Point)>),
@@ -341,7 +350,9 @@ impl Checks {
             Record::RestoreFailed(at, error) => {
                 restores.check_error(view, (causes, replicas), at, &error)
             }
-            Record::MetRestore(name, damage) => assert_eq!(damage, None, "{name} is being restored"),
+            Record::MetRestore(name, damage) => {
+                assert_eq!(damage, None, "{name} is being restored")
+            }
             _ => unreachable!("`process` takes the others"),
         }
     }
@@ -453,7 +464,8 @@ impl<'v> View<'v, '_> {
             && statuses().is_some_and(|it| self.operator.are_members_complete(&it))
     }
 
-    /// Returns whether a majority has the first state of each derived group. Until then, the group depends on its founders.
+    /// Returns whether a majority has the first state of each derived group. Until then, the group
+    /// depends on its founders.
     pub(crate) fn has_copies(self) -> bool {
         let operator = self.operator;
         let mut derived = operator.groups.iter().filter(|it| it.1.founders.is_some());

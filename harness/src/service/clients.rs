@@ -1,4 +1,5 @@
-//! The clients, which write to the groups and read them. Like the operator, they have only a [`Console`].
+//! The clients, which write to the groups and read them. Like the operator, they have only a
+//! [`Console`].
 //!
 //! They report the beginning and the result of each call to the checks.
 
@@ -18,7 +19,8 @@ use super::operator::{Operator, find_adopted, find_placed};
 use super::transactions;
 use crate::Dice;
 
-/// The default of `keep_keys`, in milliseconds. No run takes this long, but its clocks jump further.
+/// The default of `keep_keys`, in milliseconds. No run takes this long, but its clocks jump
+/// further.
 pub(crate) const KEY_TIME: u64 = Settings::KEY_TIME.as_millis() as u64;
 /// This memory is enough for four short keys, but not for a list as their reply.
 pub(crate) const FEW_BYTES: u64 = 2 * LIST_BYTES as u64;
@@ -192,7 +194,8 @@ impl Clients {
         }
     }
 
-    /// Returns the command of a typed call, its description, and whether it is a new command with a used key.
+    /// Returns the command of a typed call, its description, and whether it is a new command with a
+    /// used key.
     fn typed_command(
         &mut self,
         operator: &Operator,

@@ -1,13 +1,18 @@
-//! The simulated cluster: machines with disks and clocks, the network between them, and the processes of their hosts.
+//! The simulated cluster: machines with disks and clocks, the network between them, and the
+//! processes of their hosts.
 //!
-//! The cluster takes the place of the runtime of `almadia-host`. It runs the shipped engine and the shipped handles, carries out their
-//! actions, and runs their jobs at random times. It makes no calls, and breaks nothing by itself except for crashes within jobs.
+//! The cluster takes the place of the runtime of `almadia-host`. It runs the shipped engine and the
+//! shipped handles, carries out their actions, and runs their jobs at random times. It makes no
+//! calls, and breaks nothing by itself except for crashes within jobs.
 //!
-//! * `machine` contains the state of a machine and the settings of a run. `network` and `disk` carry and store bytes.
-//! * `process` starts and ends hosts, and `jobs` drives them. `handle` hides the type of a state machine.
+//! * `machine` contains the state of a machine and the settings of a run. `network` and `disk`
+//!   carry and store bytes.
+//! * `process` starts and ends hosts, and `jobs` drives them. `handle` hides the type of a state
+//!   machine.
 //! * `console` is the only way in which the operator and the clients reach the cluster.
 //!
-//! Results of calls and other observations leave the cluster as [`Signal`]s, which the world passes on in their order.
+//! Results of calls and other observations leave the cluster as [`Signal`]s, which the world passes
+//! on in their order.
 
 mod console;
 mod disk;
@@ -40,7 +45,8 @@ use crate::Dice;
 
 /// The id of the first group.
 pub(crate) const FIRST: u64 = 1;
-/// The limit of the timers with the same time that fire at once. With the default, a timer that stays due would take much time.
+/// The limit of the timers with the same time that fire at once. With the default, a timer that
+/// stays due would take much time.
 pub(crate) const EQUAL_TIMERS: u64 = 100;
 /// The true time at the beginning of a run, in milliseconds since 1970.
 const BEGINNING: i64 = 1_800_000_000_000;
@@ -63,7 +69,8 @@ pub(crate) struct Cluster<'a> {
     /// The instant that stands for the time 0.
     epoch: Instant,
     pub(crate) now: Time,
-    /// The time at which the cluster has formed, or has last healed. Earlier faults explain no error.
+    /// The time at which the cluster has formed, or has last healed. Earlier faults explain no
+    /// error.
     pub(crate) healed_at: Time,
     /// The milliseconds by which the true time has jumped.
     jumps: Arc<AtomicI64>,
@@ -92,7 +99,8 @@ pub(crate) struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// Creates machines, of which those in the list of the configuration are about to form a cluster.
+    /// Creates machines, of which those in the list of the configuration are about to form a
+    /// cluster.
     pub(crate) fn new(dice: Dice, config: ClusterConfig, machines: usize, code: Code<'a>) -> Self {
         let mut cluster = Self {
             code,
@@ -169,7 +177,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Returns the number of the errors that the disks of state machines have returned by themselves.
+    /// Returns the number of the errors that the disks of state machines have returned by
+    /// themselves.
     pub(crate) fn disk_errors(&self) -> u64 {
         let count = |it: &Machine| it.injector.disk_errors.load(Relaxed);
         self.machines.iter().map(count).sum()
@@ -273,7 +282,8 @@ impl<'a> Cluster<'a> {
         self.event_queue.insert((time.max(self.now), number), event);
     }
 
-    /// Lets the next thing happen, unless this is after the time `end`. Returns false if the cluster has reached `end`.
+    /// Lets the next thing happen, unless this is after the time `end`. Returns false if the
+    /// cluster has reached `end`.
     pub(crate) fn step(&mut self, end: Time) -> bool {
         let Some(next) = self
             .event_queue

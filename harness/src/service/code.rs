@@ -1,12 +1,14 @@
 //! The user's code in a run: the state machines, and the ways in which they break.
 //!
-//! * `chain` and `ledger` are the state machine and the service with which the simulator tests `almadia-host` itself. The functions
-//!   `simulate` and `simulate_service` replace them by those of their caller. `typed` hides the type of a service.
+//! * `chain` and `ledger` are the state machine and the service with which the simulator tests
+//!   `almadia-host` itself. The functions `simulate` and `simulate_service` replace them by those
+//!   of their caller. `typed` hides the type of a service.
 //! * `observed` wraps each state machine. It reports each command to the history.
 //! * `transaction` lets them evaluate transactions.
 //! * `engine` is the storage engine of a user. `duties` tests its single calls, without a cluster.
 //! * `checkpoint` has the snapshots that only their own machine can restore.
-//! * `injector` holds the defects of one machine, which make calls of this code fail, panic or hang.
+//! * `injector` holds the defects of one machine, which make calls of this code fail, panic or
+//!   hang.
 //! * `factory` opens state machines, and contains the kinds of placed groups.
 
 mod chain;
@@ -94,7 +96,8 @@ impl Upgrade {
 pub(crate) enum Code<'a> {
     /// Those of the simulator.
     Own,
-    /// A function that opens the state machine on the disk with a number, and one that creates a command.
+    /// A function that opens the state machine on the disk with a number, and one that creates a
+    /// command.
     Machine(
         &'a dyn Fn(u64) -> Box<dyn Subject>,
         &'a dyn Fn(&mut Dice) -> Vec<u8>,

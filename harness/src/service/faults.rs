@@ -1,7 +1,8 @@
 //! The faults of a run. They may see and change everything in the cluster.
 //!
-//! Most faults end by themselves, and destroy no durable data. Some of them can also be permanent. `losses` contains those that destroy
-//! data. The world decides when a fault begins, because a run can bear a loss only while it is whole.
+//! Most faults end by themselves, and destroy no durable data. Some of them can also be permanent.
+//! `losses` contains those that destroy data. The world decides when a fault begins, because a run
+//! can bear a loss only while it is whole.
 
 mod losses;
 
@@ -61,7 +62,8 @@ pub(crate) enum Fault {
     BlockedPort,
 }
 
-/// The faults that a fault phase draws, with their weights. Those of the user's code follow in [`Fault::passing`].
+/// The faults that a fault phase draws, with their weights. Those of the user's code follow in
+/// [`Fault::passing`].
 const PASSING: [(Fault, u64); 19] = [
     (Fault::Crash, 18),
     (Fault::Outage, 9),
@@ -121,7 +123,8 @@ impl Fault {
         PASSING.into_iter().chain(code)
     }
 
-    /// Returns the faults that a plan draws together. [`Self::WrongMtu`] and [`Self::BlockedPort`] have a stage of their own.
+    /// Returns the faults that a plan draws together. [`Self::WrongMtu`] and [`Self::BlockedPort`]
+    /// have a stage of their own.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         Self::passing().map(|it| it.0).chain(OTHERS)
     }
@@ -238,13 +241,17 @@ pub(crate) struct Faults {
     /// The faults that have begun, with their ends.
     active: Vec<(Fault, Time)>,
     permanent: Vec<Hit>,
-    /// The machines whose network has had a fault, each with the time from which its connections work again.
+    /// The machines whose network has had a fault, each with the time from which its connections
+    /// work again.
     reachable_from: BTreeMap<usize, Time>,
-    /// The machines with a permanent fault of the network. The end of the other faults limits their time in `reachable_from` too.
+    /// The machines with a permanent fault of the network. The end of the other faults limits their
+    /// time in `reachable_from` too.
     partitioned_for_good: Vec<usize>,
-    /// Whether a fault other than the loss of the cluster has begun since the cluster has last healed.
+    /// Whether a fault other than the loss of the cluster has begun since the cluster has last
+    /// healed.
     pub(crate) has_struck: bool,
-    /// A machine, an earlier copy of its disk, and the number of the run before which the copy was taken.
+    /// A machine, an earlier copy of its disk, and the number of the run before which the copy was
+    /// taken.
     old_copy: Option<(usize, SimDisk, u64)>,
 }
 
@@ -275,7 +282,8 @@ impl Faults {
         self.reachable_from.values().copied().fold(0, Time::max)
     }
 
-    /// Returns whether the network of a machine has had a fault since the cluster has healed, or still recovers from an earlier one.
+    /// Returns whether the network of a machine has had a fault since the cluster has healed, or
+    /// still recovers from an earlier one.
     pub(crate) fn was_unreachable(&self, cluster: &Cluster<'_>, at: usize) -> bool {
         self.reachable_from(at) > cluster.now.min(cluster.healed_at + RECONNECTION_TIME)
     }
@@ -350,7 +358,8 @@ impl Faults {
         self.break_briefly(cluster, chosen.map(|it| it.0), groups);
     }
 
-    /// Begins a fault at a random place, for a random time. Returns false if there is no place or no fault.
+    /// Begins a fault at a random place, for a random time. Returns false if there is no place or
+    /// no fault.
     pub(crate) fn break_briefly(
         &mut self,
         cluster: &mut Cluster<'_>,
@@ -615,7 +624,8 @@ impl Faults {
         *count += 1;
     }
 
-    /// Lets all clocks jump, or one clock go wrong. `is_outvoted` is true if each majority contains several members.
+    /// Lets all clocks jump, or one clock go wrong. `is_outvoted` is true if each majority contains
+    /// several members.
     pub(crate) fn disturb_clocks(&mut self, cluster: &mut Cluster<'_>, is_outvoted: bool) {
         match self.dice.below(40) {
             0 if self.is_enabled(Fault::ClockJump) => {
@@ -623,7 +633,8 @@ impl Faults {
                 cluster.jump(self.dice.below(longest));
                 self.record_active(Fault::ClockJump, cluster.now + SECOND / 2);
             }
-            // Only one machine ever has a wrong clock, so every majority of several members contains a correct one.
+            // Only one machine ever has a wrong clock, so every majority of several members
+            // contains a correct one.
             1 | 2
                 if is_outvoted
                     && self.is_enabled(Fault::WrongClock)
@@ -639,7 +650,8 @@ impl Faults {
         }
     }
 
-    /// Ends all faults except for the permanent ones. Dead connections stay dead, because the hosts have to notice them.
+    /// Ends all faults except for the permanent ones. Dead connections stay dead, because the hosts
+    /// have to notice them.
     pub(crate) fn end_passing(&mut self, cluster: &mut Cluster<'_>) {
         self.end(cluster, FOREVER - 1);
     }

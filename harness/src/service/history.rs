@@ -1,10 +1,11 @@
-//! The facts on which all hosts must agree: the commands of each group in their order, and their results.
+//! The facts on which all hosts must agree: the commands of each group in their order, and their
+//! results.
 //!
-//! A state is a [`Point`] in this order. The calls are linearizable if each write has one position, and if no call sees less than a call
-//! that had ended before it began.
+//! A state is a [`Point`] in this order. The calls are linearizable if each write has one position,
+//! and if no call sees less than a call that had ended before it began.
 //!
-//! Only a recovery or a restore may take a group back. Its order then gets a second branch, which must begin with all commands that
-//! the remaining disks could supply.
+//! Only a recovery or a restore may take a group back. Its order then gets a second branch, which
+//! must begin with all commands that the remaining disks could supply.
 
 mod isolation;
 
@@ -31,23 +32,28 @@ pub(crate) struct History(Arc<Mutex<Facts>>);
 #[derive(Default)]
 pub(crate) struct Facts {
     groups: BTreeMap<u64, Order>,
-    /// The placed groups in the backup from which the cluster was restored, by their names. They get new ids.
+    /// The placed groups in the backup from which the cluster was restored, by their names. They
+    /// get new ids.
     pub(crate) saved: BTreeMap<String, Order>,
-    /// The first violation. The host catches the panics of state machines, so the checks have to report it.
+    /// The first violation. The host catches the panics of state machines, so the checks have to
+    /// report it.
     pub(crate) violation: Option<String>,
     /// The calls of kinds that the checks have not seen yet.
     pub(crate) kind_calls: Vec<KindCall>,
     /// The number of snapshots that state machines have restored.
     pub(crate) restores: u64,
-    /// For services: the way to compare their data, and whether their programs have different versions.
+    /// For services: the way to compare their data, and whether their programs have different
+    /// versions.
     pub(crate) comparison: Option<(IsSame, bool)>,
     /// The results that the old program of an upgrade has encoded.
     pub(crate) old_results: BTreeSet<Bytes>,
-    /// For services: the descriptions of the commands by their numbers, and the extremes of the timestamps.
+    /// For services: the descriptions of the commands by their numbers, and the extremes of the
+    /// timestamps.
     pub(crate) texts: BTreeMap<u64, String>,
     pub(crate) latest_time: u64,
     pub(crate) lowest_version: Option<u32>,
-    /// For placed services of a user: the last state of each group, for the old and for the new program.
+    /// For placed services of a user: the last state of each group, for the old and for the new
+    /// program.
     pub(crate) states: BTreeMap<(u64, bool), Box<dyn Any + Send>>,
     pub(crate) has_undeclared_upgrade: bool,
     /// The numbers of the commands of splits.
@@ -62,7 +68,8 @@ pub(crate) struct Facts {
     pub(crate) fenced: BTreeMap<u64, (u64, Point)>,
     /// Those of them that a recovered group has refused.
     refused: BTreeSet<u64>,
-    /// The state from which each fenced split was planned, by the number of the command for the parent.
+    /// The state from which each fenced split was planned, by the number of the command for the
+    /// parent.
     pub(crate) fenced_splits: BTreeMap<u64, Point>,
     /// The transactions that leaders evaluate, by their numbers.
     pub(crate) transactions: BTreeMap<u64, Transaction>,
@@ -148,13 +155,16 @@ pub(crate) struct Order {
     healed: usize,
     /// The length of the longest branch when the cluster has healed after the last of them.
     healed_length: u64,
-    /// The end of a branch that the last recovery has truncated, as long as no further command has begun a new one.
+    /// The end of a branch that the last recovery has truncated, as long as no further command has
+    /// begun a new one.
     dropped_tip: Option<Point>,
     pub(crate) is_service: bool,
-    /// Whether the group begins with a copy of another one, and the number of commands in this copy.
+    /// Whether the group begins with a copy of another one, and the number of commands in this
+    /// copy.
     pub(crate) is_copy: bool,
     pub(crate) inherited: Option<u64>,
-    /// The states before the first one of a copy. A call can begin at such a state, because two copies may apply the same timer.
+    /// The states before the first one of a copy. A call can begin at such a state, because two
+    /// copies may apply the same timer.
     earlier_bases: Vec<Point>,
 }
 
@@ -255,7 +265,8 @@ impl Facts {
         self.violation.get_or_insert(violation);
     }
 
-    /// Returns whether a copy has reached this state with an entry in its backup. The copy then begins with this state at the earliest.
+    /// Returns whether a copy has reached this state with an entry in its backup. The copy then
+    /// begins with this state at the earliest.
     pub(crate) fn inherits(&mut self, group: u64, point: Point) -> bool {
         let order = self.group(group);
         let first = &order.branches[0];
@@ -323,7 +334,8 @@ impl Facts {
         let comparison = || self.comparison.as_ref().filter(|_| is_service());
         first == second
             || comparison().is_some_and(|(is_same, flag)| {
-                // The comparison expects the bytes of the new program first, so it can be wrong about those of the old one.
+                // The comparison expects the bytes of the new program first, so it can be wrong
+                // about those of the old one.
                 let agrees = |own, other| is_same(evidence, own, other, *flag) != Some(false);
                 agrees(first, second) || self.old_results.contains(first) && agrees(second, first)
             })
@@ -433,7 +445,8 @@ impl Order {
             .any(|it| self.follows(state, it.after))
     }
 
-    /// Returns whether a command was applied. If it `may_be_dropped` by a recovery, only the state that calls have seen counts.
+    /// Returns whether a command was applied. If it `may_be_dropped` by a recovery, only the state
+    /// that calls have seen counts.
     pub(crate) fn has_applied(&self, number: u64, may_be_dropped: bool) -> bool {
         match may_be_dropped {
             true => self.contains(self.seen, number),
@@ -466,7 +479,8 @@ impl Order {
             let parent = parent.ok_or_else(|| {
                 format!("a state contains {count} commands that were never applied")
             })?;
-            // The first command after a recovery can come after the healing, and so can the restore of a replica that was set aside.
+            // The first command after a recovery can come after the healing, and so can the restore
+            // of a replica that was set aside.
             let floor = self.lowest_floor(if count <= self.healed_length {
                 0
             } else {
@@ -527,12 +541,14 @@ impl Order {
         self.floors(first).min_by_key(|it| it.count)
     }
 
-    /// Returns what the group must continue with, if no call has seen the outcome of its last recovery yet.
+    /// Returns what the group must continue with, if no call has seen the outcome of its last
+    /// recovery yet.
     pub(crate) fn open_floor(&self) -> Option<&Floor> {
         self.floors(self.closed).max_by_key(|it| it.count)
     }
 
-    /// Records that a call has seen a state. `order` is an error if this state lacks something that earlier calls had seen.
+    /// Records that a call has seen a state. `order` is an error if this state lacks something that
+    /// earlier calls had seen.
     fn observe(
         &mut self,
         before: Before,
@@ -569,7 +585,8 @@ impl Order {
         }
     }
 
-    /// Records that later calls have to see this number of commands. No host may have applied them yet.
+    /// Records that later calls have to see this number of commands. No host may have applied them
+    /// yet.
     pub(crate) fn require_count(&mut self, count: u64) {
         self.least = count;
     }
@@ -594,7 +611,8 @@ impl Order {
         }
     }
 
-    /// Gives up the floor of the running recovery, because further hosts are lost. Another one has to begin.
+    /// Gives up the floor of the running recovery, because further hosts are lost. Another one has
+    /// to begin.
     pub(crate) fn lower_recovery(&mut self) {
         if let Some(last) = self
             .recoveries
@@ -605,7 +623,8 @@ impl Order {
         }
     }
 
-    /// Records the end of the last recovery. `is_refused` is true if it has certainly changed nothing.
+    /// Records the end of the last recovery. `is_refused` is true if it has certainly changed
+    /// nothing.
     pub(crate) fn end_recovery(&mut self, is_refused: bool) {
         if let Some(last) = self
             .recoveries
@@ -629,7 +648,8 @@ impl Order {
         running.for_each(|it| it.stage = Stage::Returned);
     }
 
-    /// Ends the wait for a call that shows the outcome of the recoveries. A later loss then has a floor of its own.
+    /// Ends the wait for a call that shows the outcome of the recoveries. A later loss then has a
+    /// floor of its own.
     pub(crate) fn close_recoveries(&mut self) {
         if self.open_floor().is_some() {
             self.least = 0;
@@ -637,7 +657,8 @@ impl Order {
         self.closed = self.recoveries.len();
     }
 
-    /// Like [`close_recoveries`](Self::close_recoveries), if the group may continue. Later calls then have to see only the floor.
+    /// Like [`close_recoveries`](Self::close_recoveries), if the group may continue. Later calls
+    /// then have to see only the floor.
     pub(crate) fn skip_outcome(&mut self) {
         let floor = self.lowest_floor(self.closed).map(|it| it.count);
         if let Some(floor) = floor.filter(|&it| it < self.seen.count) {
@@ -648,7 +669,8 @@ impl Order {
         self.close_recoveries();
     }
 
-    /// Returns the number of commands that a call has to see. Only a recovery that overlaps the call lowers it.
+    /// Returns the number of commands that a call has to see. Only a recovery that overlaps the
+    /// call lowers it.
     pub(crate) fn least_for(&self, before: Before) -> u64 {
         self.floors(before.closed)
             .map(|it| it.count)

@@ -1,14 +1,20 @@
-//! The operator: a person or a program that starts hosts, opens groups, changes members, and follows the manual.
+//! The operator: a person or a program that starts hosts, opens groups, changes members, and
+//! follows the manual.
 //!
-//! The operator has only a [`Console`], so it knows only what the handles report, and trusts it. For example, it deletes the directory of
-//! a member as soon as `remove_member` has returned. It judges no result, but reports each one to the checks.
+//! The operator has only a [`Console`], so it knows only what the handles report, and trusts it.
+//! For example, it deletes the directory of a member as soon as `remove_member` has returned. It
+//! judges no result, but reports each one to the checks.
 //!
-//! Four times a second, it [looks](Operator::look) at all hosts, follows the remedies of their problems, and continues its work. The world
-//! gives it new [`Task`]s. Some of them are ordinary mistakes.
+//! Four times a second, it [looks](Operator::look) at all hosts, follows the remedies of their
+//! problems, and continues its work. The world gives it new [`Task`]s. Some of them are ordinary
+//! mistakes.
 //!
-//! * `groups` opens, closes, deletes and backs up the groups on all hosts. `placed` manages the placed groups, and `knowledge` remembers them.
-//! * `members` changes the members, and `rollout` installs software. `host_queries` asks about whole hosts.
-//! * `procedures` contains the procedures that stop hosts or empty directories, with `recovery`, `backups` and `restores` for the whole cluster.
+//! * `groups` opens, closes, deletes and backs up the groups on all hosts. `placed` manages the
+//!   placed groups, and `knowledge` remembers them.
+//! * `members` changes the members, and `rollout` installs software. `host_queries` asks about
+//!   whole hosts.
+//! * `procedures` contains the procedures that stop hosts or empty directories, with `recovery`,
+//!   `backups` and `restores` for the whole cluster.
 
 mod backups;
 mod balance;
@@ -134,7 +140,8 @@ pub(crate) struct Operator {
     /// The members that do not vote.
     pub(crate) learners: BTreeSet<usize>,
     pub(crate) changes: Vec<Change>,
-    /// The machines whose removal or replacement has begun since the cluster has last healed, even if it was taken back.
+    /// The machines whose removal or replacement has begun since the cluster has last healed, even
+    /// if it was taken back.
     pub(crate) removed_lately: BTreeSet<usize>,
     /// The further groups on all hosts, and those that were deleted.
     pub(crate) groups: BTreeMap<u64, Group>,
@@ -146,7 +153,8 @@ pub(crate) struct Operator {
     pub(crate) rollout: Rollout,
     procedure: Option<Procedure>,
     pub(crate) has_begun_recovery: bool,
-    /// The directories that are missing from the inventory of a recovery. It excludes those that have joined during its call.
+    /// The directories that are missing from the inventory of a recovery. It excludes those that
+    /// have joined during its call.
     pub(crate) not_in_inventory: BTreeSet<u64>,
     /// Whether closed groups stay closed for their whole time, and failed ones often wait.
     pub(crate) reacts_slowly: bool,
@@ -158,7 +166,8 @@ pub(crate) struct Operator {
     pub(crate) broken: Option<usize>,
 }
 
-/// Returns whether an error names a cause that the operator can remove without losing the directory.
+/// Returns whether an error names a cause that the operator can remove without losing the
+/// directory.
 pub(crate) fn has_outside_cause(error: &str) -> bool {
     [
         "simulated",
@@ -417,7 +426,8 @@ impl Operator {
         }
     }
 
-    /// Follows the remedy of a problem. The other remedies ask to end a fault, or to upgrade a host. The world and the rollout do this.
+    /// Follows the remedy of a problem. The other remedies ask to end a fault, or to upgrade a
+    /// host. The world and the rollout do this.
     fn remedy(&mut self, console: &mut Console<'_, '_>, at: usize, problem: &Problem) {
         if let Problem::MajorityLost { group, name, .. } = problem {
             self.recover_group(console, at, *group, name);
@@ -431,7 +441,8 @@ impl Operator {
             && (self.has_begun_recovery || self.changes.iter().any(|it| it.add == Some(at)))
             && self.rollout.goal() == Some(true)
         {
-            // All members had restarted without the setting. This host is only being added, or a recovery has left only these members.
+            // All members had restarted without the setting. This host is only being added, or a
+            // recovery has left only these members.
             console.shut_down(at);
         } else if matches!(problem, Problem::Diverged { .. }) && self.corrects_programs {
             console.totals().divergences += 1;
@@ -464,7 +475,8 @@ impl Operator {
         }
     }
 
-    /// Reacts to an error of opening a host or a group. If its cause can end, the operator tries again later.
+    /// Reacts to an error of opening a host or a group. If its cause can end, the operator tries
+    /// again later.
     pub(crate) fn cannot_open(console: &mut Console<'_, '_>, at: usize, error: OpenError) {
         if has_outside_cause(&error.to_string()) {
             console.note(format_args!("{} cannot open: {error}", name(at)));

@@ -73,13 +73,15 @@ const RARE: [&str; 9] = [
     "restore group",
 ];
 
-/// A fault and an operation that seldom or never meet in a fault phase, with the sort of all groups.
+/// A fault and an operation that seldom or never meet in a fault phase, with the sort of all
+/// groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Aim {
     pub(crate) fault: Fault,
     pub(crate) operation: &'static str,
     pub(crate) sort: Sort,
-    /// Whether the fault begins a random time after the operation. A short one can have ended by then.
+    /// Whether the fault begins a random time after the operation. A short one can have ended by
+    /// then.
     pub(crate) is_delayed: bool,
 }
 
@@ -110,9 +112,11 @@ impl Aim {
 
 type Pair = (Fault, &'static str, (Home, Sort));
 
-/// For each fault, operation and sort of group: the number of runs in which they have overlapped in time.
+/// For each fault, operation and sort of group: the number of runs in which they have overlapped in
+/// time.
 ///
-/// `Display` names the gaps, which are the pairs that have never occurred. With `{:#}`, it lists each pair with its number.
+/// `Display` names the gaps, which are the pairs that have never occurred. With `{:#}`, it lists
+/// each pair with its number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pairs(BTreeMap<Pair, u64>);
 

@@ -1,6 +1,7 @@
 //! What a seed draws: the cluster, the groups, the faults and the tasks of the operator.
 //!
-//! The dimensions are independent. A random part of the faults and of the tasks is turned off, so that the remaining ones meet more often.
+//! The dimensions are independent. A random part of the faults and of the tasks is turned off, so
+//! that the remaining ones meet more often.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -75,14 +76,16 @@ impl Selection {
         self
     }
 
-    /// Lets each run end with permanent faults on single hosts, around which the cluster has to work.
+    /// Lets each run end with permanent faults on single hosts, around which the cluster has to
+    /// work.
     #[must_use]
     pub const fn with_permanent_faults(mut self) -> Self {
         self.has_permanent = true;
         self
     }
 
-    /// Lets each run use the calls of a database: fenced writes, local reads, splits without a copy, and streamed snapshots.
+    /// Lets each run use the calls of a database: fenced writes, local reads, splits without a
+    /// copy, and streamed snapshots.
     #[must_use]
     pub const fn with_database(mut self) -> Self {
         self.is_database = true;
@@ -120,7 +123,8 @@ pub(crate) struct Plan {
     /// The faults that machines get for good.
     pub(crate) permanent: Vec<Fault>,
     pub(crate) tasks: BTreeSet<Task>,
-    /// Whether the operator takes a healthy status for a sign that placed groups are complete. Otherwise, it also asks for a report.
+    /// Whether the operator takes a healthy status for a sign that placed groups are complete.
+    /// Otherwise, it also asks for a report.
     pub(crate) trusts_status: bool,
     /// Whether some calls of the clients have a timeout.
     pub(crate) has_timeouts: bool,
@@ -130,7 +134,8 @@ pub(crate) struct Plan {
     pub(crate) has_restore: bool,
     /// Whether the run has to have its permanent faults, and ends afterwards.
     pub(crate) ends_with_permanent: bool,
-    /// Whether a run without a disaster ends with a wrong MTU, and with hosts that return after the recovery of their groups.
+    /// Whether a run without a disaster ends with a wrong MTU, and with hosts that return after the
+    /// recovery of their groups.
     pub(crate) has_broken_path: bool,
     pub(crate) has_returning_hosts: bool,
     /// Whether hosts learn late of adoptions, deletions and recoveries.
@@ -237,7 +242,8 @@ impl Plan {
         plan
     }
 
-    /// Returns the plan of a collision. It has enough voters that the first group outlives the majority of a placed group.
+    /// Returns the plan of a collision. It has enough voters that the first group outlives the
+    /// majority of a placed group.
     pub(super) fn aimed(dice: &mut Dice, aim: Aim) -> Self {
         let hosts = match (aim.fault, aim.operation) {
             (Fault::LostReplicas, "remove member" | "change role" | "replace directories") => 6,
@@ -284,15 +290,16 @@ impl Plan {
     pub(super) fn for_engine(dice: &mut Dice) -> Self {
         let mut plan = Self::for_user(dice, Sort::Disk, Upgrade::None, true);
         plan.tasks.extend([Task::Split, Task::Move]);
-        // During an adoption, the operator can open the same data a second time. Most engines lock their files.
+        // During an adoption, the operator can open the same data a second time. Most engines lock
+        // their files.
         plan.tasks.remove(&Task::Adopt);
         plan.has_late_hosts = false;
         plan
     }
 
     fn with(dice: &mut Dice, (sorts, upgrade): (Vec<Sort>, Upgrade), has_placement: bool) -> Self {
-        // Small clusters change their members in other ways. For example, a single member cannot leave before another member has a
-        // vote. Large ones take much time.
+        // Small clusters change their members in other ways. For example, a single member cannot
+        // leave before another member has a vote. Large ones take much time.
         let hosts = match has_placement {
             _ if dice.chance(70) => 6 + dice.position(4),
             true => [1, 2, 3, 3, 3, 3, 4, 4, 4, 4, 4, 5, 5, 5][dice.position(14)],
@@ -307,7 +314,8 @@ impl Plan {
         let config = &mut plan.config;
         (config.upgrade, config.is_compared) = (upgrade, sorts.contains(&Sort::Service));
         config.forgets_keys = dice.chance(150);
-        // Votes and changes of the members never wait for room. With many hosts, they alone would fill half of the small log.
+        // Votes and changes of the members never wait for room. With many hosts, they alone would
+        // fill half of the small log.
         if hosts > 5 {
             config.max_log_bytes = config.max_log_bytes.map(|it| 2 * it);
         }
@@ -330,7 +338,8 @@ impl Plan {
         plan
     }
 
-    /// These dimensions have their own dice. So a further one changes only the runs that get it, and known seeds often stay valid.
+    /// These dimensions have their own dice. So a further one changes only the runs that get it,
+    /// and known seeds often stay valid.
     fn draw_extras(&mut self, dice: &mut Dice) {
         let config = &mut self.config;
         self.has_timeouts = dice.chance(400);
@@ -364,7 +373,8 @@ impl Plan {
         }
     }
 
-    /// Gives a quarter of the seeds the program of a database. This uses no dice, so the other runs do not depend on it.
+    /// Gives a quarter of the seeds the program of a database. This uses no dice, so the other runs
+    /// do not depend on it.
     pub(super) const fn or_database(mut self, seed: u64) -> Self {
         self.config.is_database |= matches!(seed % 8, 5 | 7);
         self

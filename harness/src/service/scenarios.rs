@@ -1,8 +1,9 @@
-//! The runs with fixed steps. Each checks one property that holds only without other faults, or a race that random faults seldom
-//! reach. `tests/host/situations.rs` relies on some of them for situations that only one of many thousand random runs reaches.
+//! The runs with fixed steps. Each checks one property that holds only without other faults, or a
+//! race that random faults seldom reach. `tests/host/situations.rs` relies on some of them for
+//! situations that only one of many thousand random runs reaches.
 //!
-//! A scenario is a function that drives the world, with the help of `steps`. All checks of the world apply to it. `table.rs` gives
-//! each scenario its name, and a test with this name.
+//! A scenario is a function that drives the world, with the help of `steps`. All checks of the
+//! world apply to it. `table.rs` gives each scenario its name, and a test with this name.
 
 mod balance;
 mod checksums;
@@ -68,9 +69,11 @@ enum Setting {
     Placement,
     /// Three hosts. A program may stay wrong, so nothing has to heal.
     Services(Upgrade),
-    /// The old program of a service runs on three hosts, or on the machines that the scenario chooses.
+    /// The old program of a service runs on three hosts, or on the machines that the scenario
+    /// chooses.
     Upgrade,
-    /// Three hosts with the default limits. The seed chooses the groups, the round trip and the place of the callers.
+    /// Three hosts with the default limits. The seed chooses the groups, the round trip and the
+    /// place of the callers.
     Load,
 }
 
@@ -116,11 +119,13 @@ impl Scenario {
         0..self.sorts.len() as u64
     }
 
-    /// Runs the scenario. The seed chooses the sort of the state machines, the settings and the delays.
+    /// Runs the scenario. The seed chooses the sort of the state machines, the settings and the
+    /// delays.
     ///
     /// # Panics
     ///
-    /// Panics if a check fails. The message contains the events of the run, and the command that repeats it.
+    /// Panics if a check fails. The message contains the events of the run, and the command that
+    /// repeats it.
     #[must_use]
     pub fn check(&self, seed: u64) -> Totals {
         let sort = self.sorts[seed as usize % self.sorts.len()];
@@ -156,7 +161,8 @@ impl Scenario {
     }
 }
 
-/// Creates placed groups on hosts in three zones, loses one zone, and waits for the repair. Prints the costs of each stage.
+/// Creates placed groups on hosts in three zones, loses one zone, and waits for the repair. Prints
+/// the costs of each stage.
 ///
 /// # Panics
 ///
@@ -174,21 +180,23 @@ pub fn check_large_cluster(seed: u64, hosts: usize, groups: usize) -> Totals {
     .0
 }
 
-/// Starts a cluster, and makes the disk of its leader hang. Returns the number of ticks until another host becomes the
-/// leader, or `None` if this does not happen within 1000 ticks. Here, an election timeout has 10 ticks.
+/// Starts a cluster, and makes the disk of its leader hang. Returns the number of ticks until
+/// another host becomes the leader, or `None` if this does not happen within 1000 ticks. Here, an
+/// election timeout has 10 ticks.
 #[must_use]
 pub fn ticks_until_leadership_moves(seed: u64) -> Option<usize> {
     leaders::time_until_leadership_moves(&mut quiet_world(seed, 3, Sort::Memory, |_| {}))
 }
 
-/// Makes the disks of all hosts full, and crashes the leader. Returns whether the cluster still answers reads after that.
+/// Makes the disks of all hosts full, and crashes the leader. Returns whether the cluster still
+/// answers reads after that.
 #[must_use]
 pub fn reads_with_full_disks(seed: u64) -> bool {
     disk_space::reads_with_full_disks(&mut quiet_world(seed, 3, Sort::Memory, |_| {}))
 }
 
-/// Replaces a member of a cluster, and then crashes all members of the new membership. Returns whether they still know this
-/// membership after their restart.
+/// Replaces a member of a cluster, and then crashes all members of the new membership. Returns
+/// whether they still know this membership after their restart.
 #[must_use]
 pub fn remembers_change_of_members(seed: u64) -> bool {
     members::remembers_change(&mut quiet_world(seed, 3, Sort::Memory, |_| {}))

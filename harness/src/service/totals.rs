@@ -3,8 +3,9 @@
 use std::fmt;
 use std::hash::BuildHasher;
 
-/// Defines [`Totals`]. Each field has its documentation, and the words that follow its number in a report. The sections after
-/// the semicolons concern only services, only placement, and only databases.
+/// Defines [`Totals`]. Each field has its documentation, and the words that follow its number in a
+/// report. The sections after the semicolons concern only services, only placement, and only
+/// databases.
 macro_rules! totals {
     ($($($(#[$doc:meta])* $field:ident: $words:literal,)+);*) => {
         /// The statistics of one or several runs.
@@ -20,8 +21,8 @@ macro_rules! totals {
                 $($(self.$field += other.$field;)+)*
             }
 
-            /// Returns each number together with the name of what it counts. Leaves out the numbers for services, for
-            /// placement and for databases if all are zero.
+            /// Returns each number together with the name of what it counts. Leaves out the numbers
+            /// for services, for placement and for databases if all are zero.
             #[must_use]
             pub fn counts(&self) -> Vec<(u64, &'static str)> {
                 let sections = [$(vec![$((self.$field, $words)),+]),*].into_iter().enumerate();
@@ -53,8 +54,8 @@ totals! {
     cluster_backups: "backups of the cluster",
     /// The number of runs in which a fault was permanent.
     with_permanent: "runs with permanent faults",
-    /// The number of writes that are in the log twice, because the response to the first attempt was lost. The hosts apply
-    /// only one of the two.
+    /// The number of writes that are in the log twice, because the response to the first attempt
+    /// was lost. The hosts apply only one of the two.
     repeated: "writes repeated",
     /// The number of reads that were answered.
     reads: "reads answered",
@@ -64,7 +65,8 @@ totals! {
     writes: "writes answered",
     /// The number of bytes that the connections have delivered.
     bytes: "bytes delivered",
-    /// The sum of the checksums of all bytes on connections and disks. A change that keeps the behavior keeps this number.
+    /// The sum of the checksums of all bytes on connections and disks. A change that keeps the
+    /// behavior keeps this number.
     fingerprint: "as the fingerprint",
     /// The number of clusters that were started with a backup.
     restored: "restored clusters",
@@ -104,7 +106,8 @@ totals! {
     departures: "joint shutdowns",
     /// The number of runs with lease reads, in which the clocks drift.
     lease_runs: "runs with leases and drifting clocks",
-    /// The number of hosts that have first run without the features of this release, and then with them.
+    /// The number of hosts that have first run without the features of this release, and then with
+    /// them.
     upgrades: "upgrades",
     /// The number of times that the state machines of a host became slow.
     slow_machines: "slow state machines",
@@ -180,7 +183,8 @@ totals! {
     groups_restored: "groups restored",
     /// The number of placed groups that were recovered after the loss of their majority.
     groups_recovered: "groups recovered",
-    /// The acknowledged writes that the recovery of a group has dropped, and that were found in a file.
+    /// The acknowledged writes that the recovery of a group has dropped, and that were found in a
+    /// file.
     writes_set_aside: "writes set aside",
     /// The number of times that a disk became nearly full.
     nearly_full: "nearly full disks",

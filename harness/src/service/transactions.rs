@@ -1,6 +1,8 @@
-//! The program of a database: it evaluates transactions on the leader, and reads local replicas. It has only a [`Console`].
-//! It uses `execute`, and also fences. A transaction with a fence reads, stalls for any time, and then writes with its fence. All transactions of a group use the same key, so
-//! each process locks the group for one term, as the manual demands. The history checks that no other transaction comes in between.
+//! The program of a database: it evaluates transactions on the leader, and reads local replicas. It
+//! has only a [`Console`]. It uses `execute`, and also fences. A transaction with a fence reads,
+//! stalls for any time, and then writes with its fence. All transactions of a group use the same
+//! key, so each process locks the group for one term, as the manual demands. The history checks
+//! that no other transaction comes in between.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,16 +1,17 @@
 //! The world holds the parts of a run together, and lets the time pass.
 //!
-//! One step lets one thing happen in the cluster. The world then passes the [`Signal`]s of the cluster on: observations go to the
-//! checks, and results of calls to the operator. `random`, `permanent_faults`, `disasters`, `network_paths`, `returning_hosts`, `late_hosts`, `name_reuse` and `collisions` decide when clients
-//! call, faults begin and the operator gets tasks. `overlaps` counts which of them meet.
-//! `offline_tasks` runs the programs that prepare a directory.
+//! One step lets one thing happen in the cluster. The world then passes the [`Signal`]s of the
+//! cluster on: observations go to the checks, and results of calls to the operator. `random`,
+//! `permanent_faults`, `disasters`, `network_paths`, `returning_hosts`, `late_hosts`, `name_reuse`
+//! and `collisions` decide when clients call, faults begin and the operator gets tasks. `overlaps`
+//! counts which of them meet. `offline_tasks` runs the programs that prepare a directory.
 
 mod collisions;
 mod disasters;
 mod late_hosts;
 mod name_reuse;
-mod offline_tasks;
 mod network_paths;
+mod offline_tasks;
 mod overlaps;
 mod permanent_faults;
 mod random;
@@ -152,7 +153,8 @@ impl<'a> World<'a> {
         while self.step(end) {}
     }
 
-    /// Lets the next thing happen, unless this is after the time `end`. Returns false if the world has reached `end`.
+    /// Lets the next thing happen, unless this is after the time `end`. Returns false if the world
+    /// has reached `end`.
     pub(crate) fn step(&mut self, end: Time) -> bool {
         if !self.cluster.step(end.min(self.next_look)) {
             if end < self.next_look {
@@ -246,7 +248,8 @@ impl<'a> World<'a> {
     fn wait_for_end(&mut self, failure: &str, remaining: impl Fn(&Self) -> Option<String>) {
         let mut limit = self.now() + HEALING_TIME;
         while let Some(remaining) = remaining(self) {
-            // Under a lasting overload of all hosts, a new replica stays behind. So few clients cause this only with low limits.
+            // Under a lasting overload of all hosts, a new replica stays behind. So few clients
+            // cause this only with low limits.
             let is_late = self.plan.has_fixed_rate_clients && self.now() + HEALING_TIME / 2 > limit;
             if is_late && checks::is_newcomer_outrun(self.view()) {
                 (self.plan.has_fixed_rate_clients, limit) = (false, self.now() + HEALING_TIME);
@@ -269,7 +272,8 @@ impl<'a> World<'a> {
         self.clients.forget_keys();
     }
 
-    /// Ends the faults, and waits until everything has healed. Sends no further writes, and restarts no host that works.
+    /// Ends the faults, and waits until everything has healed. Sends no further writes, and
+    /// restarts no host that works.
     pub(crate) fn heal(&mut self) {
         self.faults.end_all(&mut self.cluster);
         self.end_operator_delays();
@@ -325,7 +329,8 @@ impl<'a> World<'a> {
             groups.into_iter().for_each(|group| self.read(at, group));
             self.wait_for_calls("read");
         }
-        // No client reads a group whose creation has ended with its host, or whose deletion has begun.
+        // No client reads a group whose creation has ended with its host, or whose deletion has
+        // begun.
         let (placed, mut facts) = (&self.operator.placed, self.cluster.history.lock());
         let is_doomed = |id: &u64| {
             placed

@@ -1,7 +1,7 @@
 //! Requests of users and operators in a random run, other than proposals.
 //!
-//! Owns the choice of calls and their arguments. Must not check the results, because the checkers do
-//! that.
+//! Owns the choice of calls and their arguments. Must not check the results, because the checkers
+//! do that.
 
 use almadia::{Bytes, Purpose, RoleKind, Window};
 
@@ -89,8 +89,8 @@ impl<E: Embedder> Simulation<'_, E> {
         }
     }
 
-    /// Enables or disables group commit on every node. If it is enabled, every node also receives the
-    /// same random assignment of members to commit groups.
+    /// Enables or disables group commit on every node. If it is enabled, every node also receives
+    /// the same random assignment of members to commit groups.
     fn regroup(&mut self) {
         let nodes = self.cluster.hosts.len();
         let in_force = self.dice.chance(700);

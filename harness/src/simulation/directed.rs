@@ -12,7 +12,8 @@ use crate::digest::Digest;
 use crate::embedder::Embedder;
 
 impl<E: Embedder> Simulation<'_, E> {
-    /// Sometimes checks for a dead end. This takes no random number from the run, which so does not depend on the check.
+    /// Sometimes checks for a dead end. This takes no random number from the run, which so does not
+    /// depend on the check.
     pub(super) fn try_quorum(&mut self) {
         let choice = Digest::of(&(self.scenario.seed, self.cluster.now, "quorum"));
         if choice % 1000 < self.profile.quorum_trials() {
@@ -36,8 +37,8 @@ impl<E: Embedder> Simulation<'_, E> {
         }
     }
 
-    /// For some time, loses the messages that would report the commit of a change to some nodes. The nodes that know of it
-    /// get no further entries, so that their logs can stay shorter.
+    /// For some time, loses the messages that would report the commit of a change to some nodes.
+    /// The nodes that know of it get no further entries, so that their logs can stay shorter.
     pub(super) fn hide_commits(&mut self) {
         /// The number of steps after which other nodes are affected.
         const PERIOD: u64 = 30;
@@ -72,7 +73,8 @@ impl<E: Embedder> Simulation<'_, E> {
         }
     }
 
-    /// Delays acknowledgements of uncommitted entries, until their receiver leads a later term and has entries at that index.
+    /// Delays acknowledgements of uncommitted entries, until their receiver leads a later term and
+    /// has entries at that index.
     pub(super) fn keep_acknowledgements(&mut self) {
         for position in (0..self.cluster.network.len()).rev() {
             let message = &self.cluster.network.messages()[position];

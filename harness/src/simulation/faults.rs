@@ -1,5 +1,5 @@
-//! The faults of a random run: machines crash, pause or are replaced, storages delay their results or fail,
-//! and links are cut.
+//! The faults of a random run: machines crash, pause or are replaced, storages delay their results
+//! or fail, and links are cut.
 //!
 //! Owns the choice of faults. Must not know which properties must hold during these faults.
 
@@ -57,9 +57,9 @@ impl<E: Embedder> Simulation<'_, E> {
         }
     }
 
-    /// Changes the implementation of one node from almadia to raft-rs, or back. Each call chooses the next
-    /// machine. So the whole cluster changes node by node, and then changes back. Some nodes stop in an
-    /// orderly way. Others crash and stay down for a while.
+    /// Changes the implementation of one node from almadia to raft-rs, or back. Each call chooses
+    /// the next machine. So the whole cluster changes node by node, and then changes back. Some
+    /// nodes stop in an orderly way. Others crash and stay down for a while.
     fn replace(&mut self) {
         let at = usize::try_from(self.replaced).unwrap_or(0) % self.cluster.hosts.len();
         let id = self.id(at);
@@ -101,7 +101,8 @@ impl<E: Embedder> Simulation<'_, E> {
         }
     }
 
-    /// Delays the messages of a machine that has crashed, so that most of them arrive after its restart.
+    /// Delays the messages of a machine that has crashed, so that most of them arrive after its
+    /// restart.
     fn keep_messages_of(&mut self, id: u64) {
         /// The longest delay in steps. It is long enough for several elections and changes.
         const LONGEST: u64 = 120;
@@ -137,7 +138,8 @@ impl<E: Embedder> Simulation<'_, E> {
 
     /// Pauses a machine, or only its disk, for a while.
     fn rest(&mut self) {
-        /// The upper limit for the length of a pause, in steps. Some pauses are longer than an election.
+        /// The upper limit for the length of a pause, in steps. Some pauses are longer than an
+        /// election.
         const LONGEST: u64 = 60;
         let now = self.cluster.now;
         if self.dice.chance(self.profile.pause) {

@@ -1,8 +1,8 @@
-//! Partial partitions at the end of a run. Some links are cut, and the cluster must make progress before
-//! these links are repaired.
+//! Partial partitions at the end of a run. Some links are cut, and the cluster must make progress
+//! before these links are repaired.
 //!
-//! Owns the choice of the voters that stay connected, and of the other links that are cut. Must not know
-//! what the connected voters must achieve, because `cluster/partition.rs` checks that.
+//! Owns the choice of the voters that stay connected, and of the other links that are cut. Must not
+//! know what the connected voters must achieve, because `cluster/partition.rs` checks that.
 
 use almadia::NodeId;
 
@@ -13,14 +13,14 @@ use crate::embedder::Embedder;
 use crate::profile::Mix;
 
 impl<E: Embedder> Simulation<'_, E> {
-    /// Cuts some links, but keeps all links between the voters of one majority. This majority must make
-    /// progress while the other links are cut. After this phase, `run` repairs all links.
+    /// Cuts some links, but keeps all links between the voters of one majority. This majority must
+    /// make progress while the other links are cut. After this phase, `run` repairs all links.
     ///
-    /// Uses its own random number generator. So this phase does not change the random numbers of the other
-    /// phases.
+    /// Uses its own random number generator. So this phase does not change the random numbers of
+    /// the other phases.
     pub(super) fn end_partitioned(&mut self) {
-        // raft-rs may remain without a leader: if it uses only pre-vote, its voters keep supporting an old
-        // leader.
+        // raft-rs may remain without a leader: if it uses only pre-vote, its voters keep supporting
+        // an old leader.
         if self.cluster.violation.is_some() || self.profile.mix != Mix::default() {
             return;
         }
@@ -29,8 +29,8 @@ impl<E: Embedder> Simulation<'_, E> {
             return;
         }
         let mut dice = Dice::new(self.scenario.seed ^ 0xc07);
-        // With pre-vote but without check-quorum, only voters with equal logs are guaranteed to make
-        // progress.
+        // With pre-vote but without check-quorum, only voters with equal logs are guaranteed to
+        // make progress.
         let settings = self.profile.settings;
         let must_agree = settings.pre_vote && !settings.check_quorum;
         let is_safe = settings.pre_vote && settings.check_quorum;
@@ -43,7 +43,8 @@ impl<E: Embedder> Simulation<'_, E> {
         let connected = self.majority(&mut dice);
         let nodes: Vec<u64> = self.cluster.hosts.iter().map(|it| it.id.get()).collect();
         let cut_rate = [300, 500, 700, 900, 1000][dice.position(5)];
-        // Without check-quorum, a leader that receives nothing from its followers remains the leader.
+        // Without check-quorum, a leader that receives nothing from its followers remains the
+        // leader.
         let is_directed = settings.check_quorum && dice.chance(400);
         self.act(Action::Heal);
         for (position, &one) in nodes.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Lost disks in a random run: the machines that lose their disk, and the times at which an operator
-//! replaces them.
+//! Lost disks in a random run: the machines that lose their disk, and the times at which an
+//! operator replaces them.
 //!
 //! Owns the choice of machines and times. Must not know how a machine is replaced safely, because
 //! `cluster/replacement.rs` does that.
@@ -18,15 +18,17 @@ const STEPS: u64 = 200;
 const MOST_LOST: usize = 3;
 
 impl<E: Embedder> Simulation<'_, E> {
-    /// Adds a phase in which machines lose their disks and are replaced, in addition to the usual faults.
-    /// About a third of the runs with membership changes have this phase, and also a few of the other
-    /// runs.
+    /// Adds a phase in which machines lose their disks and are replaced, in addition to the usual
+    /// faults. About a third of the runs with membership changes have this phase, and also a few of
+    /// the other runs.
     ///
-    /// In this phase, some machines apply membership changes late. They first report the entry of the
-    /// change as applied, and call `apply_conf_change` at the next tick. Nodes accept this order.
+    /// In this phase, some machines apply membership changes late. They first report the entry of
+    /// the change as applied, and call `apply_conf_change` at the next tick. Nodes accept this
+    /// order.
     ///
-    /// This phase must be the last one. Its steps take numbers from the random number generator of the
-    /// run. So a later phase would receive other random numbers than in a run without this phase.
+    /// This phase must be the last one. Its steps take numbers from the random number generator of
+    /// the run. So a later phase would receive other random numbers than in a run without this
+    /// phase.
     pub(super) fn lose_disks(&mut self) {
         let mut dice = Dice::new(self.scenario.seed ^ 0xd15c);
         let share = match self.profile.membership {
@@ -59,8 +61,8 @@ impl<E: Embedder> Simulation<'_, E> {
         self.act(Action::Recover);
     }
 
-    /// Makes a machine lose its disk. In about half of the cases, chooses the leader. A new machine starts
-    /// immediately, and waits until it is added to the membership.
+    /// Makes a machine lose its disk. In about half of the cases, chooses the leader. A new machine
+    /// starts immediately, and waits until it is added to the membership.
     fn lose_disk(&mut self, dice: &mut Dice) {
         let leader = self.cluster.leader().filter(|_| dice.chance(500));
         let any = 1 + dice.below(self.cluster.hosts.len() as u64);
@@ -78,8 +80,8 @@ impl<E: Embedder> Simulation<'_, E> {
         }
     }
 
-    /// Proposes the next membership change that replaces a lost machine. Every node that is not paused
-    /// receives the proposal, but only a leader accepts it.
+    /// Proposes the next membership change that replaces a lost machine. Every node that is not
+    /// paused receives the proposal, but only a leader accepts it.
     fn replace_lost(&mut self, dice: &mut Dice) {
         let at_once = self.profile.membership == Membership::Joint && dice.chance(500);
         let Some(change) = self.cluster.next_replacement(at_once) else {

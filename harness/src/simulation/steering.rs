@@ -1,7 +1,7 @@
 //! The calls with which an operator overrides decisions of the nodes in a random run.
 //!
-//! Owns the choice of these calls. Only the profiles `steered*` make them, so the seeds of the other profiles
-//! do not depend on them.
+//! Owns the choice of these calls. Only the profiles `steered*` make them, so the seeds of the
+//! other profiles do not depend on them.
 
 use almadia::ElectionKind::{Forced, PreVote, Vote};
 

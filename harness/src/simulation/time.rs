@@ -1,6 +1,6 @@
-//! The clocks in a random run. Normally, each clock advances at random times. Leases need clocks that
-//! advance at a similar rate. So in runs with leases, time is divided into rounds, and each clock advances
-//! once per round.
+//! The clocks in a random run. Normally, each clock advances at random times. Leases need clocks
+//! that advance at a similar rate. So in runs with leases, time is divided into rounds, and each
+//! clock advances once per round.
 //!
 //! Owns which nodes tick in which step. Must not know the effect of a tick.
 
@@ -13,8 +13,8 @@ use crate::profile::{Profile, Ticking};
 
 /// The times at which the nodes tick.
 pub(super) struct Time {
-    /// The maximum number of steps in one round, or zero if there are no rounds. Without rounds, the
-    /// clocks advance at random times.
+    /// The maximum number of steps in one round, or zero if there are no rounds. Without rounds,
+    /// the clocks advance at random times.
     max_steps: u64,
     /// Whether all rounds have the same length.
     is_even: bool,
@@ -22,8 +22,8 @@ pub(super) struct Time {
     steps: u64,
     /// The number of completed steps in this round.
     step: u64,
-    /// For each node, the time of its tick within a round, in thousandths of the length of the round. A
-    /// round is a group of steps in which each node ticks once.
+    /// For each node, the time of its tick within a round, in thousandths of the length of the
+    /// round. A round is a group of steps in which each node ticks once.
     moments: Vec<u64>,
     /// Whether each node ticks at the same time in all rounds.
     is_regular: bool,
@@ -57,9 +57,10 @@ impl Time {
         self.moments.push(dice.below(1000));
     }
 
-    /// Begins a new round. If `is_even` is set, every round has the maximum length. Otherwise, the length
-    /// is random, and most rounds have at most three steps. Short rounds let each node tick often, so
-    /// leases can end during the run. In a long round, a whole election can take place between two ticks.
+    /// Begins a new round. If `is_even` is set, every round has the maximum length. Otherwise, the
+    /// length is random, and most rounds have at most three steps. Short rounds let each node tick
+    /// often, so leases can end during the run. In a long round, a whole election can take place
+    /// between two ticks.
     fn begin_round(&mut self, dice: &mut Dice) {
         let max_steps = if dice.chance(600) {
             self.max_steps.min(3)

@@ -104,8 +104,9 @@ impl NodeTrace<'_> {
         self.insert(None, &format!("has {}", members(state)));
     }
 
-    /// Names the commit of a leader in `drive` before it applies entries. No callback shows this commit until
-    /// the next write. `matches` are the real match indexes, and `limit` is the next commit index that the node shows.
+    /// Names the commit of a leader in `drive` before it applies entries. No callback shows this
+    /// commit until the next write. `matches` are the real match indexes, and `limit` is the next
+    /// commit index that the node shows.
     pub(crate) fn commit_after_write(
         &mut self,
         membership: &Membership,

@@ -1,5 +1,5 @@
-//! The values in a trace, as numbers with spaces between them. A list begins with its length, and a variant
-//! with its number.
+//! The values in a trace, as numbers with spaces between them. A list begins with its length, and a
+//! variant with its number.
 //!
 //! Owns this encoding, which `spec/Almadia/Trace/Parse.lean` reads. Must not know the actions.
 
@@ -47,7 +47,8 @@ fn member_change(change: &MemberChange) -> String {
     }
 }
 
-/// A command is a hash of its data and its context. 0 stands for an empty one, and 1 for a removed one.
+/// A command is a hash of its data and its context. 0 stands for an empty one, and 1 for a removed
+/// one.
 pub(super) fn payload(entry: &Entry) -> String {
     match &entry.payload {
         Payload::Data(data) if data.is_empty() && entry.context.is_empty() => "0 0".into(),

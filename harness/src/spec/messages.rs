@@ -1,7 +1,7 @@
 //! The actions behind the messages of a node. `reads.rs` adds those for reads.
 //!
-//! A message can wait in its node while the node changes. So the action that sends it is inserted at the last
-//! point where the node had the term and the commit index of the message.
+//! A message can wait in its node while the node changes. So the action that sends it is inserted
+//! at the last point where the node had the term and the commit index of the message.
 
 use std::fmt::Write as _;
 
@@ -108,7 +108,8 @@ impl NodeTrace<'_> {
         self.send_about_reads(message);
     }
 
-    /// Adds an action at the last point where the node had this term, as a leader or in another role.
+    /// Adds an action at the last point where the node had this term, as a leader or in another
+    /// role.
     pub(super) fn insert_in(&mut self, term: Term, role: Role, action: &str) {
         let [first, last] =
             [LogIndex::ZERO, LogIndex::MAX].map(|it| (term, role == Role::Leader, it));
@@ -123,7 +124,8 @@ impl NodeTrace<'_> {
     }
 }
 
-/// Returns the term of the sender and its last committed entry, if this is a message about votes that names it.
+/// Returns the term of the sender and its last committed entry, if this is a message about votes
+/// that names it.
 fn commit_in(message: &Message) -> Option<(Term, LogId)> {
     match (&message.body, message.term) {
         (Body::PreVote(request), term) => Some((Term(term.0 - 1), request.commit)),

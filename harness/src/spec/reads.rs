@@ -13,7 +13,8 @@ use super::{NodeTrace, Role, Translator};
 pub(super) struct Reads {
     /// The token of the last read: the incarnation, and a counter in the lower half.
     last_token: u64,
-    /// The tokens of the reads without a result, by their contexts. An answer from a lease has none.
+    /// The tokens of the reads without a result, by their contexts. An answer from a lease has
+    /// none.
     open: BTreeMap<Bytes, Option<u64>>,
     /// The senders and the terms of the received answers, by their tokens and indexes.
     answers: BTreeMap<(u64, LogIndex), (NodeId, Term)>,

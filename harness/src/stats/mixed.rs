@@ -34,14 +34,15 @@ pub struct MixedStats {
     pub changes: ByKind,
     /// Nodes that have replaced a node of the other implementation.
     pub installed: ByKind,
-    /// Snapshots that a leader of one implementation has sent, and a node of the other has installed.
+    /// Snapshots that a leader of one implementation has sent, and a node of the other has
+    /// installed.
     pub snapshots: Across,
-    /// Messages in which a node has forwarded proposals to a leader of the other implementation. Counts
-    /// a message only if the leader has accepted it.
+    /// Messages in which a node has forwarded proposals to a leader of the other implementation.
+    /// Counts a message only if the leader has accepted it.
     pub proposals: Across,
-    /// Reads that a node has forwarded to a leader of the other implementation, and that this leader
-    /// has answered. `to_almadia` counts the reads of almadia nodes, and `to_raft_rs` counts those of
-    /// raft-rs nodes.
+    /// Reads that a node has forwarded to a leader of the other implementation, and that this
+    /// leader has answered. `to_almadia` counts the reads of almadia nodes, and `to_raft_rs` counts
+    /// those of raft-rs nodes.
     pub reads: Across,
     /// Leadership transfers from a leader of one implementation to a node of the other. A transfer
     /// counts when this node has won its election.
@@ -58,8 +59,8 @@ impl ByKind {
 }
 
 impl Across {
-    /// Counts an interaction from a node of the first kind to a node of the second kind. Has no effect
-    /// if both nodes have the same implementation.
+    /// Counts an interaction from a node of the first kind to a node of the second kind. Has no
+    /// effect if both nodes have the same implementation.
     pub(crate) const fn count(&mut self, kinds: [Kind; 2]) {
         match kinds {
             [Kind::RaftRs(_), Kind::Almadia] => self.to_almadia += 1,

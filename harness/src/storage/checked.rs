@@ -1,7 +1,7 @@
 //! A wrapper that checks the results of a `Storage`.
 //!
-//! Owns the checks that are possible while a node runs. These checks compare results with the documented
-//! rules, with each other, and with the writes. Must not depend on the test suite.
+//! Owns the checks that are possible while a node runs. These checks compare results with the
+//! documented rules, with each other, and with the writes. Must not depend on the test suite.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,15 +19,15 @@ use super::place::locked;
 /// The number of log ids that the wrapper remembers, to compare them with later results.
 const REMEMBERED: usize = 32;
 
-/// A [`Storage`] that checks the results of another storage. Each result must follow the documentation of
-/// [`Storage`], which is called the contract.
+/// A [`Storage`] that checks the results of another storage. Each result must follow the
+/// documentation of [`Storage`], which is called the contract.
 ///
-/// Wrap the storage of a node in this type, in tests and in debug builds. Each call makes a few additional
-/// calls on the storage. The memory use is limited.
+/// Wrap the storage of a node in this type, in tests and in debug builds. Each call makes a few
+/// additional calls on the storage. The memory use is limited.
 ///
-/// If a result violates the contract, the call returns [`StorageError::Contract`], and the node stops. If
-/// the wrapper was created with [`recording`](Self::recording), the call returns the result unchanged. In
-/// both cases, [`breach`](Self::breach) returns the violation.
+/// If a result violates the contract, the call returns [`StorageError::Contract`], and the node
+/// stops. If the wrapper was created with [`recording`](Self::recording), the call returns the
+/// result unchanged. In both cases, [`breach`](Self::breach) returns the violation.
 #[derive(Debug)]
 pub struct CheckedStorage<S> {
     storage: S,
@@ -77,8 +77,8 @@ fn require(holds: bool, clause: Clause, found: impl FnOnce() -> String) -> Verdi
 }
 
 impl<S> CheckedStorage<S> {
-    /// Wraps a storage. If a result violates the contract, the wrapper returns an error instead of this
-    /// result.
+    /// Wraps a storage. If a result violates the contract, the wrapper returns an error instead of
+    /// this result.
     #[must_use]
     pub fn new(storage: S) -> Self {
         Self {
@@ -88,8 +88,8 @@ impl<S> CheckedStorage<S> {
         }
     }
 
-    /// Wraps a storage. The wrapper returns all results unchanged, even if they violate the contract. Use
-    /// [`breach`](Self::breach) to find out whether this has happened.
+    /// Wraps a storage. The wrapper returns all results unchanged, even if they violate the
+    /// contract. Use [`breach`](Self::breach) to find out whether this has happened.
     #[must_use]
     pub fn recording(storage: S) -> Self {
         Self {
@@ -110,8 +110,8 @@ impl<S> CheckedStorage<S> {
         &self.storage
     }
 
-    /// Returns the underlying storage for writes. The wrapper forgets the log ids of earlier results,
-    /// because you may change the entries.
+    /// Returns the underlying storage for writes. The wrapper forgets the log ids of earlier
+    /// results, because you may change the entries.
     pub fn inner_mut(&mut self) -> &mut S {
         locked(&self.seen).ids.clear();
         &mut self.storage
@@ -123,8 +123,8 @@ impl<S> CheckedStorage<S> {
         self.storage
     }
 
-    /// Reports a completed write to the wrapper, which checks that later results reflect the write. Call
-    /// this method before you acknowledge the write to the node.
+    /// Reports a completed write to the wrapper, which checks that later results reflect the write.
+    /// Call this method before you acknowledge the write to the node.
     pub fn wrote(&self, write: &Write) {
         let mut seen = locked(&self.seen);
         if let Some(snapshot) = &write.snapshot {
@@ -162,8 +162,9 @@ impl<S> CheckedStorage<S> {
         }
     }
 
-    /// Compares a log id with the remembered log ids, and then remembers it too. Two entries with the same
-    /// index must have the same term. An entry with a higher index must not have a lower term.
+    /// Compares a log id with the remembered log ids, and then remembers it too. Two entries with
+    /// the same index must have the same term. An entry with a higher index must not have a lower
+    /// term.
     fn check_id(&self, id: LogId) -> Verdict {
         let mut seen = locked(&self.seen);
         for &other in &seen.ids {
@@ -412,8 +413,9 @@ impl<S: Storage> CheckedStorage<S> {
         })?;
         let membership = Membership::try_from(&snapshot.conf_state);
         let is_told = membership.is_ok_and(|membership| !membership.is_empty());
-        // Do not compare the term of the snapshot with the log. The state machine may be ahead of the log,
-        // and the log may contain another entry at this index (`Config::max_apply_unpersisted_entries`).
+        // Do not compare the term of the snapshot with the log. The state machine may be ahead of
+        // the log, and the log may contain another entry at this index
+        // (`Config::max_apply_unpersisted_entries`).
         require(is_told, Clause::SnapshotMembership, || {
             let members = &snapshot.conf_state;
             format!(
@@ -423,8 +425,8 @@ impl<S: Storage> CheckedStorage<S> {
     }
 }
 
-/// Checks the error of a method that may return errors only if the storage has failed. Errors with another
-/// meaning, such as `Compacted`, violate the contract.
+/// Checks the error of a method that may return errors only if the storage has failed. Errors with
+/// another meaning, such as `Compacted`, violate the contract.
 fn no_excuse(method: &str, error: &StorageError) -> Verdict {
     let is_failure = !matches!(
         error,
@@ -435,8 +437,8 @@ fn no_excuse(method: &str, error: &StorageError) -> Verdict {
     })
 }
 
-/// Compares the acknowledged state with the stored state. A difference means that the run loop has omitted
-/// a write.
+/// Compares the acknowledged state with the stored state. A difference means that the run loop has
+/// omitted a write.
 pub(crate) fn check_acknowledged<S: Storage>(storage: &S, acknowledged: &Acknowledged) -> Verdict {
     let Acknowledged {
         last_log,

@@ -1,12 +1,13 @@
 //! The rules for a log store. A failed test names the rule that was violated.
 //!
-//! Owns the list of rules. Their texts are copied from the documentation of `Storage`, `EntriesRequest` and
-//! `Ready`, and a test compares both. Must not depend on how violations are found.
+//! Owns the list of rules. Their texts are copied from the documentation of `Storage`,
+//! `EntriesRequest` and `Ready`, and a test compares both. Must not depend on how violations are
+//! found.
 
 use std::fmt;
 
-/// A rule that a log store must follow, so that a node can use it. [`words`](Self::words) returns the text
-/// of the rule.
+/// A rule that a log store must follow, so that a node can use it. [`words`](Self::words) returns
+/// the text of the rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Clause {
@@ -22,20 +23,21 @@ pub enum Clause {
     OnlyTheEmbedder,
     /// New entries replace the existing entries from the first new index on.
     Replaces,
-    /// Only applied entries may be compacted. A durable snapshot must contain them, and the durable commit
-    /// index must include them.
+    /// Only applied entries may be compacted. A durable snapshot must contain them, and the durable
+    /// commit index must include them.
     Compaction,
     /// Methods return errors and do not panic.
     NoPanic,
-    /// All errors count as failures of the storage. The exceptions are errors for compacted or temporarily
-    /// unavailable data.
+    /// All errors count as failures of the storage. The exceptions are errors for compacted or
+    /// temporarily unavailable data.
     Fails,
     /// A store can be opened, and a node can read its initial state.
     Starts,
     /// The initial state contains the last hard state that was persisted.
     HardState,
-    /// The initial state contains the membership after the last applied entry (`Config::applied`). But if
-    /// the log begins with a later snapshot, the initial state contains the membership in that snapshot.
+    /// The initial state contains the membership after the last applied entry (`Config::applied`).
+    /// But if the log begins with a later snapshot, the initial state contains the membership in
+    /// that snapshot.
     ConfState,
     /// `entries` returns the requested entries, or at least the first of them.
     Entries,

@@ -35,8 +35,8 @@ pub(super) fn peer() -> NodeId {
 type Checked<T = ()> = Result<T, Mismatch>;
 
 impl<S: Subject> Comparison<'_, S> {
-    /// Compares the results of all methods with the model, including requests for data that does not
-    /// exist. Returns the first index of the store.
+    /// Compares the results of all methods with the model, including requests for data that does
+    /// not exist. Returns the first index of the store.
     pub(super) fn check_all(&self, dice: &mut Dice) -> Checked<LogIndex> {
         let first = self.check_contents()?;
         self.check_terms_outside(first)?;
@@ -60,7 +60,8 @@ impl<S: Subject> Comparison<'_, S> {
         Ok(first)
     }
 
-    /// Compares the initial state in the store with the model. A node reads this state when it starts.
+    /// Compares the initial state in the store with the model. A node reads this state when it
+    /// starts.
     pub(super) fn check_initial_state(&self) -> Checked {
         let wanted = self.model.initial_state();
         let found = self.store.initial_state();
@@ -155,8 +156,8 @@ impl<S: Subject> Comparison<'_, S> {
         Ok(())
     }
 
-    /// Reads the whole log, and compares it with the model. Each request continues after the previous
-    /// result.
+    /// Reads the whole log, and compares it with the model. Each request continues after the
+    /// previous result.
     fn check_whole_log(&self, first: LogIndex) -> Checked {
         let last = self.model.last().index;
         let mut next = first;

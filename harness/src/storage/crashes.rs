@@ -1,7 +1,7 @@
 //! Tests the state of a store after every crash that its place can simulate.
 //!
-//! Owns the steps after a crash: open the store, crash it again, start a node, and continue. Must not
-//! depend on how a place simulates a crash.
+//! Owns the steps after a crash: open the store, crash it again, start a node, and continue. Must
+//! not depend on how a place simulates a crash.
 
 use super::Subject;
 use super::clause::Clause;
@@ -16,14 +16,15 @@ use crate::dice::Dice;
 
 /// Test case: after a crash, the store must be in one of the allowed states.
 pub(super) const CRASH: &str = "crash";
-/// Test case: after a crash during the opening of the store, the store must be in one of the allowed
-/// states.
+/// Test case: after a crash during the opening of the store, the store must be in one of the
+/// allowed states.
 pub(super) const CRASH_WHILE_OPENING: &str = "crash_while_opening";
 /// Test case: the state that a store shows after it was opened must survive a power failure.
 pub(super) const POWER_LOSS_AFTER_OPENING: &str = "power_loss_after_opening";
 /// Test case: a node must be able to start on the store after a crash.
 pub(super) const NODE_AFTER_CRASH: &str = "node_after_crash";
-/// Test case: after a crash, a store must continue to work, through writes, restarts and further crashes.
+/// Test case: after a crash, a store must continue to work, through writes, restarts and further
+/// crashes.
 pub(super) const WRITE_AFTER_CRASH: &str = "write_after_crash";
 
 /// The maximum number of second crashes that are tested after each crash.
@@ -38,8 +39,9 @@ fn in_case<T>(case: &'static str, result: Result<T, Mismatch>) -> InCase<T> {
     result.map_err(|mismatch| (case, mismatch))
 }
 
-/// Returns the name of the test case for a crash during or after `action`. If `action` opens the store,
-/// this is `CRASH_WHILE_OPENING` or `POWER_LOSS_AFTER_OPENING`. For all other actions, it is `other`.
+/// Returns the name of the test case for a crash during or after `action`. If `action` opens the
+/// store, this is `CRASH_WHILE_OPENING` or `POWER_LOSS_AFTER_OPENING`. For all other actions, it is
+/// `other`.
 fn case_of(action: &Action, is_after: bool, other: &'static str) -> &'static str {
     match (action, is_after) {
         (Action::Reopen, true) => POWER_LOSS_AFTER_OPENING,
@@ -93,8 +95,8 @@ pub(super) fn check<S: Subject>(
     Ok(())
 }
 
-/// Tests a store that was opened after a crash. Crashes the store again, and starts a node on it. In some
-/// cases, also writes to the store.
+/// Tests a store that was opened after a crash. Crashes the store again, and starts a node on it.
+/// In some cases, also writes to the store.
 fn go_on<S: Subject>(branch: &mut Session<'_, S>, report: &mut Report, dice: &mut Dice) -> InCase {
     check_second_crashes(branch, &Action::Reopen, report, dice)?;
 
@@ -119,9 +121,9 @@ fn go_on<S: Subject>(branch: &mut Session<'_, S>, report: &mut Report, dice: &mu
     Ok(())
 }
 
-/// Crashes the store of `branch`, which was opened after a first crash. The second crash happens during
-/// or after `action`, which is the last action on this store. If there are many possible second crashes,
-/// tests only a few of them, chosen at random.
+/// Crashes the store of `branch`, which was opened after a first crash. The second crash happens
+/// during or after `action`, which is the last action on this store. If there are many possible
+/// second crashes, tests only a few of them, chosen at random.
 fn check_second_crashes<S: Subject>(
     branch: &Session<'_, S>,
     action: &Action,

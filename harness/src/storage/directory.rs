@@ -14,19 +14,21 @@ use super::place::{Crash, Faults, Place, Unsynced};
 /// A temporary directory for a store that uses real files. It is removed when its last handle is
 /// dropped.
 ///
-/// The suite simulates a crash only between two actions. To do this, it copies the files while the store is
-/// still open. So the copy does not contain data that exists only in the memory of the store.
+/// The suite simulates a crash only between two actions. To do this, it copies the files while the
+/// store is still open. So the copy does not contain data that exists only in the memory of the
+/// store.
 ///
-/// The suite cannot see which data the operating system has not synced. A store can report this data with
-/// [`Subject::unsynced`](super::Subject::unsynced). The suite then changes the unsynced ends of the files:
-/// it removes them completely or by half, or overwrites them with zeros or other bytes.
+/// The suite cannot see which data the operating system has not synced. A store can report this
+/// data with [`Subject::unsynced`](super::Subject::unsynced). The suite then changes the unsynced
+/// ends of the files: it removes them completely or by half, or overwrites them with zeros or other
+/// bytes.
 ///
 /// To simulate a crash during a write, use a [`SimDisk`](super::SimDisk) instead.
 ///
 /// The suite can also make reads and writes fail. A `SimDisk` does this automatically. A store on a
-/// `Directory` must itself call [`Faults::before_read`] before each read, and [`Faults::before_write`]
-/// before each write. The method [`faults`](Place::faults) of the directory returns the `Faults` for these
-/// calls.
+/// `Directory` must itself call [`Faults::before_read`] before each read, and
+/// [`Faults::before_write`] before each write. The method [`faults`](Place::faults) of the
+/// directory returns the `Faults` for these calls.
 #[derive(Clone, Debug)]
 pub struct Directory {
     folder: Arc<TempDir>,

@@ -1,7 +1,7 @@
 //! Tests stores and nodes with failing reads and writes.
 //!
-//! Owns the cases in which a node cannot read from its store, or a store cannot read or write its data.
-//! Must not depend on how a failure is simulated.
+//! Owns the cases in which a node cannot read from its store, or a store cannot read or write its
+//! data. Must not depend on how a failure is simulated.
 
 use almadia::{EntriesRequest, LogIndex, Purpose, Storage, StorageError};
 
@@ -22,15 +22,16 @@ use crate::dice::Dice;
 pub(super) const NODE: &str = "read_errors_of_a_node";
 /// Test case: if a store cannot read its data, it must report this, and must not return wrong data.
 pub(super) const READS: &str = "read_errors_of_the_place";
-/// Test case: if a store cannot write its data, it must report this. After that, it must be possible to
-/// open the store again.
+/// Test case: if a store cannot write its data, it must report this. After that, it must be
+/// possible to open the store again.
 pub(super) const WRITES: &str = "write_errors_of_the_place";
 
 /// The maximum number of attempts for one action. Each attempt lets one more read or write succeed.
 const LIMIT: u64 = 200;
 
-/// Runs a node on the store several times, and makes the node's reads from the store fail. In the first
-/// attempt, all reads fail. Each further attempt lets one more read succeed before the failures begin.
+/// Runs a node on the store several times, and makes the node's reads from the store fail. In the
+/// first attempt, all reads fail. Each further attempt lets one more read succeed before the
+/// failures begin.
 pub(super) fn of_a_node<S: Subject>(subject: &S) -> Result<Report, Finding> {
     let mut report = Report::default();
     for fails_after in 0..LIMIT {
@@ -78,7 +79,8 @@ fn stop_once<S: Subject>(
             return Err(Mismatch::new(Clause::Fails, expected, found));
         }
     };
-    // The process ends here. The completed writes must remain, and a new node must be able to start.
+    // The process ends here. The completed writes must remain, and a new node must be able to
+    // start.
     session.perform(&Action::Reopen)?;
     session.check(&mut Dice::new(fails_after))?;
     node::starts(session.store()?, &session.model)?;
@@ -96,10 +98,10 @@ fn filled<S: Subject>(subject: &S, seed: u64) -> Result<Session<'_, S>, Mismatch
     Ok(session)
 }
 
-/// Tests how a store behaves if it cannot read from its [`Place`]. First, reads fail while the store is
-/// opened. Then, reads fail while the open store is used. In both cases, there are several attempts. In
-/// the first attempt, all reads fail. Each further attempt lets one more read succeed before the
-/// failures begin.
+/// Tests how a store behaves if it cannot read from its [`Place`]. First, reads fail while the
+/// store is opened. Then, reads fail while the open store is used. In both cases, there are several
+/// attempts. In the first attempt, all reads fail. Each further attempt lets one more read succeed
+/// before the failures begin.
 pub(super) fn of_reads<S: Subject>(subject: &S, seed: u64) -> Result<Report, Finding> {
     let mut steps = Vec::new();
     let result = without_panic(|| {
@@ -172,10 +174,10 @@ enum Asked {
     Later,
 }
 
-/// Checks the results of the store while reads from its [`Place`] can fail. Each result must be correct,
-/// or must be one of the errors `Other` and `Contract` of [`StorageError`]. `entries` and `snapshot` are
-/// also allowed to return `TemporarilyUnavailable`. If the store has no snapshot, `snapshot` is allowed
-/// to return any error.
+/// Checks the results of the store while reads from its [`Place`] can fail. Each result must be
+/// correct, or must be one of the errors `Other` and `Contract` of [`StorageError`]. `entries` and
+/// `snapshot` are also allowed to return `TemporarilyUnavailable`. If the store has no snapshot,
+/// `snapshot` is allowed to return any error.
 fn are_true_or_errors<S: Storage>(store: &S, model: &Model, asked: Asked) -> Result<(), Mismatch> {
     if asked == Asked::AtAnOpening {
         let wanted = model.initial_state();
@@ -225,9 +227,9 @@ fn is_true_or_error(call: &str, answer: Result<bool, StorageError>) -> Result<()
     Err(Mismatch::new(Clause::Fails, expected, found))
 }
 
-/// Tests each action of a random sequence several times, and makes the store's writes to its place fail.
-/// In the first attempt, all writes fail. Each further attempt lets one more write succeed before the
-/// failures begin.
+/// Tests each action of a random sequence several times, and makes the store's writes to its place
+/// fail. In the first attempt, all writes fail. Each further attempt lets one more write succeed
+/// before the failures begin.
 pub(super) fn of_writes<S: Subject>(subject: &S, seed: u64) -> Result<Report, Finding> {
     let mut report = Report::default();
     let mut done: Vec<Action> = Vec::new();
@@ -263,8 +265,8 @@ pub(super) fn of_writes<S: Subject>(subject: &S, seed: u64) -> Result<Report, Fi
     Ok(report)
 }
 
-/// Repeats the actions in `done` on a new store. Then carries out `action`, and lets only `count` of its
-/// writes succeed. Returns whether a write has failed.
+/// Repeats the actions in `done` on a new store. Then carries out `action`, and lets only `count`
+/// of its writes succeed. Returns whether a write has failed.
 fn fail_action<S: Subject>(
     subject: &S,
     done: &[Action],

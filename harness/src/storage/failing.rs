@@ -10,8 +10,8 @@ use almadia::{
     StorageError, Term,
 };
 
-/// A [`Storage`] whose reads fail after a given number of reads. Use it to test that a node stops after
-/// a failed read, and that your code handles this correctly.
+/// A [`Storage`] whose reads fail after a given number of reads. Use it to test that a node stops
+/// after a failed read, and that your code handles this correctly.
 #[derive(Debug)]
 pub struct FailingReads<S> {
     storage: S,
@@ -94,8 +94,8 @@ impl<S: Storage> Storage for FailingReads<S> {
         self.count()?.snapshot(request_index, to)
     }
 
-    /// Passes the call to the underlying storage. The call is not a read, so the wrapper does not count
-    /// it and never makes it fail.
+    /// Passes the call to the underlying storage. The call is not a read, so the wrapper does not
+    /// count it and never makes it fail.
     fn acknowledged(&self, acknowledged: &Acknowledged) -> Result<(), StorageError> {
         self.storage.acknowledged(acknowledged)
     }

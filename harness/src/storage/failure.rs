@@ -51,8 +51,8 @@ pub struct Failure {
     /// The seed, if this is a random sequence. To repeat the sequence, set
     /// [`Suite::first_seed`](super::Suite::first_seed) to this value and `sequences` to 1.
     pub seed: Option<u64>,
-    /// The actions on the store that led to the failure, beginning with an empty store. For a random
-    /// sequence, these are the steps of the shortest failing sequence that was found.
+    /// The actions on the store that led to the failure, beginning with an empty store. For a
+    /// random sequence, these are the steps of the shortest failing sequence that was found.
     pub steps: Vec<String>,
 }
 
@@ -82,8 +82,8 @@ pub struct Failures {
 }
 
 impl Failures {
-    /// Returns the failure of the test case with this name. Returns `None` if this test case has not
-    /// failed.
+    /// Returns the failure of the test case with this name. Returns `None` if this test case has
+    /// not failed.
     #[must_use]
     pub fn of(&self, case: &str) -> Option<&Failure> {
         self.failures.iter().find(|failure| failure.case == case)
@@ -100,8 +100,8 @@ impl fmt::Display for Failures {
     }
 }
 
-/// The number of executed tests of each kind. A number is zero if the store under test does not support
-/// this kind of test.
+/// The number of executed tests of each kind. A number is zero if the store under test does not
+/// support this kind of test.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
@@ -111,8 +111,8 @@ pub struct Report {
     pub sequences: u64,
     /// The number of simulated crashes after which the store was opened.
     pub crashes: u64,
-    /// The number of crashes that interrupted a write, a compaction or the opening of the store. These
-    /// crashes are also included in `crashes`.
+    /// The number of crashes that interrupted a write, a compaction or the opening of the store.
+    /// These crashes are also included in `crashes`.
     pub crashes_midway: u64,
     /// The number of nodes that were started on a store.
     pub nodes: u64,

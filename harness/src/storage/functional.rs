@@ -1,8 +1,8 @@
 //! The named test cases, one for each rule of the contract.
 //!
-//! Owns the list of test cases, and the helpers for their steps. After every step, `compare.rs` checks the
-//! whole store. At the end of a test case, the store is opened and checked again. Must not depend on how
-//! results are checked.
+//! Owns the list of test cases, and the helpers for their steps. After every step, `compare.rs`
+//! checks the whole store. At the end of a test case, the store is opened and checked again. Must
+//! not depend on how results are checked.
 
 mod logs;
 mod snapshots;
@@ -134,8 +134,8 @@ impl<S: Subject> Script<'_, S> {
         self.perform(&Action::Reopen)
     }
 
-    /// Writes the given entries in one run. If they begin a new term, also writes a hard state with this
-    /// term.
+    /// Writes the given entries in one run. If they begin a new term, also writes a hard state with
+    /// this term.
     fn append(&mut self, entries: Vec<Entry>) -> Done {
         let write = self.entries(vec![entries]);
         self.write(write)
@@ -150,8 +150,8 @@ impl<S: Subject> Script<'_, S> {
         )
     }
 
-    /// Returns a write with the given runs of entries. If they begin a new term, the write also contains a
-    /// hard state with this term.
+    /// Returns a write with the given runs of entries. If they begin a new term, the write also
+    /// contains a hard state with this term.
     fn entries(&self, runs: Vec<Vec<Entry>>) -> Write {
         let before = self.session.model.hard_state;
         let last = runs.last().and_then(|run| run.last());
@@ -185,7 +185,8 @@ impl<S: Subject> Script<'_, S> {
         })
     }
 
-    /// Makes the commit index `index` durable, as a node does before it applies a membership change.
+    /// Makes the commit index `index` durable, as a node does before it applies a membership
+    /// change.
     fn commit(&mut self, index: u64) -> Done {
         let commit_index = LogIndex(index);
         self.write(Write {
@@ -207,8 +208,8 @@ impl<S: Subject> Script<'_, S> {
         self.perform(&Action::Compact(LogIndex(through)))
     }
 
-    /// Requests a compaction that includes entries which no snapshot contains. These entries must stay,
-    /// whether or not the store returns an error.
+    /// Requests a compaction that includes entries which no snapshot contains. These entries must
+    /// stay, whether or not the store returns an error.
     fn compact_too_far(&mut self, through: u64) -> Done {
         let covered = self.session.model.snapshot_index();
         let asked = Action::Compact(LogIndex(through));
@@ -224,8 +225,8 @@ impl<S: Subject> Script<'_, S> {
         self.check()
     }
 
-    /// Installs a snapshot from a leader. If necessary, also writes a hard state with the term and the commit
-    /// index of the snapshot.
+    /// Installs a snapshot from a leader. If necessary, also writes a hard state with the term and
+    /// the commit index of the snapshot.
     fn install(&mut self, snapshot: Snapshot) -> Done {
         let write = self.installation(snapshot);
         self.write(write)

@@ -1,8 +1,8 @@
-//! Connects [`MemStorage`] to the storage tests. It is the simplest store, and the tests must not find
-//! an error in it.
+//! Connects [`MemStorage`] to the storage tests. It is the simplest store, and the tests must not
+//! find an error in it.
 //!
-//! Owns the simulation of a store in memory that survives the end of its process. Must not depend on
-//! the tests.
+//! Owns the simulation of a store in memory that survives the end of its process. Must not depend
+//! on the tests.
 
 use almadia::{
     ConfState, Entries, EntriesRequest, InitialState, LogIndex, MemStorage, MemStorageError,

@@ -13,8 +13,8 @@ use super::Write;
 /// An action on a store under test.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Make these writes, in order. If there are several, the first write is acknowledged only after
-    /// the last one was made.
+    /// Make these writes, in order. If there are several, the first write is acknowledged only
+    /// after the last one was made.
     Write(Vec<Write>),
     /// Save a snapshot of the node's own state machine.
     SaveSnapshot(Snapshot),
@@ -25,10 +25,10 @@ pub(super) enum Action {
 }
 
 impl Action {
-    /// Returns whether this action sets the first index of the log to a known value. This is true for a
-    /// write that installs a snapshot, and for a compaction that goes further than all earlier ones.
-    /// After a restart, compacted entries may be in the log again. Then the first index is unknown
-    /// until the next such action.
+    /// Returns whether this action sets the first index of the log to a known value. This is true
+    /// for a write that installs a snapshot, and for a compaction that goes further than all
+    /// earlier ones. After a restart, compacted entries may be in the log again. Then the first
+    /// index is unknown until the next such action.
     pub(super) fn moves_first_index(&self, before: &Model) -> bool {
         match self {
             Self::Write(writes) => writes.iter().any(|it| it.snapshot.is_some()),
@@ -65,8 +65,8 @@ impl Model {
         }
     }
 
-    /// Returns the first index of a store that has kept all compacted entries. This is the lowest first
-    /// index that a store may have.
+    /// Returns the first index of a store that has kept all compacted entries. This is the lowest
+    /// first index that a store may have.
     pub(super) const fn earliest_first_index(&self) -> LogIndex {
         self.installed.index.next()
     }
@@ -91,10 +91,10 @@ impl Model {
         self.applied().index
     }
 
-    /// Returns the term of an entry. The model remembers compacted entries, so it also returns their
-    /// terms. It does not remember entries that an installed snapshot has replaced. Of these, it knows
-    /// only the term of the last entry in the snapshot. Returns `None` for the earlier ones, and for
-    /// indexes after the end of the log.
+    /// Returns the term of an entry. The model remembers compacted entries, so it also returns
+    /// their terms. It does not remember entries that an installed snapshot has replaced. Of these,
+    /// it knows only the term of the last entry in the snapshot. Returns `None` for the earlier
+    /// ones, and for indexes after the end of the log.
     pub(super) fn term(&self, index: LogIndex) -> Option<Term> {
         if index == self.installed.index {
             return Some(self.installed.term);

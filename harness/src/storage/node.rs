@@ -1,7 +1,7 @@
 //! Runs a node on a store under test.
 //!
-//! Owns the run loop of the node, and a scenario in which the node makes all kinds of reads. Must not
-//! depend on how a read is made to fail.
+//! Owns the run loop of the node, and a scenario in which the node makes all kinds of reads. Must
+//! not depend on how a read is made to fail.
 
 use almadia::{
     AppendEntries, AppendEntriesResponse, Body, Bytes, CampaignError, ConfState, Config, Entries,
@@ -48,8 +48,8 @@ fn config(model: &Model) -> Result<Config, Stop> {
     config.map_err(|error| wrong("valid settings", error))
 }
 
-/// Checks that a node can start on the store and run for 100 ticks. The node must be able to read all data
-/// that it needs, and all results must follow the contract.
+/// Checks that a node can start on the store and run for 100 ticks. The node must be able to read
+/// all data that it needs, and all results must follow the contract.
 pub(super) fn starts(store: &impl Storage, model: &Model) -> Result<(), Mismatch> {
     let run = || {
         let checked = CheckedStorage::new(store);
@@ -106,8 +106,8 @@ impl<'a, 'b, S: Subject> Machine<'a, 'b, S> {
         })
     }
 
-    /// Stops the node, and returns its store to the session. Returns the number of reads that the node has
-    /// made.
+    /// Stops the node, and returns its store to the session. Returns the number of reads that the
+    /// node has made.
     pub(super) fn end(self) -> Result<u64, Stop> {
         let storage = self.node.into_storage();
         let reads = storage.reads();
@@ -122,7 +122,8 @@ impl<'a, 'b, S: Subject> Machine<'a, 'b, S> {
         Ok(reads)
     }
 
-    /// Processes the output of the node until there is none left. Also waits for data that the node needs.
+    /// Processes the output of the node until there is none left. Also waits for data that the node
+    /// needs.
     fn settle(&mut self) -> Result<(), Stop> {
         for _ in 0..MAX_RETRIES {
             let ready = self.node.ready();
@@ -171,8 +172,8 @@ impl<'a, 'b, S: Subject> Machine<'a, 'b, S> {
         Ok(())
     }
 
-    /// Checks that the committed entries in the node's output are the entries that were written. Applies
-    /// membership changes to the node.
+    /// Checks that the committed entries in the node's output are the entries that were written.
+    /// Applies membership changes to the node.
     fn apply(&mut self, ready: &Ready) -> Result<(), Stop> {
         for entry in ready.committed_entries.iter().flatten() {
             if self.session.model.entry(entry.index()) != Some(entry) {
@@ -249,8 +250,8 @@ impl<'a, 'b, S: Subject> Machine<'a, 'b, S> {
         self.step(peer, term, Body::AppendEntriesResponse(rejected))
     }
 
-    /// Checks the entries that the node has sent to the peer. They must begin with the entry at index 1,
-    /// and have the content that was written.
+    /// Checks the entries that the node has sent to the peer. They must begin with the entry at
+    /// index 1, and have the content that was written.
     fn has_sent_entries(&self, peer: NodeId) -> Result<(), Stop> {
         let to_peer = self.sent.iter().filter(|message| message.to == peer);
         let entries = to_peer.filter_map(|message| {
@@ -330,11 +331,11 @@ pub(super) fn first_write() -> Write {
     }
 }
 
-/// Runs a node through a fixed scenario, on a store that contains [`first_write`]. Returns the number of
-/// reads that the node has made. The node has the id 1, in a cluster of three nodes. It starts as a
-/// follower, and a new leader replaces a part of its log. Then the node becomes the leader and sends
-/// entries. It saves a snapshot, compacts its log, and sends the snapshot. At the end, it is a follower
-/// again, and receives a snapshot.
+/// Runs a node through a fixed scenario, on a store that contains [`first_write`]. Returns the
+/// number of reads that the node has made. The node has the id 1, in a cluster of three nodes. It
+/// starts as a follower, and a new leader replaces a part of its log. Then the node becomes the
+/// leader and sends entries. It saves a snapshot, compacts its log, and sends the snapshot. At the
+/// end, it is a follower again, and receives a snapshot.
 pub(super) fn live<S: Subject>(
     session: &mut Session<'_, S>,
     fails_after: u64,

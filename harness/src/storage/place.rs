@@ -1,7 +1,8 @@
 //! The place where a store under test keeps its data. A place can simulate crashes.
 //!
-//! Owns the trait [`Place`], the switch that makes reads and writes fail, and the simplest place: a value in
-//! memory. `sim_disk.rs` and `directory.rs` contain places with files. Must not depend on the stored data.
+//! Owns the trait [`Place`], the switch that makes reads and writes fail, and the simplest place: a
+//! value in memory. `sim_disk.rs` and `directory.rs` contain places with files. Must not depend on
+//! the stored data.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,16 +12,17 @@ use super::StoreError;
 
 /// The place where a store keeps the data that remains when its process ends, for example files.
 ///
-/// A place is a handle: its clones and the store share the same data. The suite creates a new place for
-/// each case, and opens several stores on this place, one after the other.
+/// A place is a handle: its clones and the store share the same data. The suite creates a new place
+/// for each case, and opens several stores on this place, one after the other.
 ///
-/// The suite simulates crashes without the help of the store. It calls [`begin`](Self::begin), and then
-/// an action on the store. Then it creates copies of the place. Each copy contains the data after one
-/// possible crash. The suite opens new stores on the copies, while the first store continues.
+/// The suite simulates crashes without the help of the store. It calls [`begin`](Self::begin), and
+/// then an action on the store. Then it creates copies of the place. Each copy contains the data
+/// after one possible crash. The suite opens new stores on the copies, while the first store
+/// continues.
 ///
-/// [`SimDisk`](super::SimDisk) simulates the most kinds of crashes. [`Directory`](super::Directory) contains
-/// real files, and [`Shared`] is a value in memory. Implement this trait for other places, for example for a
-/// database that has its own way to drop unsynced data.
+/// [`SimDisk`](super::SimDisk) simulates the most kinds of crashes. [`Directory`](super::Directory)
+/// contains real files, and [`Shared`] is a value in memory. Implement this trait for other places,
+/// for example for a database that has its own way to drop unsynced data.
 pub trait Place: Sized {
     /// Creates an empty place for the data of a store.
     ///
@@ -29,24 +31,26 @@ pub trait Place: Sized {
     /// Returns an error if the place cannot be created.
     fn empty() -> Result<Self, StoreError>;
 
-    /// Marks the beginning of an action on the store. Later calls of [`crash`](Self::crash) simulate a crash
-    /// during or after this action.
+    /// Marks the beginning of an action on the store. Later calls of [`crash`](Self::crash)
+    /// simulate a crash during or after this action.
     fn begin(&self) {}
 
-    /// Returns the number of different crashes during or after the action that [`begin`](Self::begin)
-    /// marked. The number is at least 1, because the process can always end after the action.
+    /// Returns the number of different crashes during or after the action that
+    /// [`begin`](Self::begin) marked. The number is at least 1, because the process can always end
+    /// after the action.
     fn crashes(&self, unsynced: &[Unsynced]) -> usize;
 
-    /// Returns a copy of the place with the data that remains after one of the possible crashes. `number`
-    /// selects the crash. The first crash has the number 0. The place itself does not change.
+    /// Returns a copy of the place with the data that remains after one of the possible crashes.
+    /// `number` selects the crash. The first crash has the number 0. The place itself does not
+    /// change.
     ///
     /// # Errors
     ///
     /// Returns an error if the copy cannot be created.
     fn crash(&self, number: usize, unsynced: &[Unsynced]) -> Result<Crash<Self>, StoreError>;
 
-    /// Returns the switch that makes reads and writes fail. Returns `None` if the store does not use such a
-    /// switch.
+    /// Returns the switch that makes reads and writes fail. Returns `None` if the store does not
+    /// use such a switch.
     fn faults(&self) -> Option<&Faults> {
         None
     }
@@ -105,8 +109,8 @@ impl Faults {
         std::mem::take(&mut *locked(&self.armed)).struck
     }
 
-    /// Decides whether the next read fails. Call this method before each read. If it returns an error,
-    /// return this error instead of reading.
+    /// Decides whether the next read fails. Call this method before each read. If it returns an
+    /// error, return this error instead of reading.
     ///
     /// # Errors
     ///
@@ -116,8 +120,8 @@ impl Faults {
         Self::count_down(&mut armed.reads_left, &mut armed.struck)
     }
 
-    /// Decides whether the next write fails. Call this method before each write, fsync or other change. If
-    /// it returns an error, return this error instead of making the change.
+    /// Decides whether the next write fails. Call this method before each write, fsync or other
+    /// change. If it returns an error, return this error instead of making the change.
     ///
     /// # Errors
     ///
@@ -144,8 +148,8 @@ impl Faults {
 
 /// A place in memory. It contains one value, which is always durable.
 ///
-/// Use this place for a store without a disk, or for a store whose simulated disk is a single value. The
-/// suite simulates crashes only between two actions.
+/// Use this place for a store without a disk, or for a store whose simulated disk is a single
+/// value. The suite simulates crashes only between two actions.
 #[derive(Clone, Debug, Default)]
 pub struct Shared<T> {
     value: Arc<Mutex<T>>,
@@ -179,8 +183,8 @@ impl<T: Clone + Default> Place for Shared<T> {
     }
 }
 
-/// Locks a mutex, even after a panic. The value is always complete, because no panic can interrupt a
-/// change.
+/// Locks a mutex, even after a panic. The value is always complete, because no panic can interrupt
+/// a change.
 pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

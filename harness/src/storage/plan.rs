@@ -1,7 +1,8 @@
 //! Random actions on a store, which are similar to the actions of a node.
 //!
-//! Owns the choice of actions and their data. Every step has its own seed and adapts to the current state of
-//! the store. So a sequence stays valid if you remove some of its steps. Must not depend on any store.
+//! Owns the choice of actions and their data. Every step has its own seed and adapts to the current
+//! state of the store. So a sequence stays valid if you remove some of its steps. Must not depend
+//! on any store.
 
 use almadia::{
     Bytes, ChangeForm, ConfState, Entries, Entry, HardState, LogId, LogIndex, MemberChange,
@@ -19,14 +20,14 @@ pub(super) struct Step {
     pub(super) seed: u64,
     /// Whether the step uses as little data as possible.
     pub(super) is_small: bool,
-    /// The writes that this step omits. Only steps of the kind `Many` use this value. Bit 0 stands for the
-    /// first write, bit 1 for the second write, and so on. The search for the shortest failing sequence sets
-    /// these bits.
+    /// The writes that this step omits. Only steps of the kind `Many` use this value. Bit 0 stands
+    /// for the first write, bit 1 for the second write, and so on. The search for the shortest
+    /// failing sequence sets these bits.
     pub(super) left_out: u64,
 }
 
-/// The maximum number of writes in one step. If a step makes several writes, the first write is acknowledged
-/// only after the last one was made.
+/// The maximum number of writes in one step. If a step makes several writes, the first write is
+/// acknowledged only after the last one was made.
 pub(super) const MANY: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +65,8 @@ pub(super) fn members() -> ConfState {
     ConfState::of_voters([1, 2, 3].map(node))
 }
 
-/// Returns the node with the id `number`. Zero is not a valid id, so it stands for the highest possible id.
+/// Returns the node with the id `number`. Zero is not a valid id, so it stands for the highest
+/// possible id.
 pub(super) fn node(number: u64) -> NodeId {
     NodeId::new(number).unwrap_or(NodeId::from(core::num::NonZeroU64::MAX))
 }
@@ -115,8 +117,8 @@ impl Step {
         }
     }
 
-    /// Returns the action of this step in the current state. Returns `None` if the step is impossible in this
-    /// state.
+    /// Returns the action of this step in the current state. Returns `None` if the step is
+    /// impossible in this state.
     pub(super) fn action(&self, model: &Model, durable_commit: LogIndex) -> Option<Action> {
         let mut choice = Choice {
             model: model.clone(),
@@ -147,8 +149,8 @@ struct Choice {
 }
 
 impl Choice {
-    /// Returns the stored hard state, but with a commit index that includes all applied entries. A node that
-    /// starts on the store has the same hard state.
+    /// Returns the stored hard state, but with a commit index that includes all applied entries. A
+    /// node that starts on the store has the same hard state.
     fn hard_state(&self) -> HardState {
         let stored = self.model.hard_state;
         HardState {
@@ -322,8 +324,8 @@ impl Choice {
         (!writes.is_empty()).then_some(Action::Write(writes))
     }
 
-    /// Returns a write that installs a snapshot from a leader. The last entry of the snapshot is not in the
-    /// log.
+    /// Returns a write that installs a snapshot from a leader. The last entry of the snapshot is
+    /// not in the log.
     fn install(&mut self) -> Option<Write> {
         let before = self.hard_state();
         let mut hard_state = self.next_term(before);
@@ -352,8 +354,8 @@ impl Choice {
         Some(write)
     }
 
-    /// Returns a write that installs a snapshot which ends at the last entry of the log. A follower receives
-    /// such a snapshot if it has requested one from the leader.
+    /// Returns a write that installs a snapshot which ends at the last entry of the log. A follower
+    /// receives such a snapshot if it has requested one from the leader.
     fn install_again(&mut self) -> Option<Write> {
         let last = self.model.last();
         let hard_state = HardState {

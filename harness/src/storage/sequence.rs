@@ -1,7 +1,7 @@
 //! Random sequences of actions, and the search for the shortest sequence that fails.
 //!
-//! Owns the execution and the shortening of sequences. Must not depend on the effect of a crash. In tests
-//! with crashes, `crashes.rs` simulates and checks the crashes after every step.
+//! Owns the execution and the shortening of sequences. Must not depend on the effect of a crash. In
+//! tests with crashes, `crashes.rs` simulates and checks the crashes after every step.
 
 use std::panic::{self, AssertUnwindSafe};
 
@@ -56,16 +56,17 @@ pub(super) enum Crashing {
     Yes,
 }
 
-/// Runs the random sequence of the given seed. If a test case fails, searches for a shorter sequence in
-/// which the same test case fails. Returns the failure of the shortest sequence that was found.
+/// Runs the random sequence of the given seed. If a test case fails, searches for a shorter
+/// sequence in which the same test case fails. Returns the failure of the shortest sequence that
+/// was found.
 pub(super) fn run_seed<S: Subject>(
     subject: &S,
     seed: u64,
     length: usize,
     crashing: Crashing,
 ) -> Result<Report, Failure> {
-    // The tests with and without crashes check each step in the same way. So different sequences find more
-    // faults.
+    // The tests with and without crashes check each step in the same way. So different sequences
+    // find more faults.
     let steps = match crashing {
         Crashing::No => plan::sequence(seed, length),
         Crashing::Yes => plan::sequence(!seed, length),
@@ -78,8 +79,8 @@ pub(super) fn run_seed<S: Subject>(
     Err(shortest.into_failure(Some(seed)))
 }
 
-/// Removes and simplifies steps as long as the same test case still fails. Returns the violation in the
-/// shortest sequence.
+/// Removes and simplifies steps as long as the same test case still fails. Returns the violation in
+/// the shortest sequence.
 fn shrink(
     mut steps: Vec<Step>,
     mut finding: Finding,

@@ -1,8 +1,8 @@
 //! Keeps a store under test together with its expected content, through all writes and restarts.
 //!
-//! Owns the set of states that the store is allowed to have. There may be several, because unsynced data may
-//! be lost when the store is opened again. Must not depend on how actions are chosen, or on how a place
-//! simulates a crash.
+//! Owns the set of states that the store is allowed to have. There may be several, because unsynced
+//! data may be lost when the store is opened again. Must not depend on how actions are chosen, or
+//! on how a place simulates a crash.
 
 use almadia::{ConfState, LogIndex};
 
@@ -22,22 +22,24 @@ pub(super) struct Session<'a, S: Subject> {
     pub(super) store: Option<S::Store>,
     /// The expected content of the open store.
     pub(super) model: Model,
-    /// The states that the store may have after a crash, oldest first. The last state is always `model`.
+    /// The states that the store may have after a crash, oldest first. The last state is always
+    /// `model`.
     pub(super) candidates: Vec<Model>,
     /// The allowed states before the last action.
     pub(super) before: Vec<Model>,
-    /// Earlier states that are no longer allowed. If a store is in such a state, it has lost a durable
-    /// write.
+    /// Earlier states that are no longer allowed. If a store is in such a state, it has lost a
+    /// durable write.
     pub(super) past: Vec<Model>,
-    /// The first index that the store had at the last check. Zero if the store was not checked since it was
-    /// opened. While the store is open, its first index must not become lower than this value.
+    /// The first index that the store had at the last check. Zero if the store was not checked
+    /// since it was opened. While the store is open, its first index must not become lower than
+    /// this value.
     least_first: LogIndex,
-    /// Whether the store must return exactly the first index of `model`. If `false`, the store may return
-    /// a lower first index, because it may still contain compacted entries.
+    /// Whether the store must return exactly the first index of `model`. If `false`, the store may
+    /// return a lower first index, because it may still contain compacted entries.
     ///
-    /// The value is `false` after the store was opened, because a compaction need not be durable. It
-    /// becomes `true` when the log is compacted to a known index, or when a snapshot is installed. The
-    /// value is ignored if `Subject::compacts_lazily` returns true.
+    /// The value is `false` after the store was opened, because a compaction need not be durable.
+    /// It becomes `true` when the log is compacted to a known index, or when a snapshot is
+    /// installed. The value is ignored if `Subject::compacts_lazily` returns true.
     is_exact: bool,
     /// The actions until now, for failure reports.
     pub(super) steps: Vec<String>,
@@ -74,9 +76,9 @@ impl<'a, S: Subject> Session<'a, S> {
         }
     }
 
-    /// Creates a session that tests the store after a simulated crash. `place` is a copy of the store's
-    /// data, as the crash has left it. `candidates` contains the states that the store may have after this
-    /// crash.
+    /// Creates a session that tests the store after a simulated crash. `place` is a copy of the
+    /// store's data, as the crash has left it. `candidates` contains the states that the store may
+    /// have after this crash.
     pub(super) fn branch(&self, place: S::Place, candidates: Vec<Model>) -> Self {
         Self {
             subject: self.subject,
@@ -101,8 +103,8 @@ impl<'a, S: Subject> Session<'a, S> {
         Ok(())
     }
 
-    /// Opens the store. If it is already open, closes it first. Then determines which of the allowed states
-    /// the store has.
+    /// Opens the store. If it is already open, closes it first. Then determines which of the
+    /// allowed states the store has.
     pub(super) fn reopen(&mut self) -> Result<(), Mismatch> {
         self.before.clone_from(&self.candidates);
         self.place.begin();
@@ -122,8 +124,8 @@ impl<'a, S: Subject> Session<'a, S> {
         self.store.as_ref().ok_or_else(not_open)
     }
 
-    /// Carries out an action on the store and on the model. Checks the store only if the action opens it
-    /// again.
+    /// Carries out an action on the store and on the model. Checks the store only if the action
+    /// opens it again.
     pub(super) fn perform(&mut self, action: &Action) -> Result<(), Mismatch> {
         self.steps.push(action.to_string());
         self.before.clone_from(&self.candidates);
@@ -155,8 +157,8 @@ impl<'a, S: Subject> Session<'a, S> {
         self.is_exact = false;
     }
 
-    /// Returns the highest commit index that is certainly durable. The log may be compacted up to this
-    /// index.
+    /// Returns the highest commit index that is certainly durable. The log may be compacted up to
+    /// this index.
     pub(super) fn durable_commit(&self) -> LogIndex {
         let commits = self.candidates.iter();
         commits
@@ -176,8 +178,8 @@ impl<'a, S: Subject> Session<'a, S> {
         Ok(())
     }
 
-    /// Determines which of the allowed states the store has after it was opened. From now on, this state
-    /// counts as durable.
+    /// Determines which of the allowed states the store has after it was opened. From now on, this
+    /// state counts as durable.
     fn recognize(&mut self) -> Result<(), Mismatch> {
         let found = self.find(&self.candidates)?;
         self.candidates.truncate(found + 1);
@@ -202,8 +204,8 @@ impl<'a, S: Subject> Session<'a, S> {
         })
     }
 
-    /// Returns the position of the latest state in `candidates` that matches the store. Must be called
-    /// directly after the store was opened.
+    /// Returns the position of the latest state in `candidates` that matches the store. Must be
+    /// called directly after the store was opened.
     pub(super) fn find(&self, candidates: &[Model]) -> Result<usize, Mismatch> {
         let fits = |model: &Model| {
             let comparison = self.comparison(model, LogIndex::ZERO)?;
@@ -222,8 +224,8 @@ impl<'a, S: Subject> Session<'a, S> {
     }
 }
 
-/// Carries out an action on the store. Does nothing if the action is to open the store, because the caller
-/// must do that.
+/// Carries out an action on the store. Does nothing if the action is to open the store, because the
+/// caller must do that.
 pub(super) fn carry_out<S: Subject>(
     subject: &S,
     store: &mut S::Store,
@@ -240,7 +242,8 @@ pub(super) fn carry_out<S: Subject>(
     }
 }
 
-/// Returns the states that the store may have if it crashes after the action. The oldest state comes first.
+/// Returns the states that the store may have if it crashes after the action. The oldest state
+/// comes first.
 pub(super) fn after(before: &[Model], action: &Action) -> Vec<Model> {
     match action {
         Action::Write(writes) => {
@@ -259,7 +262,8 @@ pub(super) fn after(before: &[Model], action: &Action) -> Vec<Model> {
     }
 }
 
-/// Returns the states that the store may have if it crashes during the action. The oldest state comes first.
+/// Returns the states that the store may have if it crashes during the action. The oldest state
+/// comes first.
 pub(super) fn during(before: &[Model], action: &Action) -> Vec<Model> {
     let mut states = before.to_vec();
     match action {
@@ -293,8 +297,8 @@ fn done(before: &[Model], action: &Action) -> Vec<Model> {
     states
 }
 
-/// Explains why no allowed state matches the store. `mismatches` contains the difference from each allowed
-/// state, latest state first.
+/// Explains why no allowed state matches the store. `mismatches` contains the difference from each
+/// allowed state, latest state first.
 fn explain(mut mismatches: Vec<Mismatch>, was_there: bool) -> Mismatch {
     let count = mismatches.len();
     let Some(oldest) = mismatches.pop() else {
@@ -344,8 +348,9 @@ fn refused(action: &Action, error: &StoreError) -> Mismatch {
     )
 }
 
-/// Returns the violation that the suite reports if it cannot create or copy the place for the store's data.
-/// The store has not caused this failure, but the suite cannot test it without a place.
+/// Returns the violation that the suite reports if it cannot create or copy the place for the
+/// store's data. The store has not caused this failure, but the suite cannot test it without a
+/// place.
 pub(super) fn no_place(error: &StoreError) -> Mismatch {
     Mismatch::new(
         Clause::Starts,

@@ -1,7 +1,8 @@
 //! A disk in memory that loses unsynced data in a crash.
 //!
-//! Owns the files as a store sees them, and the order of operations on these files. `sim_disk/journal.rs`
-//! determines which data remains after a crash. Must not depend on the stored data.
+//! Owns the files as a store sees them, and the order of operations on these files.
+//! `sim_disk/journal.rs` determines which data remains after a crash. Must not depend on the stored
+//! data.
 
 mod journal;
 
@@ -14,19 +15,20 @@ use self::journal::{Files, Journal, Operation};
 use super::StoreError;
 use super::place::{Crash, Faults, Place, Unsynced, locked};
 
-/// A simulated directory of files, for tests of a store that normally uses real files. In your store, put
-/// all file operations behind a trait, and implement this trait also for `SimDisk` and [`SimFile`]. All
-/// clones share the same files.
+/// A simulated directory of files, for tests of a store that normally uses real files. In your
+/// store, put all file operations behind a trait, and implement this trait also for `SimDisk` and
+/// [`SimFile`]. All clones share the same files.
 ///
-/// A write is visible immediately, but it is durable only after an fsync. The simulation guarantees only
-/// what POSIX guarantees:
+/// A write is visible immediately, but it is durable only after an fsync. The simulation guarantees
+/// only what POSIX guarantees:
 ///
 /// * [`SimFile::sync`] makes the content of a file durable, but not its name.
 /// * [`SimDisk::sync_directory`] makes the names of all files durable.
-/// * All other changes may become durable early, late, partly or never. Changes of names keep their order,
-///   but changes of contents do not.
+/// * All other changes may become durable early, late, partly or never. Changes of names keep their
+///   order, but changes of contents do not.
 ///
-/// [`Place::crash`] can simulate a crash after every operation, with several results for the unsynced data.
+/// [`Place::crash`] can simulate a crash after every operation, with several results for the
+/// unsynced data.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -37,8 +39,8 @@ pub struct SimDisk {
 struct State {
     /// The files as the store sees them.
     live: Files,
-    /// The state of the disk when the current action began, with the operations that were not synced at
-    /// that time.
+    /// The state of the disk when the current action began, with the operations that were not
+    /// synced at that time.
     before: Journal,
     /// The operations since the current action began.
     operations: Vec<Operation>,
@@ -76,8 +78,8 @@ impl SimDisk {
     ///
     /// # Errors
     ///
-    /// Returns [`io::ErrorKind::NotFound`] if the file does not exist. Returns another error if the suite
-    /// simulates failing reads.
+    /// Returns [`io::ErrorKind::NotFound`] if the file does not exist. Returns another error if the
+    /// suite simulates failing reads.
     pub fn open(&self, name: impl AsRef<Path>) -> io::Result<SimFile> {
         self.faults.before_read()?;
         let file = locked(&self.state).live.file_of(name.as_ref())?;
@@ -94,12 +96,12 @@ impl SimDisk {
         Ok(locked(&self.state).live.names().cloned().collect())
     }
 
-    /// Renames the file `from` to `to`. If there is already a file `to`, it is replaced. After a crash, the
-    /// renamed file has either its old or its new name.
+    /// Renames the file `from` to `to`. If there is already a file `to`, it is replaced. After a
+    /// crash, the renamed file has either its old or its new name.
     ///
     /// # Errors
-    /// Returns [`io::ErrorKind::NotFound`] if the file does not exist. Returns another error if the suite
-    /// simulates failing writes.
+    /// Returns [`io::ErrorKind::NotFound`] if the file does not exist. Returns another error if the
+    /// suite simulates failing writes.
     pub fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
         self.faults.before_write()?;
         let mut state = locked(&self.state);
@@ -115,8 +117,8 @@ impl SimDisk {
     ///
     /// # Errors
     ///
-    /// Returns [`io::ErrorKind::NotFound`] if the file does not exist. Returns another error if the suite
-    /// simulates failing writes.
+    /// Returns [`io::ErrorKind::NotFound`] if the file does not exist. Returns another error if the
+    /// suite simulates failing writes.
     pub fn remove(&self, name: impl AsRef<Path>) -> io::Result<()> {
         self.faults.before_write()?;
         let mut state = locked(&self.state);
@@ -144,8 +146,8 @@ impl SimDisk {
         locked(&self.state).live.size_bytes()
     }
 
-    /// Limits the size of all files together, or removes the limit. A write that would exceed the limit
-    /// fails with [`io::ErrorKind::StorageFull`].
+    /// Limits the size of all files together, or removes the limit. A write that would exceed the
+    /// limit fails with [`io::ErrorKind::StorageFull`].
     pub fn set_capacity(&self, bytes: Option<u64>) {
         locked(&self.state).capacity = bytes;
     }
@@ -187,8 +189,8 @@ impl SimFile {
         Ok(locked(&self.disk.state).live.content(self.file).len() as u64)
     }
 
-    /// Reads from `offset` into `buffer`. Returns the number of bytes that were read. At the end of the
-    /// file, this number is lower than the size of `buffer`.
+    /// Reads from `offset` into `buffer`. Returns the number of bytes that were read. At the end of
+    /// the file, this number is lower than the size of `buffer`.
     ///
     /// # Errors
     ///

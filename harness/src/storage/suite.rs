@@ -13,11 +13,11 @@ use super::{Subject, errors, functional};
 /// sequences there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suite {
-    /// The seed of the first random sequence. The default is 0. Each failure reports the seed of its
-    /// sequence.
+    /// The seed of the first random sequence. The default is 0. Each failure reports the seed of
+    /// its sequence.
     pub first_seed: u64,
-    /// The number of random sequences. The default is 20. Each sequence uses the next seed. The suite runs
-    /// this number of sequences without crashes, and the same number with crashes.
+    /// The number of random sequences. The default is 20. Each sequence uses the next seed. The
+    /// suite runs this number of sequences without crashes, and the same number with crashes.
     pub sequences: u64,
     /// The maximum number of steps in each sequence. The default is 30.
     pub steps: usize,
@@ -30,8 +30,8 @@ impl Default for Suite {
 }
 
 impl Suite {
-    /// Returns the default settings. With these settings, the tests are fast enough to run every time you run
-    /// your other tests.
+    /// Returns the default settings. With these settings, the tests are fast enough to run every
+    /// time you run your other tests.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -41,8 +41,8 @@ impl Suite {
         }
     }
 
-    /// Runs all tests: [`functional`](Self::functional), [`random`](Self::random), [`crashes`](Self::crashes)
-    /// and [`errors`](Self::errors).
+    /// Runs all tests: [`functional`](Self::functional), [`random`](Self::random),
+    /// [`crashes`](Self::crashes) and [`errors`](Self::errors).
     ///
     /// # Errors
     ///
@@ -80,8 +80,8 @@ impl Suite {
         conclude(report, failures)
     }
 
-    /// Runs random sequences of writes, snapshots, compactions and restarts. After each step, compares the
-    /// store with a simple model.
+    /// Runs random sequences of writes, snapshots, compactions and restarts. After each step,
+    /// compares the store with a simple model.
     ///
     /// # Errors
     ///
@@ -90,9 +90,9 @@ impl Suite {
         self.sequences(subject, Crashing::No)
     }
 
-    /// Runs random sequences, and simulates every possible crash after each step. After a crash, the suite
-    /// opens the store and starts a node on it. Then it simulates further crashes. In some cases, it also
-    /// writes to the store and opens it again.
+    /// Runs random sequences, and simulates every possible crash after each step. After a crash,
+    /// the suite opens the store and starts a node on it. Then it simulates further crashes. In
+    /// some cases, it also writes to the store and opens it again.
     ///
     /// # Errors
     ///
@@ -101,9 +101,10 @@ impl Suite {
         self.sequences(subject, Crashing::Yes)
     }
 
-    /// Tests how nodes and stores handle failing reads and writes. The first part makes a node's reads from
-    /// its store fail. The second part makes the store's own reads and writes fail. This part is omitted if
-    /// the [`Place`](super::Place) of the store has no [`Faults`](super::Faults).
+    /// Tests how nodes and stores handle failing reads and writes. The first part makes a node's
+    /// reads from its store fail. The second part makes the store's own reads and writes fail. This
+    /// part is omitted if the [`Place`](super::Place) of the store has no
+    /// [`Faults`](super::Faults).
     ///
     /// # Errors
     ///

@@ -1,11 +1,11 @@
 //! Removal of events from long traces.
 //!
-//! Owns the choice of the events that are removed. Routine events, such as heartbeats, are removed first,
-//! beginning with the oldest. Important events (elections, crashes, partitions, snapshots, notes) stay
-//! much longer. A reader of the trace must still know the state of each node after the removed events. So
-//! the latest old event about each aspect of a node stays, for example the last change of its role. Such
-//! an event is removed only when it no longer describes the state, for example because the node has
-//! stopped.
+//! Owns the choice of the events that are removed. Routine events, such as heartbeats, are removed
+//! first, beginning with the oldest. Important events (elections, crashes, partitions, snapshots,
+//! notes) stay much longer. A reader of the trace must still know the state of each node after the
+//! removed events. So the latest old event about each aspect of a node stays, for example the last
+//! change of its role. Such an event is removed only when it no longer describes the state, for
+//! example because the node has stopped.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,22 +21,23 @@ pub(super) struct Bounded {
     next: u64,
 }
 
-/// Events of one class: routine events or important events. Each event is stored with a number, which is
-/// its position among the events of both classes.
+/// Events of one class: routine events or important events. Each event is stored with a number,
+/// which is its position among the events of both classes.
 #[derive(Debug)]
 struct Part {
     events: VecDeque<(u64, TraceEvent)>,
     most: usize,
     /// The number of events that are no longer in `events`.
     left: u64,
-    /// For each aspect of a node, the latest event that no longer fits into `events`. These events stay
-    /// in the trace, because they show the state of the nodes before the first event in `events`. An
-    /// event is dropped when it no longer describes this state, for example after the node has stopped,
-    /// or after a cut link was repaired.
+    /// For each aspect of a node, the latest event that no longer fits into `events`. These events
+    /// stay in the trace, because they show the state of the nodes before the first event in
+    /// `events`. An event is dropped when it no longer describes this state, for example after the
+    /// node has stopped, or after a cut link was repaired.
     kept: BTreeMap<(Option<NodeId>, Matter), (u64, TraceEvent)>,
 }
 
-/// An aspect of a node, such as its role. A later event about the same aspect replaces an earlier event.
+/// An aspect of a node, such as its role. A later event about the same aspect replaces an earlier
+/// event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Matter {
     Life,
@@ -127,8 +128,8 @@ impl Part {
         self.left - self.kept.len() as u64
     }
 
-    /// Returns the remaining events. If events were removed, adds a note about them before the first
-    /// remaining event.
+    /// Returns the remaining events. If events were removed, adds a note about them before the
+    /// first remaining event.
     fn into_numbered(self, kinds: &str) -> Vec<(u64, TraceEvent)> {
         let omitted = self.omitted();
         let mark = self.events.front().filter(|_| omitted > 0);

@@ -93,8 +93,8 @@ fn append_response(response: &AppendEntriesResponse) -> String {
     }
 }
 
-/// Describes runs of entries with the first and last position, and some of the commands. Returns `None` if
-/// there are no entries.
+/// Describes runs of entries with the first and last position, and some of the commands. Returns
+/// `None` if there are no entries.
 pub(super) fn runs<'a>(runs: impl IntoIterator<Item = &'a Entries>) -> Option<String> {
     let entries: Vec<&Entry> = runs.into_iter().flatten().collect();
     let (first, last) = (entries.first()?, entries.last()?);

@@ -1,7 +1,7 @@
 //! The events of a trace.
 //!
-//! Owns the list of events, and the conversion from the core's [`Event`]s. Must not know how events are
-//! collected or stored.
+//! Owns the list of events, and the conversion from the core's [`Event`]s. Must not know how events
+//! are collected or stored.
 
 use almadia::{
     Entries, Event, HardState, LogId, LogIndex, NodeId, ReadState, RoleKind, Snapshot, Term,
@@ -13,8 +13,8 @@ use super::{describe, number};
 /// One event of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceEvent {
-    /// The step of the run, or zero if the run has no steps. To see this event again, repeat the run up to
-    /// this step.
+    /// The step of the run, or zero if the run has no steps. To see this event again, repeat the
+    /// run up to this step.
     pub step: u64,
     /// The time, in the unit of the trace.
     pub time: u64,
@@ -27,8 +27,8 @@ pub struct TraceEvent {
     pub what: What,
 }
 
-/// The kind and the details of an event. In a file, the field `kind` contains the name of the kind in
-/// snake case.
+/// The kind and the details of an event. In a file, the field `kind` contains the name of the kind
+/// in snake case.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[non_exhaustive]
@@ -151,8 +151,8 @@ pub enum What {
     },
     /// A write became durable.
     Persisted {
-        /// The number of the write. If a [`Ready`](almadia::Ready) caused the write, this is the number
-        /// of that `Ready`.
+        /// The number of the write. If a [`Ready`](almadia::Ready) caused the write, this is the
+        /// number of that `Ready`.
         #[serde(with = "number")]
         write: u64,
         /// The term, if the write contains a hard state.
@@ -163,8 +163,8 @@ pub enum What {
         #[serde(with = "number::optional")]
         #[serde(default, skip_serializing_if = "Option::is_none")]
         vote: Option<NodeId>,
-        /// The last written entry. If the write contains only a snapshot, this is the last entry in the
-        /// snapshot.
+        /// The last written entry. If the write contains only a snapshot, this is the last entry in
+        /// the snapshot.
         #[serde(with = "number::optional_log_id")]
         #[serde(default, skip_serializing_if = "Option::is_none")]
         last_log: Option<LogId>,
@@ -221,8 +221,8 @@ pub enum What {
         #[serde(with = "number")]
         to: NodeId,
     },
-    /// The link from this node to another node was repaired. If `to` is missing, all links of all nodes were
-    /// repaired.
+    /// The link from this node to another node was repaired. If `to` is missing, all links of all
+    /// nodes were repaired.
     Healed {
         /// The other node, or `None` for all links.
         #[serde(with = "number::optional")]
@@ -244,9 +244,9 @@ pub enum What {
         /// The description.
         text: String,
     },
-    /// Old events were removed at this point, because there were too many events. The trace still contains
-    /// the old events that describe the state of the nodes at this point. An example is the last change of a
-    /// node's role.
+    /// Old events were removed at this point, because there were too many events. The trace still
+    /// contains the old events that describe the state of the nodes at this point. An example is
+    /// the last change of a node's role.
     Omitted {
         /// The number of removed events.
         events: u64,

@@ -1,6 +1,7 @@
 //! Numbers for messages. A trace needs them to connect the sending of a message with its arrival.
 //!
-//! Owns the matching of received messages with sent messages. Must not know the meaning of messages.
+//! Owns the matching of received messages with sent messages. Must not know the meaning of
+//! messages.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,8 +11,8 @@ use crate::digest::Digest;
 
 /// The messages that nodes have sent, and whether these messages have arrived.
 ///
-/// A message is identified by its content, because it contains no number. If several messages have the
-/// same content, the recorder assumes that they arrive in the order in which they were sent.
+/// A message is identified by its content, because it contains no number. If several messages have
+/// the same content, the recorder assumes that they arrive in the order in which they were sent.
 #[derive(Debug)]
 pub(super) struct Flights {
     by_content: BTreeMap<u64, Flight>,
@@ -63,8 +64,8 @@ impl Flights {
         number
     }
 
-    /// Returns the number of a message that has arrived or is lost. If the recorder does not know that
-    /// the message was sent, assigns a new number.
+    /// Returns the number of a message that has arrived or is lost. If the recorder does not know
+    /// that the message was sent, assigns a new number.
     pub(super) fn arrived(&mut self, message: &Message) -> Arrival {
         let flight = self.by_content.get_mut(&Digest::of(message));
         let known = flight.and_then(|flight| {

@@ -1,7 +1,7 @@
 //! The collection of events during a run.
 //!
-//! Owns the last known state of each node. To record only changes, the recorder compares this state with the
-//! new state. Must not change nodes. The caller sets the time.
+//! Owns the last known state of each node. To record only changes, the recorder compares this state
+//! with the new state. Must not change nodes. The caller sets the time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,22 +17,24 @@ use super::{Trace, TraceEvent, TraceHeader, What, describe};
 
 /// Collects the events of a run and creates a [`Trace`].
 ///
-/// Use one recorder for all nodes of a cluster in one process. All clones share the events, and you can use
-/// them on several threads. Call these methods:
+/// Use one recorder for all nodes of a cluster in one process. All clones share the events, and you
+/// can use them on several threads. Call these methods:
 ///
 /// * [`started`](Self::started) and [`stopped`](Self::stopped), when a node starts or stops.
-/// * [`sent`](Self::sent) for each message, and later [`delivered`](Self::delivered) or [`lost`](Self::lost).
-///   Call `delivered` before `step`. The messages need no numbers, because the recorder recognizes them by
-///   their content.
+/// * [`sent`](Self::sent) for each message, and later [`delivered`](Self::delivered) or
+///   [`lost`](Self::lost). Call `delivered` before `step`. The messages need no numbers, because
+///   the recorder recognizes them by their content.
 /// * [`persisted`](Self::persisted), when the write of a `Ready` is durable. In
-///   [`Duties::persist`](almadia::Duties::persist), call [`write_persisted`](Self::write_persisted) instead.
-/// * [`observe`](Self::observe), preferably after every iteration of the run loop. This method records
-///   changes of the node.
-/// * [`set_time`](Self::set_time), when the time advances, and [`record`](Self::record) for any other event.
+///   [`Duties::persist`](almadia::Duties::persist), call [`write_persisted`](Self::write_persisted)
+///   instead.
+/// * [`observe`](Self::observe), preferably after every iteration of the run loop. This method
+///   records changes of the node.
+/// * [`set_time`](Self::set_time), when the time advances, and [`record`](Self::record) for any
+///   other event.
 ///
-/// The recorder is also an [`Observer`]. If you pass it to [`RawNode::with_observer`], the trace contains
-/// more events, for example rejected messages. The node reports these events when they happen, not only at
-/// the next call of `observe`.
+/// The recorder is also an [`Observer`]. If you pass it to [`RawNode::with_observer`], the trace
+/// contains more events, for example rejected messages. The node reports these events when they
+/// happen, not only at the next call of `observe`.
 ///
 /// If there are too many events, the recorder removes old events, and notes this in the trace.
 ///
@@ -101,8 +103,8 @@ struct Known {
     last_log: LogId,
     /// The number of the last received message.
     arrived: Option<u64>,
-    /// The number of writes of `Duties::persist` since the start of the node. These writes have no `Ready`,
-    /// so the recorder numbers them itself.
+    /// The number of writes of `Duties::persist` since the start of the node. These writes have no
+    /// `Ready`, so the recorder numbers them itself.
     writes: u64,
 }
 
@@ -207,8 +209,8 @@ impl TraceRecorder {
         self.lock().lost(message, text.into());
     }
 
-    /// Records that the write of this `Ready` is durable. Call this before you move any field out of the
-    /// `Ready`.
+    /// Records that the write of this `Ready` is durable. Call this before you move any field out
+    /// of the `Ready`.
     pub fn persisted(&self, node: NodeId, ready: &Ready) {
         let (snapshot, entries) = (ready.snapshot.as_deref(), &ready.entries);
         if let Some(what) = What::persisted(ready.number, snapshot, entries, ready.hard_state) {
@@ -216,17 +218,17 @@ impl TraceRecorder {
         }
     }
 
-    /// Records that a write of [`Duties::persist`](almadia::Duties::persist) is durable. Call this before
-    /// you move any field out of the write.
+    /// Records that a write of [`Duties::persist`](almadia::Duties::persist) is durable. Call this
+    /// before you move any field out of the write.
     ///
-    /// Such a write has no number of its own, so the recorder numbers the writes of each node. After each
-    /// start of the node, the numbers begin with 1 again.
+    /// Such a write has no number of its own, so the recorder numbers the writes of each node.
+    /// After each start of the node, the numbers begin with 1 again.
     pub fn write_persisted(&self, node: NodeId, write: &LogWrite<'_>) {
         self.lock().write_persisted(node, write);
     }
 
-    /// Records changes of the node since the last call: its role, its leader, new entries of a leader, the
-    /// commit index and the applied index.
+    /// Records changes of the node since the last call: its role, its leader, new entries of a
+    /// leader, the commit index and the applied index.
     pub fn observe<S: Storage>(&self, node: &RawNode<S>) {
         self.looked(&Look::from(&node.basic_status()));
     }
@@ -236,8 +238,8 @@ impl TraceRecorder {
         self.lock().observe(look);
     }
 
-    /// Records a violation of a property of Raft. `node` is the node on which the violation was found, if
-    /// there is one.
+    /// Records a violation of a property of Raft. `node` is the node on which the violation was
+    /// found, if there is one.
     pub fn violated(&self, node: Option<NodeId>, text: impl Into<String>) {
         let text = text.into();
         let mut recording = self.lock();
@@ -245,8 +247,8 @@ impl TraceRecorder {
         recording.record(node, What::Violated { text });
     }
 
-    /// Ends the recording and returns the trace. After that, the recorder is empty, and ignores further
-    /// events.
+    /// Ends the recording and returns the trace. After that, the recorder is empty, and ignores
+    /// further events.
     #[must_use]
     pub fn finish(&self) -> Trace {
         let mut recording = self.lock();
@@ -264,8 +266,8 @@ impl TraceRecorder {
         Trace::new(header, events)
     }
 
-    /// Locks the recording. A panic cannot leave an event half recorded, so a poisoned lock can still be
-    /// used.
+    /// Locks the recording. A panic cannot leave an event half recorded, so a poisoned lock can
+    /// still be used.
     fn lock(&self) -> MutexGuard<'_, Recording> {
         let locked = self.recording.lock();
         locked.unwrap_or_else(PoisonError::into_inner)
@@ -415,8 +417,8 @@ impl Recording {
         known.applied = status.last_applied;
         known.last_log = status.last_log;
         let last = status.last_log;
-        // A leader only appends to its log. So all new entries come from this leader, and belong to its
-        // term.
+        // A leader only appends to its log. So all new entries come from this leader, and belong to
+        // its term.
         if role == RoleKind::Leader && last.index > before.last_log.index && last.term == term {
             let index = before.last_log.index.next();
             let first = LogId { term, index };

@@ -330,7 +330,8 @@ impl Pair {
         Ok(())
     }
 
-    /// Whether entries have left that are not all of those that were due, although messages may be long.
+    /// Whether entries have left that are not all of those that were due, although messages may be
+    /// long.
     fn sends_parts(&self, ours: &Output) -> bool {
         let last = self.ours.node.last_log().index;
         let is_part = |message: &Message| {

@@ -1,7 +1,7 @@
 //! Short cases by hand, for the rules that random cases seldom meet.
 //!
-//! Owns one case for each of them, which must apply it. The peers are not there: what they would say
-//! is written down.
+//! Owns one case for each of them, which must apply it. The peers are not there: what they would
+//! say is written down.
 
 use almadia::{
     AppendEntries, AppendEntriesResponse, Body, Bytes, ConfState, Config, Entry, HardState,

@@ -1,7 +1,9 @@
-//! The rules for elections that fail: longer waits (Deviation D14), and the commit query (Deviation D13).
+//! The rules for elections that fail: longer waits (Deviation D14), and the commit query (Deviation
+//! D13).
 //!
-//! Owns a model of both, which predicts each tick and each message. It reads only the inputs and the state of
-//! raft-rs, and must not depend on what almadia has done. The compared node has no slow writes of its own.
+//! Owns a model of both, which predicts each tick and each message. It reads only the inputs and
+//! the state of raft-rs, and must not depend on what almadia has done. The compared node has no
+//! slow writes of its own.
 
 use std::mem::take;
 
@@ -151,7 +153,8 @@ impl Pair {
         }
     }
 
-    /// Notes whether a message that raft-rs has processed has won its vote, or came from its leader.
+    /// Notes whether a message that raft-rs has processed has won its vote, or came from its
+    /// leader.
     pub(crate) fn note_leader(&mut self, before: &Before, message: &Message) {
         let (raft, evidence) = (&self.theirs.node.raft, &mut self.waits.evidence);
         if raft.vote == message.from.get() && (raft.term, raft.vote) != self.waits.vote {

@@ -1,7 +1,7 @@
 //! A recorded node that is driven through `Duties`.
 //!
-//! Owns the comparison with `RawNode::drive`: a recorded node has the same done, ends in the same state, and
-//! can be replayed.
+//! Owns the comparison with `RawNode::drive`: a recorded node has the same done, ends in the same
+//! state, and can be replayed.
 
 use std::collections::VecDeque;
 

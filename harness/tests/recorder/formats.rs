@@ -71,7 +71,8 @@ fn a_recording_of_format_7_is_replayed_with_the_current_rules() {
     assert!(!replay.node().unwrap().config().halt_if_behind_log());
 }
 
-/// Commit 39292e2f has written it. The node wins an election and applies a membership change with `drive`.
+/// Commit 39292e2f has written it. The node wins an election and applies a membership change with
+/// `drive`.
 #[test]
 fn the_earlier_rules_are_translated_only_for_earlier_formats() {
     let mut recording = include_bytes!("format-5-driven.recording").to_vec();
@@ -89,7 +90,8 @@ fn the_earlier_rules_are_translated_only_for_earlier_formats() {
 
 #[test]
 fn a_node_of_an_earlier_format_waits_after_a_split_vote() {
-    // In commit c0cd8d3b, a candidate without pre-votes has received the request of a rival, and then nine ticks.
+    // In commit c0cd8d3b, a candidate without pre-votes has received the request of a rival, and
+    // then nine ticks.
     let mut recording = include_bytes!("format-6-split-vote.recording").to_vec();
     for (format, term) in [(6_u32, 2), (5, 1)] {
         recording[8..12].copy_from_slice(&format.to_le_bytes());

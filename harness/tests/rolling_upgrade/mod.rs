@@ -366,8 +366,9 @@ fn the_model_notices_disks_that_have_lost_their_ends() {
     cluster.check();
 }
 
-/// A candidate of almadia sends what `send` returns, and crashes. Its successor of raft-rs campaigns, and
-/// receives the answers to the old requests. Returns their number, and whether the successor leads.
+/// A candidate of almadia sends what `send` returns, and crashes. Its successor of raft-rs
+/// campaigns, and receives the answers to the old requests. Returns their number, and whether the
+/// successor leads.
 fn old_votes(send: fn(&mut dyn Process, &Disk) -> Vec<Frame>) -> (usize, bool) {
     let mut cluster = Cluster::new(3, Kind::Almadia, BARE);
     cluster.write();

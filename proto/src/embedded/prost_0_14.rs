@@ -6,8 +6,8 @@
 //! `extern_path(".eraftpb.Message", "::almadia_proto::prost_0_14::Message")`.
 //!
 //! Suppose that one of your messages contains only numbers and a `HardState`. `prost-build` then
-//! derives `Copy` for your message. This does not compile, because this `HardState` is not `Copy`. To
-//! prevent the error, set the option `boxed` for the `HardState` field.
+//! derives `Copy` for your message. This does not compile, because this `HardState` is not `Copy`.
+//! To prevent the error, set the option `boxed` for the `HardState` field.
 //!
 //! ```
 //! use almadia::{Body, NodeId, Term};
@@ -85,8 +85,8 @@ macro_rules! define {
 
 for_each_type!(define);
 
-/// Reads one field of a message from `buf`, and appends it to `kept` without changes. Drops groups, an
-/// obsolete kind of protobuf field that this schema does not use.
+/// Reads one field of a message from `buf`, and appends it to `kept` without changes. Drops groups,
+/// an obsolete kind of protobuf field that this schema does not use.
 fn keep_field(
     kept: &mut Vec<u8>,
     tag: u32,

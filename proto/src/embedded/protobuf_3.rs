@@ -1,8 +1,8 @@
 //! Wrapper types for `protobuf` 3, with which your own protobuf messages can contain messages of
 //! almadia. Each type has the same name as its message in the schema `eraftpb.proto`.
 //!
-//! The types implement [`protobuf::Message`], but do not support reflection. So generate the code for
-//! your own messages with the option `lite_runtime`, which omits reflection.
+//! The types implement [`protobuf::Message`], but do not support reflection. So generate the code
+//! for your own messages with the option `lite_runtime`, which omits reflection.
 //!
 //! ```
 //! use almadia::{Body, NodeId, Term};
@@ -106,8 +106,8 @@ fn read_all(input: &mut CodedInputStream<'_>, bytes: &mut Vec<u8>) -> protobuf::
         WITHOUT_LIMIT => {
             input.read_to_end(bytes)?;
         }
-        // Inside another message, the length is known, and a shorter input is an error. The stream allocates
-        // no memory before it has received the bytes.
+        // Inside another message, the length is known, and a shorter input is an error. The stream
+        // allocates no memory before it has received the bytes.
         left => {
             let left = u32::try_from(left).map_err(|_| ErrorKind::UnexpectedEof);
             bytes.append(&mut input.read_raw_bytes(left.map_err(io::Error::from)?)?);

@@ -1,7 +1,7 @@
 //! Decoding of messages.
 //!
-//! Owns the checks of a decoded message, and the code that selects the fields for each kind of message.
-//! `write.rs` contains the same selection for encoding.
+//! Owns the checks of a decoded message, and the code that selects the fields for each kind of
+//! message. `write.rs` contains the same selection for encoding.
 
 use almadia::{
     AppendEntries, AppendEntriesResponse, Body, Entries, Entry, Heartbeat, HeartbeatResponse,
@@ -17,8 +17,8 @@ use crate::error::{DecodeError, Reason};
 use crate::state;
 use crate::wire::{Part, Reader, Schema};
 
-/// The heads of the fields. A head precedes each field in the bytes, and contains the field number and
-/// the wire type.
+/// The heads of the fields. A head precedes each field in the bytes, and contains the field number
+/// and the wire type.
 mod heads {
     use super::super::fields;
     use crate::wire::{delimited, number};
@@ -41,13 +41,13 @@ mod heads {
     pub(super) const PRIORITY: u32 = number(fields::PRIORITY);
 }
 
-/// The decoded fields of a message, before they are converted to a [`Body`]. The conversion must wait
-/// until all fields are read, because the kind of the message may be the last field.
+/// The decoded fields of a message, before they are converted to a [`Body`]. The conversion must
+/// wait until all fields are read, because the kind of the message may be the last field.
 ///
 /// The alignment to 16 bytes makes decoding faster, because fewer fields then lie across the border
-/// between two cache lines. The processor reads each field soon after it has written it. If the field
-/// lies across such a border, the read has to wait for the write. In measurements, the alignment saved
-/// a tenth of the time for a message with one entry.
+/// between two cache lines. The processor reads each field soon after it has written it. If the
+/// field lies across such a border, the read has to wait for the write. In measurements, the
+/// alignment saved a tenth of the time for a message with one entry.
 #[derive(Default)]
 #[repr(align(16))]
 struct Raw {
@@ -71,9 +71,9 @@ struct Raw {
 }
 
 /// The decoded entries of a message, before they are converted to [`Entry`] values. The conversion
-/// begins only after all entries are read, because it is faster if their number is known. If there is
-/// only one entry, its data can take over the memory of the input instead of sharing it. If there are
-/// several entries, one allocation is enough for all of them.
+/// begins only after all entries are read, because it is faster if their number is known. If there
+/// is only one entry, its data can take over the memory of the input instead of sharing it. If
+/// there are several entries, one allocation is enough for all of them.
 #[derive(Default)]
 struct Run {
     /// The offset of the first entry in the input, for errors.
@@ -318,8 +318,8 @@ impl Raw {
         Ok(proposals.collect())
     }
 
-    /// Returns the token that identifies a read. The message must contain exactly one entry, whose data
-    /// is the token. `asks` is the node that has requested the read.
+    /// Returns the token that identifies a read. The message must contain exactly one entry, whose
+    /// data is the token. `asks` is the node that has requested the read.
     fn token_of_entry(&self, asks: NodeId, bytes: &mut Bytes) -> Result<Token, DecodeError> {
         let parts = match self.entries.entries.as_slice() {
             [only] => only.plain_data().map(|data| (data, only.context())),
@@ -338,9 +338,9 @@ fn empty_snapshot() -> Box<Snapshot> {
     Box::new(state::empty_snapshot())
 }
 
-/// Decodes the token that identifies a read. `asks` is the id of the node that has requested the read.
-/// If the token consists of `asks` and eight more bytes, these eight bytes are a number. `EntryOfToken`
-/// in `write.rs` explains this format.
+/// Decodes the token that identifies a read. `asks` is the id of the node that has requested the
+/// read. If the token consists of `asks` and eight more bytes, these eight bytes are a number.
+/// `EntryOfToken` in `write.rs` explains this format.
 fn token_of_read(asks: NodeId, mark: Part, bytes: &mut Bytes) -> Token {
     let data = mark.of(bytes);
     if data.is_empty() {
@@ -353,11 +353,11 @@ fn token_of_read(asks: NodeId, mark: Part, bytes: &mut Bytes) -> Token {
     }
 }
 
-/// Decodes the token of a heartbeat or of its answer. A token of exactly eight bytes is decoded as a
-/// number, because this crate encodes numbers in this form.
+/// Decodes the token of a heartbeat or of its answer. A token of exactly eight bytes is decoded as
+/// a number, because this crate encodes numbers in this form.
 ///
-/// If another implementation uses a token of eight bytes that is not a number, this does no harm. The
-/// node only copies the token into its answer, as the same eight bytes.
+/// If another implementation uses a token of eight bytes that is not a number, this does no harm.
+/// The node only copies the token into its answer, as the same eight bytes.
 fn token(mark: Part, bytes: &mut Bytes) -> Token {
     match *mark.of(bytes) {
         [] => Token::None,

@@ -1,8 +1,8 @@
 //! Encoding of messages.
 //!
 //! Owns the code that selects the fields for each kind of message when it is encoded. `read.rs`
-//! contains the same selection for decoding. The tests in `proto/tests/wire/` compare both with each
-//! other and with other codecs.
+//! contains the same selection for decoding. The tests in `proto/tests/wire/` compare both with
+//! each other and with other codecs.
 
 use almadia::{
     AppendEntriesResponse, Body, Entries, Message, NodeId, ReadIndexResponse, RequestVote, Term,
@@ -13,9 +13,9 @@ use super::{CAMPAIGN_TRANSFER, fields, kinds};
 use crate::entry;
 use crate::wire::{Fields, Sink};
 
-/// Adds the entries or the snapshot after all other fields. `Encoder` relies on this order. It encodes
-/// the same entries only once for several followers, and appends them to the other fields of each
-/// message.
+/// Adds the entries or the snapshot after all other fields. `Encoder` relies on this order. It
+/// encodes the same entries only once for several followers, and appends them to the other fields
+/// of each message.
 impl Fields for Message {
     fn put(&self, sink: &mut impl Sink) {
         put_head(self, sink);
@@ -200,13 +200,13 @@ fn put_token(number: u32, token: &Token, sink: &mut impl Sink) {
     }
 }
 
-/// The entry in the messages of a read. Its data is the token that identifies the read, and its other
-/// fields are empty.
+/// The entry in the messages of a read. Its data is the token that identifies the read, and its
+/// other fields are empty.
 ///
-/// If the token is a number, the id of the requesting node precedes it, so that two nodes never send
-/// the same token. This is necessary because a raft-rs leader identifies a read only by its token. If
-/// two reads had the same token, the leader would drop one of them. It would also count a heartbeat
-/// response for one read as a response for the other read.
+/// If the token is a number, the id of the requesting node precedes it, so that two nodes never
+/// send the same token. This is necessary because a raft-rs leader identifies a read only by its
+/// token. If two reads had the same token, the leader would drop one of them. It would also count a
+/// heartbeat response for one read as a response for the other read.
 struct EntryOfToken<'a> {
     asks: NodeId,
     token: &'a Token,

@@ -1,4 +1,5 @@
-//! No bytes from a peer can take a node down, through the codec into any node that a run can lead to.
+//! No bytes from a peer can take a node down, through the codec into any node that a run can lead
+//! to.
 //!
 //! Owns how many runs are tried, and how a failing one is made short; what must hold stands in
 //! `property.rs`, which the fuzz target shares.

@@ -2,8 +2,8 @@
 //!
 //! Owns the property and the runs, drawn from bytes. Three nodes talk through bytes alone; some of
 //! these are damaged, and some nobody has sent. Whatever is decoded is stepped: no panic; what is
-//! refused changes nothing; no node stops; what was decoded is the same when it is encoded and decoded
-//! again.
+//! refused changes nothing; no node stops; what was decoded is the same when it is encoded and
+//! decoded again.
 
 #[allow(dead_code, reason = "other properties use the rest")]
 use std::collections::VecDeque;

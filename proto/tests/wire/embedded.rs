@@ -6,7 +6,8 @@ use proptest::prelude::*;
 
 use crate::wire::values;
 
-/// Any value, as the type of this name of one of the libraries, inside another message and out of it.
+/// Any value, as the type of this name of one of the libraries, inside another message and out of
+/// it.
 macro_rules! embeds {
     ($library:ident, $pass:ident) => {
         proptest! {

@@ -133,7 +133,8 @@ fn a_change_that_does_not_fit_the_first_form_is_written_in_the_second() {
 
 #[test]
 fn entries() {
-    // Its data "ab" is no ConfChangeV2: the golden bytes are about the entry, so the data is mended.
+    // Its data "ab" is no ConfChangeV2: the golden bytes are about the entry, so the data is
+    // mended.
     let change = MembershipChange {
         context: Bytes::from_static(b"!"),
         ..MembershipChange::leave_joint()

@@ -198,8 +198,8 @@ fn meant(message: &generated::Message) -> generated::Message {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(5000))]
 
-    /// What is read of a stranger's message is what its kind means, and nothing is lost of that. What
-    /// is refused is refused for a reason that can be seen.
+    /// What is read of a stranger's message is what its kind means, and nothing is lost of that.
+    /// What is refused is refused for a reason that can be seen.
     #[test]
     fn a_message_is_read_as_it_is_meant_or_refused(message in message()) {
         let bytes = Bytes::from(message.write_to_bytes().expect("it is written"));
@@ -251,7 +251,8 @@ proptest! {
         let _ = decode_conf_change_v2(&bytes);
     }
 
-    /// A message that is cut off or in which one byte is changed is refused, or it is another message.
+    /// A message that is cut off or in which one byte is changed is refused, or it is another
+    /// message.
     #[test]
     fn damaged_messages_are_read_or_refused(
         message in values::message(),
@@ -463,8 +464,8 @@ fn unknown_fields_are_passed_over() {
     assert_eq!(refused(&deep).reason(), Reason::Malformed);
 }
 
-/// Entries are read whatever the kind of the message: a heartbeat has none, and a read one that carries
-/// its token.
+/// Entries are read whatever the kind of the message: a heartbeat has none, and a read one that
+/// carries its token.
 #[test]
 fn a_change_that_is_none_is_refused_in_any_message() {
     for kind in ["08", "0f", "03"] {

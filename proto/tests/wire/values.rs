@@ -238,8 +238,8 @@ fn body() -> impl Strategy<Value = Body> {
     ]
 }
 
-/// A message that is read again as it was written: a request for a transfer is from the node that is to
-/// lead.
+/// A message that is read again as it was written: a request for a transfer is from the node that
+/// is to lead.
 pub(crate) fn message() -> impl Strategy<Value = Message> {
     (node_id(), node_id(), term(), body()).prop_map(|(to, from, term, body)| {
         let from = if let Body::TransferLeader { transferee } = body {

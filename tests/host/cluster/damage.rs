@@ -19,9 +19,7 @@ fn a_host_starts_again_after_all_its_files_were_damaged() {
         let builder = alone(&directory).min_free_bytes(0);
         let builder = builder.kind("words", |_| Served::new(Words::default()));
         let host = builder.scrub_bytes_per_second(512 * MIB);
-        host.open(Counter::default())
-            .unwrap()
-            .with_timeout(TIMEOUT)
+        host.open(Counter::default()).unwrap().with_timeout(TIMEOUT)
     };
     let (host, long) = (open(), "z".repeat(300 << 10));
     let placement = host.placement();

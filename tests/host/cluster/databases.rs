@@ -1,4 +1,5 @@
-//! The calls of a database that the simulator does not make: typed ones, wrong ones, and those that need threads.
+//! The calls of a database that the simulator does not make: typed ones, wrong ones, and those that
+//! need threads.
 
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -85,7 +86,8 @@ fn local_reads_and_leaderships_end_with_their_group() {
     assert_eq!([next(), next()], [Some((1, None, false)), None]);
 }
 
-/// Returns how many commands of all groups run at the same time. Each one is so short that its thread is not replaced.
+/// Returns how many commands of all groups run at the same time. Each one is so short that its
+/// thread is not replaced.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Crowd;
 

@@ -9,7 +9,8 @@ use tempfile::TempDir;
 
 use super::{Counter, MIB, alone, builder, files, fill, sockets, wait_until};
 
-/// Opens a directory whose host has stopped. A program that another test is just starting can still hold its lock.
+/// Opens a directory whose host has stopped. A program that another test is just starting can still
+/// hold its lock.
 fn error_of(directory: &Path) -> Option<String> {
     loop {
         match alone(directory).open(Counter::default()) {

@@ -118,7 +118,8 @@ fn replacements_can_start_before_the_recovery() {
     check(&cluster.hosts[0], 0..ACCOUNTS);
 }
 
-/// Kills a host while its restore waits for the others. It must not start without the rest of the backup.
+/// Kills a host while its restore waits for the others. It must not start without the rest of the
+/// backup.
 fn interrupt_restore(host: &mut HostProcess) {
     host.start();
     soon("the first snapshot", || {
@@ -206,7 +207,8 @@ fn a_command_that_panics_everywhere() {
     cluster.wait_until_complete(0);
 }
 
-/// Restores a backup on one host, and checks that it shows the chain at one moment. Returns the number of rounds of the chain.
+/// Restores a backup on one host, and checks that it shows the chain at one moment. Returns the
+/// number of rounds of the chain.
 fn rounds_in(backup: &Path) -> u64 {
     let (directory, backup) = (TempDir::new().unwrap(), BackupFile::open(backup).unwrap());
     let host = with_accounts(directory.path().to_owned())

@@ -1,4 +1,5 @@
-//! Services whose values change in their encoding, cannot be encoded, or take long. Also many timers, and strict keys.
+//! Services whose values change in their encoding, cannot be encoded, or take long. Also many
+//! timers, and strict keys.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};

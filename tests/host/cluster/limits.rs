@@ -111,7 +111,8 @@ fn a_closed_group_keeps_its_entries_outside_the_shared_log() {
     wait_until(|| files(&directory, "kept").is_empty());
 }
 
-/// A counter whose snapshots fail until it has applied 49 commands of 32 KiB. These are more than one and a half times the limit.
+/// A counter whose snapshots fail until it has applied 49 commands of 32 KiB. These are more than
+/// one and a half times the limit.
 #[derive(Default)]
 struct Curable(Counter);
 

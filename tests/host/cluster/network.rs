@@ -11,7 +11,8 @@ use tempfile::TempDir;
 
 use super::{Counter, builder, sockets, wait_until};
 
-/// Forwards connections to an address. When `restarts` changes, the existing connections silently lose all further bytes.
+/// Forwards connections to an address. When `restarts` changes, the existing connections silently
+/// lose all further bytes.
 fn firewall(listener: TcpListener, to: String, restarts: Arc<AtomicU64>) {
     let pass = move |mut from: TcpStream, mut to: TcpStream| {
         let (before, restarts) = (restarts.load(SeqCst), Arc::clone(&restarts));

@@ -425,7 +425,8 @@ fn groups_that_hang_stop_no_other_group() {
     wait_until(|| lacking() == 0);
 }
 
-/// After fast commands, one task of the state machine contains many. Together, these take longer than five election timeouts.
+/// After fast commands, one task of the state machine contains many. Together, these take longer
+/// than five election timeouts.
 #[test]
 fn a_replica_with_many_slow_commands_is_not_missing() {
     let cluster = Cluster::new(1);

@@ -1,4 +1,5 @@
-//! Calls whose keys expire, comparisons of data with its own checksums, and results that their callers have received.
+//! Calls whose keys expire, comparisons of data with its own checksums, and results that their
+//! callers have received.
 
 use std::io::{self, Cursor, Read};
 use std::sync::{Arc, Barrier};
@@ -218,7 +219,8 @@ fn a_retry_behind_a_burst_is_not_applied_again() {
             .chain(own())
             .map(|(key, it)| Box::pin(host.call_once(key, it))),
     );
-    // While the state is being read, no call is applied. So both attempts begin before the key is added.
+    // While the state is being read, no call is applied. So both attempts begin before the key is
+    // added.
     let context = &mut std::task::Context::from_waker(std::task::Waker::noop());
     assert_eq!(
         host.read_stale(|_| calls

@@ -21,7 +21,8 @@ fn remove_own_host() {
     assert_eq!(start(1).write_blocking("x"), Ok(4));
 }
 
-/// In about half of all clusters, the confirmation arrives so early that the host need not wait for it.
+/// In about half of all clusters, the confirmation arrives so early that the host need not wait for
+/// it.
 #[test]
 fn a_host_reports_its_own_removal_only_after_the_confirmation() {
     thread::scope(|scope| {
@@ -31,7 +32,8 @@ fn a_host_reports_its_own_removal_only_after_the_confirmation() {
     });
 }
 
-/// A removal waits for all listed groups. The first group cannot supply this list while it has no leader.
+/// A removal waits for all listed groups. The first group cannot supply this list while it has no
+/// leader.
 #[test]
 fn a_restarted_host_lists_the_groups_in_its_directory() {
     let (sockets, addresses) = sockets(2);

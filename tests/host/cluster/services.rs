@@ -422,7 +422,12 @@ fn calls_wait_for_conditions_and_end_at_their_time_limit() {
     let first = open(0);
     let short_timeout = first.with_timeout(Duration::from_millis(50));
     assert!(block_on(short_timeout.ready()).unwrap_err().is_timed_out());
-    assert!(short_timeout.read_blocking(|_| ()).unwrap_err().is_timed_out());
+    assert!(
+        short_timeout
+            .read_blocking(|_| ())
+            .unwrap_err()
+            .is_timed_out()
+    );
     let error = short_timeout
         .call_blocking(OldCommand::Add { amount: 0 })
         .err()

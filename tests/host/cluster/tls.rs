@@ -181,7 +181,8 @@ fn a_host_reports_the_faults_of_its_own_certificate_before_any_connection() {
 fn a_program_reads_the_expiry_of_a_certificate() {
     let directory = TempDir::new().unwrap();
     let files = Files::with(directory.path(), "dated", |it| {
-        // The format of a time changes in the year 2050, and RFC 5280 allows only 20 bytes for a serial number.
+        // The format of a time changes in the year 2050, and RFC 5280 allows only 20 bytes for a
+        // serial number.
         it.not_before = rcgen::date_time_ymd(2049, 6, 1);
         it.not_after = rcgen::date_time_ymd(2050, 1, 1);
         it.serial_number = Some(vec![1; 30].into());

@@ -1,4 +1,5 @@
-//! The limits and the errors of transactions, and the lookup of ranges. The simulator tests their guarantees.
+//! The limits and the errors of transactions, and the lookup of ranges. The simulator tests their
+//! guarantees.
 
 use std::io::{self, Read};
 use std::thread::{scope, sleep};

@@ -1,5 +1,6 @@
-//! The upgrades of services in `docs/upgrades.md`. `cases` has the changes of values, `timers` those of timers, and this file has the other rows.
-//! `renamed` runs changed names in the simulator.
+//! The upgrades of services in `docs/upgrades.md`. `cases` has the changes of values, `timers`
+//! those of timers, and this file has the other rows. `renamed` runs changed names in the
+//! simulator.
 
 mod cases;
 mod programs;

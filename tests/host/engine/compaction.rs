@@ -14,7 +14,8 @@ use almadia_host::log::{Batch, GroupId, Log, Options};
 
 const GROUP: GroupId = GroupId(2);
 
-/// A commit index is written only with later entries, so a state machine on a disk can be ahead of it after a crash.
+/// A commit index is written only with later entries, so a state machine on a disk can be ahead of
+/// it after a crash.
 #[test]
 fn the_log_never_begins_after_its_stored_commit_index() {
     let mut log = Log::open(SimDisk::default(), Options::default()).unwrap();

@@ -56,7 +56,8 @@ fn new<M: Machine>(machine: M) -> Replica<M> {
     replica
 }
 
-/// A replica can vote before it has the first state. If it voted again in the same term, two replicas could lead.
+/// A replica can vote before it has the first state. If it voted again in the same term, two
+/// replicas could lead.
 fn keeps_its_vote<M: Machine>(machine: M) {
     let mut log = Log::open(SimDisk::default(), Options::default()).unwrap();
     let vote = HardState {

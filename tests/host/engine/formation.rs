@@ -23,8 +23,8 @@ fn greeting(identity: Identity, hosts: usize) -> Greeting {
     }
 }
 
-/// The other host has stored the plan, and then its directory was deleted. Two members need both votes, so this plan can
-/// never start.
+/// The other host has stored the plan, and then its directory was deleted. Two members need both
+/// votes, so this plan can never start.
 #[test]
 fn a_plan_without_a_majority_is_given_up() {
     let new = |replica| Formation::new(greeting(empty(replica), 2), ClusterId(replica));
@@ -136,7 +136,8 @@ fn a_host_joins_none_of_two_clusters() {
     assert_eq!(host.decide(), Next::Wait(Waiting::Clusters(both)));
 }
 
-/// One host stores its plan and is cut off. Another one loses its directory, and makes a second plan with the earlier greetings.
+/// One host stores its plan and is cut off. Another one loses its directory, and makes a second
+/// plan with the earlier greetings.
 #[test]
 fn a_host_starts_only_when_all_others_have_stored_the_plan() {
     let new = |replica| Formation::new(greeting(empty(replica), 3), ClusterId(replica));

@@ -7,7 +7,8 @@ use almadia_host::log::{Batch, GroupId, Log, Options};
 
 const GROUP: GroupId = GroupId(2);
 
-/// Creates a log up to `last`. Entries up to `first` have term 1, and later ones `term`. The first three are committed.
+/// Creates a log up to `last`. Entries up to `first` have term 1, and later ones `term`. The first
+/// three are committed.
 fn log(first: u64, term: u64, last: u64) -> Log<SimDisk> {
     let terms = (1..=last).map(|index| if index <= first { 1 } else { term });
     log_of(terms, 3)
@@ -34,7 +35,8 @@ fn log_of(terms: impl IntoIterator<Item = u64>, committed: u64) -> Log<SimDisk> 
     log
 }
 
-/// Lets a log take over what another one has. Returns its last entry, or `None` if that is impossible.
+/// Lets a log take over what another one has. Returns its last entry, or `None` if that is
+/// impossible.
 fn merged(own: &mut Log<SimDisk>, other: &Log<SimDisk>) -> Option<LogId> {
     let reach = Reach::of(&own.group(GROUP)).unwrap();
     let other = other.group(GROUP);
@@ -57,7 +59,8 @@ fn the_later_log_counts() {
     assert_eq!(merged(&mut own, &log(30, 1, 30)), Some(LogId::new(2, 8)));
 }
 
-/// The leader of term 3 has appended an entry, and has lost its leadership. A later leader has committed the entry of term 2.
+/// The leader of term 3 has appended an entry, and has lost its leadership. A later leader has
+/// committed the entry of term 2.
 #[test]
 fn a_committed_entry_counts_more_than_a_later_term() {
     let (committed, lost) = ([1, 1, 1, 2], [1, 1, 1, 3, 3]);
@@ -68,7 +71,8 @@ fn a_committed_entry_counts_more_than_a_later_term() {
         merged(&mut own, &log_of(committed, 4)),
         Some(LogId::new(2, 4))
     );
-    // This host learns from the second one that its entry is committed, before it asks the third one.
+    // This host learns from the second one that its entry is committed, before it asks the third
+    // one.
     let mut own = log_of(committed, 3);
     assert_eq!(
         merged(&mut own, &log_of(committed, 4)),
@@ -102,7 +106,8 @@ fn entries_that_are_the_same_are_not_written_again() {
     alone.write(&batch).unwrap();
 }
 
-/// Its entries are only in its snapshot. Without an error, they would be missing in the new cluster.
+/// Its entries are only in its snapshot. Without an error, they would be missing in the new
+/// cluster.
 #[test]
 fn a_later_log_without_entries_is_noticed() {
     let mut other = log(20, 1, 20);

@@ -52,8 +52,8 @@ fn reopened(directory: &std::path::Path) -> Result<Log, LogError> {
     Log::open(Directory::open(directory).unwrap(), options())
 }
 
-/// Every changed bit is an error that names the file, unless it is in the last batch. That one looks like an
-/// interrupted write.
+/// Every changed bit is an error that names the file, unless it is in the last batch. That one
+/// looks like an interrupted write.
 #[test]
 fn a_changed_bit_is_found() {
     let directory = tempfile::tempdir().unwrap();
@@ -127,7 +127,8 @@ fn damage_is_found_when_entries_are_read() {
     assert!(error.to_string().contains("damaged at byte"), "{error}");
 }
 
-/// After each failed write or fsync, the same batch is written again, and the node crashes at any point of that.
+/// After each failed write or fsync, the same batch is written again, and the node crashes at any
+/// point of that.
 #[test]
 fn a_failed_write_can_be_repeated() {
     for failing in 0..12 {

@@ -20,7 +20,8 @@ const RECOVERY: &[&str] = &["--recovery"];
 const PLACED_RECOVERY: &[&str] = &["--no-services", "--placement", "--recovery"];
 const SERVICES: &[&str] = &["--services", "--no-placement"];
 
-/// The id, the effect and the finder of each fault. The id `old-copy` belongs to `planted!(OldCopy)`.
+/// The id, the effect and the finder of each fault. The id `old-copy` belongs to
+/// `planted!(OldCopy)`.
 #[rustfmt::skip]
 pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     // Each acknowledged write is applied once.

@@ -1,6 +1,7 @@
 //! The released tests that are not run against the current version.
 //!
-//! Each release has a list, with a reason for each test. A test of the public API may be listed only if the released behaviour was a defect. Its reason must then name the defect.
+//! Each release has a list, with a reason for each test. A test of the public API may be listed
+//! only if the released behaviour was a defect. Its reason must then name the defect.
 
 use std::fmt;
 
@@ -46,7 +47,8 @@ const EARLY_REQUEST: &str =
     "expects a vote request before its term is durable; this could elect two leaders in one term";
 const EARLY_CHANGE: &str = "expects a membership change before its commit is durable; a crash could then leave the group without a leader";
 
-/// The tests that require a defect of the first four releases: the package, the file or folder, the test and the reason.
+/// The tests that require a defect of the first four releases: the package, the file or folder, the
+/// test and the reason.
 #[rustfmt::skip]
 pub(super) const UP_TO_39292E2: &[(Part, &str, &str, &str)] = &[
     (Part::Core, "durability", "votes::b02_request_vote_leaves_at_once_and_the_own_vote_counts_later", EARLY_REQUEST),

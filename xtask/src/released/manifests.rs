@@ -1,6 +1,8 @@
 //! The manifests with which the released tests are built against the current crates.
 //!
-//! A package with a public library keeps only its tests and examples, and depends on the current library. All other packages keep their released library, which then also uses the current crates.
+//! A package with a public library keeps only its tests and examples, and depends on the current
+//! library. All other packages keep their released library, which then also uses the current
+//! crates.
 
 use std::fs;
 use std::path::Path;
@@ -9,8 +11,8 @@ use std::process::Command;
 use super::{Outcome, Part, RELEASES, Release};
 use crate::step;
 
-/// The sections that are removed, by the beginning of their headers. The releases share one workspace,
-/// their programs and benches are not built, and lints are for the current sources.
+/// The sections that are removed, by the beginning of their headers. The releases share one
+/// workspace, their programs and benches are not built, and lints are for the current sources.
 const REMOVED: [&str; 6] = [
     "[workspace",
     "[profile",
@@ -32,8 +34,8 @@ const HELPERS: [&str; 5] = [
 /// The optional features that the released tests cover, if their release has them.
 const TESTED_FEATURES: [&str; 4] = ["prost-0_14", "schemars", "serde", "tracing"];
 
-/// An empty package that depends on all released ones. While it is selected, each dependency has the same features for all tests, so
-/// cargo builds it once.
+/// An empty package that depends on all released ones. While it is selected, each dependency has
+/// the same features for all tests, so cargo builds it once.
 pub(super) const ALL_FEATURES: &str = "released-features";
 
 /// Writes the manifest of the workspace in `tree`, and those of the extracted releases.
@@ -50,8 +52,8 @@ pub(super) fn write(root: &Path, tree: &Path) -> Outcome<()> {
             members.push(member);
         }
     }
-    // The last release has all settings that the earlier ones inherit. The profiles are the current ones, so
-    // that cargo can use the dependencies that it has built already.
+    // The last release has all settings that the earlier ones inherit. The profiles are the current
+    // ones, so that cargo can use the dependencies that it has built already.
     let [.., last] = &RELEASES;
     let inherited = ["[workspace.package]", "[workspace.dependencies]"];
     let inherited = sections(&released(root, last, ".")?, |it| inherited.contains(&it));
@@ -159,7 +161,8 @@ fn package(text: &str, release: &Release, part: Option<Part>, current: &str) -> 
     ))
 }
 
-/// Changes the dependencies that have a path: to the current public libraries, and to the renamed helpers.
+/// Changes the dependencies that have a path: to the current public libraries, and to the renamed
+/// helpers.
 fn redirect(text: &str, release: &Release, current: &str) -> String {
     let line = |line: &str| {
         let (name, _) = line.split_once(" = {")?;

@@ -1,4 +1,5 @@
-//! The processes of an upgrade, and a client that writes the numbers from 0 on. It sends each write to two hosts, with the same idempotency key.
+//! The processes of an upgrade, and a client that writes the numbers from 0 on. It sends each write
+//! to two hosts, with the same idempotency key.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -166,7 +167,8 @@ impl Cluster {
         })
     }
 
-    /// Waits for further writes. Then checks that the groups have all writes, and that their replicas are equal.
+    /// Waits for further writes. Then checks that the groups have all writes, and that their
+    /// replicas are equal.
     fn check_data(&self, at: usize) -> Outcome<()> {
         self.ask(at, "ready")?;
         let wanted = self.acknowledged.load(Relaxed) + WRITES;

@@ -1,7 +1,7 @@
 //! An append on its way to bytes and back.
 //!
-//! Owns the sizes. Raft-rs reads bytes in two ways: the payloads are copied, or share the bytes' memory as
-//! ours do.
+//! Owns the sizes. Raft-rs reads bytes in two ways: the payloads are copied, or share the bytes'
+//! memory as ours do.
 
 use std::hint::black_box;
 

@@ -1,8 +1,8 @@
-//! A batch's way through the log: it is appended, handed out to the disk, stored, committed, handed out to
-//! be applied, and released.
+//! A batch's way through the log: it is appended, handed out to the disk, stored, committed, handed
+//! out to be applied, and released.
 //!
-//! Owns both sides' rounds, on the in-memory store that comes with each: raft-rs reads what is to be
-//! applied from there. The stores are cut outside of the time.
+//! Owns both sides' rounds, on the in-memory store that comes with each: raft-rs reads what is to
+//! be applied from there. The stores are cut outside of the time.
 
 use std::hint::black_box;
 

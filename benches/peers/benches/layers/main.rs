@@ -1,9 +1,9 @@
-//! The layers one by one, almadia's beside raft-rs's: `cargo bench --bench layers`, at the root of the
-//! workspace.
+//! The layers one by one, almadia's beside raft-rs's: `cargo bench --bench layers`, at the root of
+//! the workspace.
 //!
-//! Owns the list of the groups, and how long each is measured. A group's name is its layer's; each bench is
-//! named after what is done and who does it. Nothing grows from one iteration to the next: logs are cut,
-//! what was sent is acknowledged.
+//! Owns the list of the groups, and how long each is measured. A group's name is its layer's; each
+//! bench is named after what is done and who does it. Nothing grows from one iteration to the next:
+//! logs are cut, what was sent is acknowledged.
 
 mod cluster;
 mod codec;

@@ -1,7 +1,7 @@
 //! Up to where a quorum has acknowledged, and how a vote stands.
 //!
-//! Owns the configurations. What a voter has acknowledged is looked up as a leader does it, here in a sorted
-//! list and there in a hash map.
+//! Owns the configurations. What a voter has acknowledged is looked up as a leader does it, here in
+//! a sorted list and there in a hash map.
 
 use std::hint::black_box;
 

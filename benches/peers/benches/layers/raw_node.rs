@@ -1,7 +1,7 @@
 //! One node of three: what is proposed, steps, ticks and reads cost it, and its `Ready`.
 //!
-//! Owns the inputs, which are the same on both sides. Only the calls are measured; before and after them
-//! the node is brought into its place.
+//! Owns the inputs, which are the same on both sides. Only the calls are measured; before and after
+//! them the node is brought into its place.
 
 use std::hint::black_box;
 
@@ -36,7 +36,8 @@ fn bench_of<L: Library>(criterion: &mut Criterion) {
     new::<L>(criterion);
 }
 
-/// Three nodes, of which the first one leads. What they say to each other is lost, except in `settle`.
+/// Three nodes, of which the first one leads. What they say to each other is lost, except in
+/// `settle`.
 fn three<L: Library>() -> Cluster<L> {
     Cluster::of(&Settings::of(3))
 }

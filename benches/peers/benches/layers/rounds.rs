@@ -1,6 +1,7 @@
 //! Work whose preparation is not to be measured.
 //!
-//! Owns the order: inputs are made, worked on in one go, and what that has left behind is cleared away.
+//! Owns the order: inputs are made, worked on in one go, and what that has left behind is cleared
+//! away.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
 //! Does one workload so many times, and nothing else, so that its instructions can be counted:
 //! `cargo xtask instructions`.
 //!
-//! Owns the workloads of almadia alone. What is made before the first iteration is made once; the caller
-//! subtracts it. Every run does exactly the same.
+//! Owns the workloads of almadia alone. What is made before the first iteration is made once; the
+//! caller subtracts it. Every run does exactly the same.
 
 use std::hint::black_box;
 use std::process::ExitCode;

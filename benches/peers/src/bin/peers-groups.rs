@@ -1,9 +1,9 @@
 //! Many groups in one process: `cargo bench --bench peers -- groups`, at the root of the workspace.
 //!
-//! Prints what it costs to make 100,000 groups of three nodes, to elect all leaders, and to let time pass,
-//! with almadia in three ways. `--groups N` takes another number. Each side has a process of its own, so that
-//! none finds memory that another one has got from the system. What the groups hold is counted to the byte by
-//! `peers-memory`.
+//! Prints what it costs to make 100,000 groups of three nodes, to elect all leaders, and to let
+//! time pass, with almadia in three ways. `--groups N` takes another number. Each side has a
+//! process of its own, so that none finds memory that another one has got from the system. What the
+//! groups hold is counted to the byte by `peers-memory`.
 
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! What an idle node holds in memory, in bytes: almadia beside raft-rs. A program of its own, because
-//! counting allocations costs time.
+//! What an idle node holds in memory, in bytes: almadia beside raft-rs. A program of its own,
+//! because counting allocations costs time.
 //!
 //! Prints a table, and a line `RATIO name value` for each workload, as `peers` does.
 
@@ -44,8 +44,8 @@ fn held<T>(make: impl Fn() -> T) -> usize {
     size_of::<T>() + usize::try_from(info.bytes_current).expect("what is made is held")
 }
 
-/// What a group of three holds that has elected its leader and rests, its stores included: the mean of
-/// some.
+/// What a group of three holds that has elected its leader and rests, its stores included: the mean
+/// of some.
 fn of_a_group<L: Library>() -> usize {
     const GROUPS: usize = 1000;
     let held = held(|| {
@@ -66,8 +66,8 @@ fn follower<L: Library>() -> L::Node {
     L::node(2, &Settings::of(3), L::store(3))
 }
 
-/// How many entries the leaders have committed: the one that opened their term, and another one, for
-/// which there is a window to each peer.
+/// How many entries the leaders have committed: the one that opened their term, and another one,
+/// for which there is a window to each peer.
 const COMMITTED: u64 = 2;
 
 /// For how many ticks they have rested then.

@@ -1,5 +1,5 @@
-//! almadia beside openraft and omnipaxos. They do other work than a Raft core does;
-//! which, their modules say. A program of its own, so that all that `peers` prints is beside raft-rs.
+//! almadia beside openraft and omnipaxos. They do other work than a Raft core does; which, their
+//! modules say. A program of its own, so that all that `peers` prints is beside raft-rs.
 //!
 //! Prints a table, and a line `RATIO name value` for each workload, as `peers` does.
 

@@ -1,7 +1,7 @@
 //! The side-by-side program: `cargo bench --bench peers`, at the root of the workspace.
 //!
-//! Prints a table, and a line `RATIO name value` for each workload: the peer's cost divided by ours. Names
-//! of workloads, or beginnings of them, may be given.
+//! Prints a table, and a line `RATIO name value` for each workload: the peer's cost divided by
+//! ours. Names of workloads, or beginnings of them, may be given.
 
 use almadia_workloads::rounds::Table;
 use almadia_workloads::workloads;

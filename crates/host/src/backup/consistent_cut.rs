@@ -49,7 +49,7 @@ pub(super) fn confirmed_leaders(
         let has_majority = |all: &Vec<ReplicaId>| {
             all.is_empty() || all.iter().filter(agrees).count() > all.len() / 2
         };
-        planted!(CutUnsteady => let needs_pause = false);
+        planted!(BackupLeaderChanged => let needs_pause = false);
         let is_valid = voters.iter().all(has_majority) && (*led_throughout_pause || !needs_pause);
         is_valid.then_some((
             replica.group,

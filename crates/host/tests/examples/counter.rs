@@ -10,7 +10,7 @@ use std::time::Instant;
 use almadia_processes::{Dialogue, example, free_ports};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{HOSTS, PATIENCE};
+use super::{HOSTS, WAIT_TIMEOUT};
 
 /// Ends all processes with the test, also if it fails.
 struct Example {
@@ -38,7 +38,7 @@ impl Example {
     }
 
     fn wait_for_start(&mut self) {
-        let line = self.parent.receive(PATIENCE).unwrap();
+        let line = self.parent.receive(WAIT_TIMEOUT).unwrap();
         let mut numbers = line
             .split([' ', ':', ','])
             .filter_map(|it| it.parse::<i32>().ok());
@@ -59,7 +59,7 @@ impl Example {
         loop {
             match self.try_request(host, request) {
                 Ok(value) => return value,
-                Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+                Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{error}"),
             }
         }
     }
@@ -67,7 +67,7 @@ impl Example {
     fn try_request(&self, host: usize, request: &str) -> io::Result<u64> {
         let port = self.first_port + 1001 + host as u16;
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         write!(stream, "{request} HTTP/1.1\r\n\r\n")?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer)?;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use almadia_processes::{Dialogue, Process, example, free_ports};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
 /// Ends all processes with the test, also if it fails.
 struct Cluster {
@@ -36,7 +36,7 @@ impl Cluster {
             .env("PORT", port.to_string())
             .current_dir(directory);
         let parent = Dialogue::start(&mut command).unwrap();
-        let lines = [(); 3].map(|()| parent.receive(PATIENCE));
+        let lines = [(); 3].map(|()| parent.receive(WAIT_TIMEOUT));
         let mut cluster = Self {
             children: vec![parent.process],
             first: [None; 3],
@@ -78,7 +78,7 @@ impl Cluster {
             .contains(text)
         {
             assert!(
-                start.elapsed() < PATIENCE,
+                start.elapsed() < WAIT_TIMEOUT,
                 "{}",
                 self.request(host, "GET /status", "", "")
             );

@@ -1,8 +1,8 @@
 //! How fast a cluster of three nodes is, compared with raft 0.7.0.
 //!
-//! Both crates run the same program (`group.rs`), with its storage in memory and all nodes in one thread. They take turns, so
-//! that other work on the machine hits both. A ratio above 1 means that this crate is faster. The names of workloads can be
-//! passed as arguments.
+//! Both crates run the same program (`group.rs`), with its storage in memory and all nodes in one
+//! thread. They take turns, so that other work on the machine hits both. A ratio above 1 means that
+//! this crate is faster. The names of workloads can be passed as arguments.
 
 #![expect(
     clippy::duplicate_mod,

@@ -64,12 +64,14 @@ macro_rules! accessor {
             self.$field = Some(value);
         }
 
-        /// Returns a mutable reference to the field of this name. If the field is not set, sets it to an empty value first.
+        /// Returns a mutable reference to the field of this name. If the field is not set, sets it
+        /// to an empty value first.
         pub fn $mut(&mut self) -> &mut $type {
             self.$field.get_or_insert_default()
         }
 
-        /// Removes and returns the content of the field of this name. Returns an empty value if the field is not set.
+        /// Removes and returns the content of the field of this name. Returns an empty value if the
+        /// field is not set.
         pub fn $take(&mut self) -> $type {
             self.$field.take().unwrap_or_default()
         }

@@ -1,12 +1,15 @@
 //! Committed membership changes.
 //!
-//! A call of `apply_conf_change` does not name its entry. With raft 0.7, an application can omit the call to reject a change, pass
-//! another change, or make a call without any entry. So this module keeps two things apart:
+//! A call of `apply_conf_change` does not name its entry. With raft 0.7, an application can omit
+//! the call to reject a change, pass another change, or make a call without any entry. So this
+//! module keeps two things apart:
 //!
-//! * Each call changes the members, and a snapshot replaces them when it arrives. Until the snapshot is stored, a call for an entry
-//!   that it contains has no effect, because it could undo a later change.
-//! * An entry with a change prevents elections and further changes until it is finished. A report of applied entries finishes it. So
-//!   does a call with its change, but only if all earlier entries are finished.
+//! * Each call changes the members, and a snapshot replaces them when it arrives. Until the
+//!   snapshot is stored, a call for an entry that it contains has no effect, because it could undo
+//!   a later change.
+//! * An entry with a change prevents elections and further changes until it is finished. A report
+//!   of applied entries finishes it. So does a call with its change, but only if all earlier
+//!   entries are finished.
 
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -24,7 +27,8 @@ use crate::storage::{GetEntriesContext, Storage};
 
 #[derive(Default)]
 pub(super) struct Changes {
-    /// The changes that the application has received, and may still pass to `apply_conf_change`, in the order of the log.
+    /// The changes that the application has received, and may still pass to `apply_conf_change`, in
+    /// the order of the log.
     waiting: VecDeque<Change>,
     /// The index of the last change that a call has finished.
     applied: u64,
@@ -41,8 +45,9 @@ struct Overtaking {
 struct Change {
     index: u64,
     content: Arc<MembershipChange>,
-    /// Whether a call of `advance` has already reported this change as applied. If so, the next report of applied entries
-    /// rejects the change. Until then, the application can still pass the change to `apply_conf_change`.
+    /// Whether a call of `advance` has already reported this change as applied. If so, the next
+    /// report of applied entries rejects the change. Until then, the application can still pass the
+    /// change to `apply_conf_change`.
     is_late: bool,
 }
 
@@ -81,7 +86,8 @@ impl<T: Storage> Raft<T> {
         });
     }
 
-    /// Puts the members of a snapshot into effect, if the node has just accepted one. It cannot campaign before it is stored.
+    /// Puts the members of a snapshot into effect, if the node has just accepted one. It cannot
+    /// campaign before it is stored.
     #[cold]
     pub(crate) fn adopt_members_of_snapshot(&mut self) {
         let node = &self.raft_log.node;
@@ -158,7 +164,8 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Processes a call that can only be for an entry in the last snapshot. Returns the members that belong to the stored state.
+    /// Processes a call that can only be for an entry in the last snapshot. Returns the members
+    /// that belong to the stored state.
     fn apply_overtaken(
         &mut self,
         called: &MembershipChange,
@@ -178,20 +185,22 @@ impl<T: Storage> Raft<T> {
                     .inspect(|it| snapshot.earlier = it.clone()),
             );
         }
-        // The call that has entered this joint configuration came before the write, and so had no effect.
+        // The call that has entered this joint configuration came before the write, and so had no
+        // effect.
         (!is_possible && called.changes.is_empty())
             .then(|| Ok(self.raft_log.node.membership().clone()))
     }
 
-    /// Processes a report that the application has applied all entries up to `applied`. Returns false if the `almadia` node
-    /// already knows this, and so does not need the report.
+    /// Processes a report that the application has applied all entries up to `applied`. Returns
+    /// false if the `almadia` node already knows this, and so does not need the report.
     ///
-    /// Also rejects each membership change up to `applied` that the application has not passed to `apply_conf_change`. This is
-    /// how an application rejects a change.
+    /// Also rejects each membership change up to `applied` that the application has not passed to
+    /// `apply_conf_change`. This is how an application rejects a change.
     ///
-    /// If `is_advance` is true, the report comes from a call of `advance`. Such a call reports all received entries as applied,
-    /// but the application may apply a membership change only after the call. So the first such report does not reject the
-    /// change. The next report of any kind rejects it, if the application has still not applied it.
+    /// If `is_advance` is true, the report comes from a call of `advance`. Such a call reports all
+    /// received entries as applied, but the application may apply a membership change only after
+    /// the call. So the first such report does not reject the change. The next report of any kind
+    /// rejects it, if the application has still not applied it.
     #[inline]
     pub(crate) fn is_news(&mut self, applied: u64, is_advance: bool) -> bool {
         self.raft_log.applied = self.raft_log.applied.max(applied);
@@ -207,15 +216,17 @@ impl<T: Storage> Raft<T> {
         applied > self.raft_log.node.last_applied().0 || self.elections.is_special
     }
 
-    /// Extends the report of `advance` to the entries of its `LightReady` up to `index`, which have only waited for the term
-    /// (Deviation D13). raft 0.7 returns them in the `Ready`, so the application may never report them separately.
+    /// Extends the report of `advance` to the entries of its `LightReady` up to `index`, which have
+    /// only waited for the term (Deviation D13). raft 0.7 returns them in the `Ready`, so the
+    /// application may never report them separately.
     #[cold]
     pub(crate) fn report_delayed(&mut self, index: u64) {
         self.mark_late(index);
         self.call(|node| note_applied(node, Some(index)));
     }
 
-    /// Returns whether a committed membership change follows the entries that the application has reported as applied.
+    /// Returns whether a committed membership change follows the entries that the application has
+    /// reported as applied.
     pub(crate) fn has_unapplied_change(&self) -> bool {
         let is_change = |it: &Entry| it.get_entry_type() != EntryType::EntryNormal;
         self.unapplied_entries().iter().any(is_change)
@@ -244,8 +255,9 @@ impl<T: Storage> Raft<T> {
         entries.unwrap_or_default()
     }
 
-    /// Reports the entry of the last applied change as applied, so that this node can campaign. Some applications report entries
-    /// only with the next `Ready`, and a node without a leader may never have one.
+    /// Reports the entry of the last applied change as applied, so that this node can campaign.
+    /// Some applications report entries only with the next `Ready`, and a node without a leader may
+    /// never have one.
     pub(super) fn report_applied_change(&mut self) {
         if self.changes.applied > self.raft_log.node.last_applied().0 {
             let index = LogIndex(self.changes.applied);
@@ -253,7 +265,8 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Rejects the changes that `advance` has reported as applied. They would prevent elections and further changes.
+    /// Rejects the changes that `advance` has reported as applied. They would prevent elections and
+    /// further changes.
     pub(super) fn reject_late_changes(&mut self) {
         self.finish_waiting(self.changes.waiting.partition_point(|it| it.is_late));
     }

@@ -1,11 +1,13 @@
 //! Elections, by the rules of raft 0.7.
 //!
-//! In raft 0.7, a single voter leads at once, and its first `Ready` contains its vote together with its first entries. The `almadia`
-//! node leads only after its vote is durable. So this module reports the vote as durable at once, and `output.rs` holds all messages
-//! back until it really is. No entry can be committed earlier, because its write does not come before that of the vote.
+//! In raft 0.7, a single voter leads at once, and its first `Ready` contains its vote together with
+//! its first entries. The `almadia` node leads only after its vote is durable. So this module
+//! reports the vote as durable at once, and `output.rs` holds all messages back until it really is.
+//! No entry can be committed earlier, because its write does not come before that of the vote.
 //!
-//! With `become_candidate` and `become_leader`, a node of raft 0.7 leads without any votes. Here the node only claims to lead: it
-//! forces an election as soon as it is allowed to, and keeps its proposals until there is a leader.
+//! With `become_candidate` and `become_leader`, a node of raft 0.7 leads without any votes. Here
+//! the node only claims to lead: it forces an election as soon as it is allowed to, and keeps its
+//! proposals until there is a leader.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -52,7 +54,8 @@ pub(super) struct Elections {
     pub(super) shown_term: Option<Term>,
     /// The last term in which this node was a candidate.
     term: Term,
-    /// Whether that election needs votes of other nodes. Even a single voter can need them (Deviation D15).
+    /// Whether that election needs votes of other nodes. Even a single voter can need them
+    /// (Deviation D15).
     needs_peers: bool,
     /// A term, and the leader that the application has named for it.
     named: Option<(Term, u64)>,
@@ -65,7 +68,8 @@ impl Elections {
     }
 }
 
-/// An election that has to wait until the application has applied a membership change, or has stored a snapshot.
+/// An election that has to wait until the application has applied a membership change, or has
+/// stored a snapshot.
 struct Deferred {
     kind: ElectionKind,
     /// The election is needless in a later term.
@@ -101,9 +105,10 @@ impl<T: Storage> Raft<T> {
 
     /// Begins an election, if the node is a voter and is not the leader.
     ///
-    /// With [`CAMPAIGN_PRE_ELECTION`], the node asks for pre-votes first. With [`CAMPAIGN_TRANSFER`], the voters answer even if they
-    /// have recently heard from a leader. If the application still has to apply a membership change or to store a snapshot, the
-    /// election begins afterwards.
+    /// With [`CAMPAIGN_PRE_ELECTION`], the node asks for pre-votes first. With
+    /// [`CAMPAIGN_TRANSFER`], the voters answer even if they have recently heard from a leader. If
+    /// the application still has to apply a membership change or to store a snapshot, the election
+    /// begins afterwards.
     pub fn campaign(&mut self, campaign_type: &'static [u8]) {
         let kind = match campaign_type {
             CAMPAIGN_PRE_ELECTION => ElectionKind::PreVote,
@@ -113,7 +118,8 @@ impl<T: Storage> Raft<T> {
         self.begin_election(kind, true);
     }
 
-    /// Begins the election that `pre_vote` chooses. Like raft 0.7, this does nothing while a membership change is not applied.
+    /// Begins the election that `pre_vote` chooses. Like raft 0.7, this does nothing while a
+    /// membership change is not applied.
     pub(crate) fn campaign_as_usual(&mut self) {
         let kind = if self.pre_vote {
             ElectionKind::PreVote
@@ -139,8 +145,9 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Reports what the application has applied without a report. After a loss of power, it can even remove entries beyond the
-    /// stored commit index. The node could not search these for membership changes.
+    /// Reports what the application has applied without a report. After a loss of power, it can
+    /// even remove entries beyond the stored commit index. The node could not search these for
+    /// membership changes.
     fn prepare_election(&mut self) {
         self.report_applied_change();
         let removed = LogIndex(self.raft_log.first_stored_index().saturating_sub(1));
@@ -166,7 +173,8 @@ impl<T: Storage> Raft<T> {
             // Programs expect a single voter to accept proposals at once.
             self.claim();
         } else if waits || result.is_ok() {
-            // A single voter also accepts proposals if its uncommitted changes make it wait for other votes.
+            // A single voter also accepts proposals if its uncommitted changes make it wait for
+            // other votes.
             self.elections.has_claim |= result.is_ok() && self.is_only_voter();
             self.elections.deferred = waits.then(|| Deferred {
                 kind,
@@ -176,7 +184,8 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Returns a value that changes whenever the application may have removed the obstacle to an election.
+    /// Returns a value that changes whenever the application may have removed the obstacle to an
+    /// election.
     fn progress_of_application(&self) -> (LogIndex, LogIndex, bool) {
         let node = &self.raft_log.node;
         (
@@ -186,8 +195,8 @@ impl<T: Storage> Raft<T> {
         )
     }
 
-    /// Forces an election. A node that is the only voter wins the election immediately. Any other node accepts proposals from now
-    /// on, and passes them to the winner of the election.
+    /// Forces an election. A node that is the only voter wins the election immediately. Any other
+    /// node accepts proposals from now on, and passes them to the winner of the election.
     pub fn become_candidate(&mut self) {
         if self.state != StateRole::Leader {
             self.adopt_fields();
@@ -200,13 +209,15 @@ impl<T: Storage> Raft<T> {
 
     /// Does nothing. This method exists only because raft 0.7 has it.
     ///
-    /// A node becomes the leader by itself when a majority has voted for it. If it is the only voter, this happens after
-    /// [`become_candidate`](Self::become_candidate).
+    /// A node becomes the leader by itself when a majority has voted for it. If it is the only
+    /// voter, this happens after [`become_candidate`](Self::become_candidate).
     pub const fn become_leader(&self) {}
 
-    /// Makes this node a follower. If `term` is later than the current term, the node also enters this term.
+    /// Makes this node a follower. If `term` is later than the current term, the node also enters
+    /// this term.
     ///
-    /// The node forwards proposals to `leader_id` until it hears from a leader. Pass [`INVALID_ID`] if you know no leader.
+    /// The node forwards proposals to `leader_id` until it hears from a leader. Pass [`INVALID_ID`]
+    /// if you know no leader.
     pub fn become_follower(&mut self, term: u64, leader_id: u64) {
         self.elections = Elections {
             is_special: true,
@@ -225,7 +236,8 @@ impl<T: Storage> Raft<T> {
         self.raft_log.node.timers().election_timeout_ticks as usize
     }
 
-    /// Replaces the random election timeout, until the term or the role of this node changes. Has no effect on a leader.
+    /// Replaces the random election timeout, until the term or the role of this node changes. Has
+    /// no effect on a leader.
     pub fn set_randomized_election_timeout(&mut self, t: usize) {
         self.call(|node| node.set_election_clock(node.timers().election_elapsed_ticks, ticks(t)));
     }

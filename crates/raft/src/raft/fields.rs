@@ -1,6 +1,7 @@
 //! Changes of the public fields of [`Raft`].
 //!
-//! The fields are copies of values of the `almadia` node. So this module detects a change before the next call, and passes it on.
+//! The fields are copies of values of the `almadia` node. So this module detects a change before
+//! the next call, and passes it on.
 
 use almadia::{LogIndex, NodeId, RoleKind};
 
@@ -89,7 +90,8 @@ impl<T: Storage> Raft<T> {
         node.role() == RoleKind::Leader && node.persisted_index() > node.commit_index()
     }
 
-    /// Lets a leader commit its durable entries without a majority. Applications recover from the loss of a majority in this way.
+    /// Lets a leader commit its durable entries without a majority. Applications recover from the
+    /// loss of a majority in this way.
     fn adopt_commit(&mut self) {
         let (requested, is_accepted) = (self.raft_log.committed, self.accepts_raised_commit());
         self.peek(|node| node.commit_without_quorum(LogIndex(requested)));
@@ -105,7 +107,8 @@ impl<T: Storage> Raft<T> {
         );
     }
 
-    /// Carries out the changes of the fields with settings. They matter only in ticks, campaigns and votes.
+    /// Carries out the changes of the fields with settings. They matter only in ticks, campaigns
+    /// and votes.
     pub(crate) fn adopt_settings(&mut self) {
         let (check_quorum, pre_vote, priority) = (self.check_quorum, self.pre_vote, self.priority);
         if (check_quorum, pre_vote, priority) != self.native_settings() {

@@ -1,10 +1,11 @@
 //! The clock of a leader, by the rules of raft 0.7.
 //!
-//! The application can change this clock, and can say which members are active. So this module checks the majority in place of the
-//! `almadia` node.
+//! The application can change this clock, and can say which members are active. So this module
+//! checks the majority in place of the `almadia` node.
 //!
-//! In raft 0.7, even the answer to a heartbeat waits for the earlier writes of the follower. So a leader waits longer for its majority
-//! if it has evidence of slow disks: a slow write of its own, or a late answer. Silence is no evidence (Deviation D14).
+//! In raft 0.7, even the answer to a heartbeat waits for the earlier writes of the follower. So a
+//! leader waits longer for its majority if it has evidence of slow disks: a slow write of its own,
+//! or a late answer. Silence is no evidence (Deviation D14).
 
 use almadia::{RawNode, RoleKind};
 
@@ -24,7 +25,8 @@ pub(super) struct SlowDisks {
     /// The estimated duration of a write, or 0 without evidence.
     write_ticks: usize,
     ticks_left: usize,
-    /// The last term in which this node has lost its majority, and the time at which the silence began.
+    /// The last term in which this node has lost its majority, and the time at which the silence
+    /// began.
     lost: Option<(u64, usize)>,
 }
 
@@ -42,7 +44,8 @@ impl SlowDisks {
 pub(super) struct Lead {
     /// The ticks since the last check, or since the beginning of a transfer.
     pub(super) elapsed: usize,
-    /// The value that the application, or a dropped membership change, has given to `pending_conf_index`.
+    /// The value that the application, or a dropped membership change, has given to
+    /// `pending_conf_index`.
     pub(super) changes_from: u64,
     /// The ticks between the last successful check and the last check.
     silent_ticks: usize,
@@ -70,7 +73,8 @@ impl<T: Storage> Raft<T> {
         });
     }
 
-    /// Makes this leader step down, and returns false, if no majority has been active since the last such check.
+    /// Makes this leader step down, and returns false, if no majority has been active since the
+    /// last such check.
     pub(crate) fn keeps_quorum(&mut self) -> bool {
         self.discard_views();
         let is_active = |id: u64| id == self.id || self.activity.has(self.term, id);
@@ -91,7 +95,8 @@ impl<T: Storage> Raft<T> {
         has_quorum
     }
 
-    /// Notes a check without a majority. Returns whether slow disks can explain it. An answer can wait for two writes.
+    /// Notes a check without a majority. Returns whether slow disks can explain it. An answer can
+    /// wait for two writes.
     fn waits_for_disks(&mut self) -> bool {
         self.note_slow_write();
         self.lead.silent_ticks = self.lead.silent_ticks.saturating_add(self.election_tick);

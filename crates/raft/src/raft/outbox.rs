@@ -1,8 +1,9 @@
 //! The messages and the snapshot that the next `Ready` contains.
 //!
-//! A leader of raft 0.7 creates its messages in each call. The `almadia` node creates them only for a `Ready`, which saves most of
-//! them. So the field `msgs` is computed when the application uses it. To read it, this module asks for a preview of the next
-//! `Ready`. To change it, it takes the output of the `almadia` node early.
+//! A leader of raft 0.7 creates its messages in each call. The `almadia` node creates them only for
+//! a `Ready`, which saves most of them. So the field `msgs` is computed when the application uses
+//! it. To read it, this module asks for a preview of the next `Ready`. To change it, it takes the
+//! output of the `almadia` node early.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
@@ -14,16 +15,19 @@ use crate::eraftpb::{Message, Snapshot};
 use crate::read_only::ReadState;
 use crate::storage::Storage;
 
-/// The field `msgs` of [`Raft`], which is computed when you use it. This takes about as long as [`RawNode::ready`](crate::RawNode::ready).
+/// The field `msgs` of [`Raft`], which is computed when you use it. This takes about as long as
+/// [`RawNode::ready`](crate::RawNode::ready).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Outbox {
-    /// The messages that the next `Ready` contains. You can add and remove messages. A node that is not the leader must store that
-    /// `Ready` before it sends them.
+    /// The messages that the next `Ready` contains. You can add and remove messages. A node that is
+    /// not the leader must store that `Ready` before it sends them.
     ///
-    /// A message with a snapshot appears only when you change the list, because the storage may return each snapshot only once.
+    /// A message with a snapshot appears only when you change the list, because the storage may
+    /// return each snapshot only once.
     pub msgs: Vec<Message>,
-    /// A copy of [`Raft::read_states`], only behind a shared reference. `raft.read_states` names the original.
+    /// A copy of [`Raft::read_states`], only behind a shared reference. `raft.read_states` names
+    /// the original.
     pub read_states: Vec<ReadState>,
     /// A copy of [`Raft::pending_request_snapshot`].
     pub pending_request_snapshot: u64,

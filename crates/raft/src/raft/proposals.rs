@@ -1,7 +1,8 @@
 //! Proposals, by the rules of raft 0.7.
 //!
-//! A follower forwards proposals to its leader. A leader limits the size of its uncommitted commands, and replaces a membership
-//! change by an empty entry while another change is in progress.
+//! A follower forwards proposals to its leader. A leader limits the size of its uncommitted
+//! commands, and replaces a membership change by an empty entry while another change is in
+//! progress.
 
 use almadia::{Body, Entries, MembershipChange, NodeId, Payload, Proposal, RoleKind, Term};
 use bytes::Bytes;
@@ -20,7 +21,8 @@ pub(super) struct Proposals {
     /// Accepted proposals of a node that claims to lead, but has not won its election yet.
     pub(super) queue: Vec<Proposed>,
     max_bytes: u64,
-    /// The size of the commands that this node has appended in `term`, and that the application has not received as committed.
+    /// The size of the commands that this node has appended in `term`, and that the application has
+    /// not received as committed.
     bytes: u64,
     term: Term,
     /// Whether a node that does not lead passes proposals to its leader.
@@ -64,7 +66,8 @@ fn change_bytes(change: &Payload) -> u64 {
 }
 
 impl<T: Storage> Raft<T> {
-    /// Does the same as [`propose`](Self::propose) for a command, but is faster on a leader without a limit.
+    /// Does the same as [`propose`](Self::propose) for a command, but is faster on a leader without
+    /// a limit.
     #[inline]
     pub(crate) fn propose_data(
         &mut self,
@@ -95,7 +98,8 @@ impl<T: Storage> Raft<T> {
 
     /// Returns whether this leader drops a proposal for which it has no room.
     ///
-    /// A membership change that becomes an empty entry needs no room. Any other one counts as pending, although it is dropped.
+    /// A membership change that becomes an empty entry needs no room. Any other one counts as
+    /// pending, although it is dropped.
     #[cold]
     fn drops(&mut self, payload: &Payload) -> bool {
         let Payload::Change(change) = payload else {
@@ -124,8 +128,8 @@ impl<T: Storage> Raft<T> {
         proposals.into_iter().try_for_each(|it| self.accept(it))
     }
 
-    /// Returns the size of the data of the uncommitted commands of this leader, in bytes. Returns 0 unless
-    /// [`Config::max_uncommitted_size`](crate::Config::max_uncommitted_size) is set.
+    /// Returns the size of the data of the uncommitted commands of this leader, in bytes. Returns 0
+    /// unless [`Config::max_uncommitted_size`](crate::Config::max_uncommitted_size) is set.
     #[must_use]
     pub fn uncommitted_size(&self) -> usize {
         let node = &self.raft_log.node;
@@ -151,7 +155,8 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Makes room for further proposals, because the application receives these committed entries now.
+    /// Makes room for further proposals, because the application receives these committed entries
+    /// now.
     #[inline]
     pub(crate) fn note_committed(&mut self, runs: &[Entries]) {
         if self.proposals.bytes > 0 {
@@ -190,7 +195,8 @@ impl<T: Storage> Raft<T> {
             return;
         };
         for proposed in std::mem::take(&mut self.proposals.queue) {
-            // A new leader has no reason to refuse it. A node that may not forward it loses it, like a replaced leader.
+            // A new leader has no reason to refuse it. A node that may not forward it loses it,
+            // like a replaced leader.
             drop(match leader.get() == self.id {
                 true => self.append(proposed),
                 false => self.forward(leader, proposed),

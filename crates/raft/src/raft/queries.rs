@@ -21,16 +21,16 @@ impl<T: Storage> Raft<T> {
         self.raft_log.node.config().heartbeat_interval_ticks() as usize
     }
 
-    /// Returns the members of the cluster, and the replication progress of each member. Only a leader knows the progress of the
-    /// other members.
+    /// Returns the members of the cluster, and the replication progress of each member. Only a
+    /// leader knows the progress of the other members.
     #[must_use]
     pub fn prs(&self) -> &ProgressTracker {
         let new = || ProgressTracker::new(&self.raft_log.node, &self.groups, &self.activity);
         self.tracker.get_or_init(new)
     }
 
-    /// Like [`prs`](Self::prs), for the methods that need a mutable reference. [`ProgressTracker::get_mut`] describes
-    /// which changes have an effect.
+    /// Like [`prs`](Self::prs), for the methods that need a mutable reference.
+    /// [`ProgressTracker::get_mut`] describes which changes have an effect.
     #[expect(clippy::missing_panics_doc, reason = "`prs` creates the value")]
     pub fn mut_prs(&mut self) -> &mut ProgressTracker {
         let _created = self.prs();
@@ -104,7 +104,8 @@ impl<T: Storage> Raft<T> {
         node.membership().is_voter(node.id())
     }
 
-    /// Returns the number of reads for which this leader still needs the answers of a majority. Returns 0 on other nodes.
+    /// Returns the number of reads for which this leader still needs the answers of a majority.
+    /// Returns 0 on other nodes.
     #[must_use]
     pub fn pending_read_count(&self) -> usize {
         match self.state {
@@ -119,7 +120,8 @@ impl<T: Storage> Raft<T> {
         self.read_states.len()
     }
 
-    /// Returns the number of ticks since this leader has sent its last regular heartbeats. Returns 0 on other nodes.
+    /// Returns the number of ticks since this leader has sent its last regular heartbeats. Returns
+    /// 0 on other nodes.
     #[must_use]
     pub fn heartbeat_elapsed(&self) -> usize {
         self.raft_log.node.timers().heartbeat_elapsed_ticks as usize
@@ -131,7 +133,8 @@ impl<T: Storage> Raft<T> {
         self.state == StateRole::Leader && self.check_quorum
     }
 
-    /// Returns the approximate memory with which this leader tracks its unacknowledged messages, in bytes.
+    /// Returns the approximate memory with which this leader tracks its unacknowledged messages, in
+    /// bytes.
     #[must_use]
     pub fn inflight_buffers_size(&self) -> usize {
         let messages = |(_, peer): &(_, almadia::Progress)| match peer.state() {

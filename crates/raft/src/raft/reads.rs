@@ -1,14 +1,16 @@
 //! Reads, by the rules of raft 0.7.
 //!
-//! A leader confirms each read with the `almadia` node, and keeps it as long as it leads. It answers any node, with the entries of
-//! the request. No node repeats a lost read, or takes a read into another role.
+//! A leader confirms each read with the `almadia` node, and keeps it as long as it leads. It
+//! answers any node, with the entries of the request. No node repeats a lost read, or takes a read
+//! into another role.
 //!
-//! A follower sends the context of a read as the data of an entry. Applications read and change this data on the leader, and can
-//! answer the request themselves. Contexts need not be unique, so the field `context` of the entry has a token. The follower accepts
-//! one answer for each of its tokens.
+//! A follower sends the context of a read as the data of an entry. Applications read and change
+//! this data on the leader, and can answer the request themselves. Contexts need not be unique, so
+//! the field `context` of the entry has a token. The follower accepts one answer for each of its
+//! tokens.
 //!
-//! An answer without a token comes from the application, or from a leader with an earlier version of almadia.
-//! The follower cannot distinguish these, and accepts each such answer, like raft 0.7.
+//! An answer without a token comes from the application, or from a leader with an earlier version
+//! of almadia. The follower cannot distinguish these, and accepts each such answer, like raft 0.7.
 
 #![allow(
     clippy::useless_conversion,
@@ -29,15 +31,18 @@ use crate::errors::{Error, Result};
 use crate::read_only::ReadState;
 use crate::storage::Storage;
 
-/// The number of election timeouts after which a forwarded read counts as lost, if a later one is answered.
+/// The number of election timeouts after which a forwarded read counts as lost, if a later one is
+/// answered.
 const LOST_AFTER_TIMEOUTS: usize = 16;
 
-/// Begins each token, so that no bytes of the application look like one. `almadia-proto` knows it too.
+/// Begins each token, so that no bytes of the application look like one. `almadia-proto` knows it
+/// too.
 const MARK: &[u8] = b"\0almadia";
 
 pub(super) struct Reads {
     id: u64,
-    /// The random number that each token adds to the number of its read. So no token of an earlier start is valid.
+    /// The random number that each token adds to the number of its read. So no token of an earlier
+    /// start is valid.
     offset: u64,
     last_number: u64,
     /// The context and the time of each forwarded read without an answer, by its number.
@@ -49,7 +54,8 @@ pub(super) struct Reads {
 #[derive(Default)]
 struct Context {
     waiting: usize,
-    /// The highest index in their answers. The application cannot distinguish the answers, so a late one must not be lower.
+    /// The highest index in their answers. The application cannot distinguish the answers, so a
+    /// late one must not be lower.
     index: u64,
 }
 
@@ -141,7 +147,8 @@ impl<T: Storage> Raft<T> {
     }
 
     fn confirm_read(&mut self, from: NodeId, token: Bytes) {
-        // Only a node that still has to win its election refuses the read. It has committed no entry of its term.
+        // Only a node that still has to win its election refuses the read. It has committed no
+        // entry of its term.
         drop(self.call(|node| node.read_index_for(from, token)));
     }
 
@@ -149,7 +156,8 @@ impl<T: Storage> Raft<T> {
     pub(crate) fn step_read(&mut self, request: &mut Message) -> Result<()> {
         let Some(from) = NodeId::new(request.from).filter(|it| it.get() != self.id) else {
             for entry in request.take_entries() {
-                // With a token, a former leader has returned the request. It may be a duplicate, or from an earlier role.
+                // With a token, a former leader has returned the request. It may be a duplicate, or
+                // from an earlier role.
                 if self.reads.number(&entry.context).is_none() {
                     self.begin_read(request.clone(), entry);
                 }
@@ -169,7 +177,8 @@ impl<T: Storage> Raft<T> {
         Ok(())
     }
 
-    /// Processes the answer to a read. If the application has created it, it can lack its sender and its term.
+    /// Processes the answer to a read. If the application has created it, it can lack its sender
+    /// and its term.
     pub(crate) fn step_read_answer(&mut self, answer: &mut Message) -> Result<()> {
         if answer.entries.len() != 1 {
             return Ok(());

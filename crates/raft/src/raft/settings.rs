@@ -19,8 +19,8 @@ impl<T: Storage> Raft<T> {
         self.ping();
     }
 
-    /// Does the same as [`ping`](Self::ping). The leader sends new entries by itself, and the answers to the heartbeats show which
-    /// entries it has to send again.
+    /// Does the same as [`ping`](Self::ping). The leader sends new entries by itself, and the
+    /// answers to the heartbeats show which entries it has to send again.
     pub fn bcast_append(&mut self) {
         self.ping();
     }
@@ -58,7 +58,8 @@ impl<T: Storage> Raft<T> {
         self.call(|node| node.set_skip_commit_broadcast(skip));
     }
 
-    /// Makes a leader send its commit index during a membership change. Otherwise a removed member would never learn of its removal.
+    /// Makes a leader send its commit index during a membership change. Otherwise a removed member
+    /// would never learn of its removal.
     #[inline(never)]
     pub(super) fn limit_skipping(&mut self) {
         let skip = !self.should_bcast_commit();
@@ -70,13 +71,14 @@ impl<T: Storage> Raft<T> {
     /// Has no effect, like [`Config::batch_append`](crate::Config::batch_append).
     pub const fn set_batch_append(&mut self, _: bool) {}
 
-    /// Changes [`Config::max_committed_size_per_ready`](crate::Config::max_committed_size_per_ready).
+    /// Changes
+    /// [`Config::max_committed_size_per_ready`](crate::Config::max_committed_size_per_ready).
     pub const fn set_max_committed_size_per_ready(&mut self, size: u64) {
         self.max_committed_size = size;
     }
 
-    /// Changes the number of unacknowledged messages that this leader sends to the member `target`. The leader can always send one
-    /// message. The limit ends when the node stops leading.
+    /// Changes the number of unacknowledged messages that this leader sends to the member `target`.
+    /// The leader can always send one message. The limit ends when the node stops leading.
     pub fn adjust_max_inflight_msgs(&mut self, target: u64, cap: usize) {
         if let Some(target) = NodeId::new(target) {
             self.call(|node| {
@@ -107,7 +109,8 @@ impl<T: Storage> Raft<T> {
         self.groups.is_enabled
     }
 
-    /// Assigns members to groups. Each item contains the id of a member, and its group. The group 0 means no group.
+    /// Assigns members to groups. Each item contains the id of a member, and its group. The group 0
+    /// means no group.
     pub fn assign_commit_groups(&mut self, ids: &[(u64, u64)]) {
         for &(id, group) in ids {
             if let Some(id) = NodeId::new(id) {
@@ -124,8 +127,8 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Returns whether voters of at least two groups have stored all committed entries. Returns `None` if this node is not the
-    /// leader, or has not applied an entry of its term yet.
+    /// Returns whether voters of at least two groups have stored all committed entries. Returns
+    /// `None` if this node is not the leader, or has not applied an entry of its term yet.
     pub fn check_group_commit_consistent(&mut self) -> Option<bool> {
         let is_known = self.state == super::StateRole::Leader && self.apply_to_current_term();
         is_known.then(|| self.raft_log.node.is_commit_grouped() == Some(true))

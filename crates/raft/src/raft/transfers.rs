@@ -1,7 +1,7 @@
 //! Transfers of the leadership, by the rules of raft 0.7.
 //!
-//! A leader leads until it learns of a later term. A request for another voter replaces a transfer at any time, and a request for
-//! the leader itself cancels it. A follower forwards every request.
+//! A leader leads until it learns of a later term. A request for another voter replaces a transfer
+//! at any time, and a request for the leader itself cancels it. A follower forwards every request.
 
 use almadia::{NodeId, TransferError};
 
@@ -45,13 +45,14 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Cancels the transfer of this leader, which then accepts proposals again. A successor that was already asked to take over
-    /// can still do so.
+    /// Cancels the transfer of this leader, which then accepts proposals again. A successor that
+    /// was already asked to take over can still do so.
     pub fn abort_leader_transfer(&mut self) {
         self.call(almadia::RawNode::cancel_transfer);
     }
 
-    /// Asks the node `to` to force an election. Unlike a transfer, this does not wait until that node has the whole log.
+    /// Asks the node `to` to force an election. Unlike a transfer, this does not wait until that
+    /// node has the whole log.
     pub fn send_timeout_now(&mut self, to: u64) {
         let mut request = self.message(MessageType::MsgTimeoutNow);
         request.to = to;

@@ -1,8 +1,10 @@
 //! The writes that the application completes in the background.
 //!
-//! raft 0.7 needs `on_persist_ready` only for entries and snapshots, so some programs report nothing else. The `almadia` node also
-//! waits for its term and its vote. This module finds out whether the program reports such a write, and otherwise reports it for the
-//! program. An early report of a vote cannot elect a second leader, because the messages still wait for the real write.
+//! raft 0.7 needs `on_persist_ready` only for entries and snapshots, so some programs report
+//! nothing else. The `almadia` node also waits for its term and its vote. This module finds out
+//! whether the program reports such a write, and otherwise reports it for the program. An early
+//! report of a vote cannot elect a second leader, because the messages still wait for the real
+//! write.
 
 use std::collections::VecDeque;
 
@@ -12,7 +14,8 @@ use super::Raft;
 use crate::output::{Number, note_applied};
 use crate::storage::Storage;
 
-/// A program may report only some of its hard states. So a node waits for at most this number of election timeouts.
+/// A program may report only some of its hard states. So a node waits for at most this number of
+/// election timeouts.
 const MAX_TIMEOUTS: usize = 32;
 
 /// A `Ready` that the application has passed to `advance_append_async`.
@@ -47,7 +50,8 @@ pub(crate) struct Writes {
 }
 
 impl Writes {
-    /// Notes that the writes up to this number are durable, because the application has completed a `Ready` directly.
+    /// Notes that the writes up to this number are durable, because the application has completed a
+    /// `Ready` directly.
     #[inline]
     pub(crate) fn complete(&mut self, own: u64) -> Option<u64> {
         self.durable = own;
@@ -67,7 +71,8 @@ impl<T: Storage> Raft<T> {
         self.replace_missing_report();
     }
 
-    /// Processes the report of the application that all writes up to this [`Number::own`] are durable.
+    /// Processes the report of the application that all writes up to this [`Number::own`] are
+    /// durable.
     pub(crate) fn end_writes(&mut self, own: u64) {
         let writes = &mut self.writes;
         for (write, _) in writes
@@ -90,7 +95,8 @@ impl<T: Storage> Raft<T> {
         self.replace_missing_report();
     }
 
-    /// Returns for how many ticks the oldest write has been waiting for its fsync, if there is such a write.
+    /// Returns for how many ticks the oldest write has been waiting for its fsync, if there is such
+    /// a write.
     pub(super) fn write_ticks(&self) -> Option<usize> {
         let oldest = self.writes.pending.iter().find(|it| it.0.must_sync);
         oldest.map(|it| self.now.wrapping_sub(it.1))
@@ -115,7 +121,8 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Lets a candidate count its own vote, because a peer has granted a request that had to wait for this write.
+    /// Lets a candidate count its own vote, because a peer has granted a request that had to wait
+    /// for this write.
     pub(crate) fn count_own_vote(&mut self) {
         if !self.is_writing_data() && self.write_ticks().is_some() {
             if self.writes.habit == Habit::Unknown {

@@ -13,12 +13,13 @@ use crate::util::limit_size;
 pub struct MemStorageCore {
     state: RaftState,
     entries: Vec<Entry>,
-    /// The index and the term of the entry directly before the log. This entry was removed, or a snapshot has replaced it. In
-    /// a new storage, both numbers are 0.
+    /// The index and the term of the entry directly before the log. This entry was removed, or a
+    /// snapshot has replaced it. In a new storage, both numbers are 0.
     start: SnapshotMetadata,
     /// Whether the next request for a snapshot fails.
     is_snapshot_unavailable: AtomicBool,
-    /// Whether requests for entries fail if they may wait, and the context of the last such request.
+    /// Whether requests for entries fail if they may wait, and the context of the last such
+    /// request.
     is_log_unavailable: bool,
     context: Mutex<Option<GetEntriesContext>>,
 }
@@ -45,7 +46,8 @@ impl MemStorageCore {
         self.state.conf_state = cs;
     }
 
-    /// Sets the commit index to `index`, and the current term to the term of the entry at this index.
+    /// Sets the commit index to `index`, and the current term to the term of the entry at this
+    /// index.
     ///
     /// # Errors
     ///
@@ -66,7 +68,8 @@ impl MemStorageCore {
         Ok(())
     }
 
-    /// Does the same as [`commit_to`](Self::commit_to). If `cs` is not `None`, also stores these members.
+    /// Does the same as [`commit_to`](Self::commit_to). If `cs` is not `None`, also stores these
+    /// members.
     ///
     /// # Errors
     ///
@@ -83,12 +86,14 @@ impl MemStorageCore {
         Ok(())
     }
 
-    /// Makes the next call of [`Storage::snapshot`] return [`StorageError::SnapshotTemporarilyUnavailable`].
+    /// Makes the next call of [`Storage::snapshot`] return
+    /// [`StorageError::SnapshotTemporarilyUnavailable`].
     pub fn trigger_snap_unavailable(&mut self) {
         *self.is_snapshot_unavailable.get_mut() = true;
     }
 
-    /// Sets whether [`Storage::entries`] returns [`StorageError::LogTemporarilyUnavailable`] if its context allows this.
+    /// Sets whether [`Storage::entries`] returns [`StorageError::LogTemporarilyUnavailable`] if its
+    /// context allows this.
     pub const fn trigger_log_unavailable(&mut self, v: bool) {
         self.is_log_unavailable = v;
     }
@@ -119,12 +124,13 @@ impl MemStorageCore {
         Ok(entry.ok_or(StorageError::Unavailable)?.term)
     }
 
-    /// Removes all entries, and continues the log after this snapshot. Also stores the members from the snapshot, but not its
-    /// data.
+    /// Removes all entries, and continues the log after this snapshot. Also stores the members from
+    /// the snapshot, but not its data.
     ///
     /// # Errors
     ///
-    /// [`StorageError::SnapshotOutOfDate`] if the log already begins after the last entry in this snapshot.
+    /// [`StorageError::SnapshotOutOfDate`] if the log already begins after the last entry in this
+    /// snapshot.
     pub fn apply_snapshot(&mut self, mut snapshot: Snapshot) -> Result<()> {
         let metadata = snapshot.take_metadata();
         if metadata.index < self.first_index() {
@@ -184,7 +190,8 @@ impl MemStorageCore {
         Ok(())
     }
 
-    /// Adds entries to the log. They replace all existing entries from the index of the first new entry on.
+    /// Adds entries to the log. They replace all existing entries from the index of the first new
+    /// entry on.
     ///
     /// # Errors
     ///
@@ -192,7 +199,8 @@ impl MemStorageCore {
     ///
     /// # Panics
     ///
-    /// If there is a gap between the log and the new entries, or if the new entries begin before the first index of the log.
+    /// If there is a gap between the log and the new entries, or if the new entries begin before
+    /// the first index of the log.
     pub fn append(&mut self, ents: &[Entry]) -> Result<()> {
         let Some(first) = ents.first() else {
             return Ok(());
@@ -224,8 +232,8 @@ impl MemStorage {
         Self::default()
     }
 
-    /// Creates the storage for a node of a new cluster with these members. All nodes of the cluster must begin with the same
-    /// members.
+    /// Creates the storage for a node of a new cluster with these members. All nodes of the cluster
+    /// must begin with the same members.
     pub fn new_with_conf_state<T>(conf_state: T) -> Self
     where
         ConfState: From<T>,

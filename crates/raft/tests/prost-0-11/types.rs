@@ -1,4 +1,5 @@
-//! With prost 0.11, the messages of both crates have the same types of fields, the same methods, and the same encoding.
+//! With prost 0.11, the messages of both crates have the same types of fields, the same methods,
+//! and the same encoding.
 
 /// Builds a message as programs with prost do, and describes it.
 macro_rules! program {

@@ -13,7 +13,8 @@ macro_rules! same {
     )+};
 }
 
-/// Shows the result of a program with raft 0.7.0, and with this crate. The README explains these differences.
+/// Shows the result of a program with raft 0.7.0, and with this crate. The README explains these
+/// differences.
 macro_rules! different {
     ($module:ident, $($name:ident: $theirs:literal, $ours:literal;)+) => {$(
         #[test]

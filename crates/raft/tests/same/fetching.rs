@@ -84,7 +84,8 @@ fn fetch(node: &mut RawNode<Fetching>) {
     }
 }
 
-/// Entries are fetched while another thread writes. A command that is proposed meanwhile is not written by that.
+/// Entries are fetched while another thread writes. A command that is proposed meanwhile is not
+/// written by that.
 pub(crate) fn a_write_counts_when_it_is_done() -> String {
     let mut node = start_fetching(vec![1], vec![2]);
     let mut lacks = message(MessageType::MsgAppendResponse, 2, 2);

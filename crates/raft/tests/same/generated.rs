@@ -1,14 +1,15 @@
 //! Generated programs do the same with both crates.
 //!
-//! A seed selects the `choices` of a program, and a list of operations. `program.rs` and `storage.rs` are this program. `world.rs`
-//! runs it three times: with raft 0.7.0, with this crate, and with both in one cluster. These runs have equal crashes and repairs.
-//! A fourth run has only this crate, all crashes, and no repair.
+//! A seed selects the `choices` of a program, and a list of operations. `program.rs` and
+//! `storage.rs` are this program. `world.rs` runs it three times: with raft 0.7.0, with this crate,
+//! and with both in one cluster. These runs have equal crashes and repairs. A fourth run has only
+//! this crate, all crashes, and no repair.
 //!
 //! In the second run, each node has a twin of raft 0.7.0. All their getters are compared after each
 //! call, and `differences.rs` has the table of the intended differences.
 //!
-//! `ALMADIA_RAFT_SEEDS` and `ALMADIA_RAFT_FIRST` set the number of seeds and the first one. `ALMADIA_RAFT_TRACE` prints the nodes after each
-//! operation.
+//! `ALMADIA_RAFT_SEEDS` and `ALMADIA_RAFT_FIRST` set the number of seeds and the first one.
+//! `ALMADIA_RAFT_TRACE` prints the nodes after each operation.
 //!
 //! The default seeds include these cases. Keep such seeds if you change the choices:
 //!
@@ -94,7 +95,8 @@ fn number(variable: &str, default: u64) -> u64 {
     env::var(variable).map_or(default, |it| it.parse().expect("it is a number"))
 }
 
-/// A crash between the entries and the hard state leaves a node two membership changes behind its log.
+/// A crash between the entries and the hard state leaves a node two membership changes behind its
+/// log.
 #[test]
 fn generated_programs_find_outdated_quorums_only_in_raft_0_7() {
     let is_found = |&seed: &u64| {
@@ -112,7 +114,8 @@ fn generated_programs_find_outdated_quorums_only_in_raft_0_7() {
     }
 }
 
-/// The leader has applied and removed its last entries at its start, and can commit further ones only after it has sent a snapshot.
+/// The leader has applied and removed its last entries at its start, and can commit further ones
+/// only after it has sent a snapshot.
 #[test]
 fn a_leader_sends_a_snapshot_of_entries_that_it_has_never_returned() {
     const SEED: u64 = 11_476;

@@ -1,4 +1,5 @@
-//! Small programs for raft 0.7 that use its less common items, or that search the texts of its errors.
+//! Small programs for raft 0.7 that use its less common items, or that search the texts of its
+//! errors.
 
 use super::raft::prelude::*;
 use super::raft::storage::MemStorage;

@@ -1,4 +1,5 @@
-//! Small programs for raft 0.7 that process one `Ready` after each membership change, and never repeat a proposal.
+//! Small programs for raft 0.7 that process one `Ready` after each membership change, and never
+//! repeat a proposal.
 
 use super::items::{change, leader};
 use super::node::apply_change;
@@ -8,7 +9,8 @@ use super::rows::{config, message, settle, single_voter, write};
 
 struct Program {
     node: RawNode<MemStorage>,
-    /// One character for each applied entry: `+` for a change, `_` for an empty entry, or its command.
+    /// One character for each applied entry: `+` for a change, `_` for an empty entry, or its
+    /// command.
     applied: String,
     messages: Vec<Message>,
     /// Whether the program neither applies changes nor calls `advance_apply`.

@@ -10,7 +10,8 @@ use super::raft::storage::MemStorage;
 use super::raft::{Error, GetEntriesContext, Result, StorageError};
 use super::rows::{entry, message, name, outcome, start};
 
-/// A log in memory. It has only one snapshot, and answers no questions about entries that were removed.
+/// A log in memory. It has only one snapshot, and answers no questions about entries that were
+/// removed.
 struct Simple {
     log: MemStorage,
     first: u64,
@@ -94,7 +95,8 @@ fn open(log: Simple, applied: u64) -> Result<RawNode<Simple>> {
     start(&config, log)
 }
 
-/// Does everything that the node wants, and reports only what it has applied. Returns the messages, and the committed entries.
+/// Does everything that the node wants, and reports only what it has applied. Returns the messages,
+/// and the committed entries.
 fn settle(node: &mut RawNode<Simple>) -> (Vec<Message>, Vec<Entry>) {
     let (mut messages, mut committed) = (Vec::new(), Vec::new());
     while node.has_ready() {

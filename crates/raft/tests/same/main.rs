@@ -1,8 +1,9 @@
 //! Programs for raft 0.7 do the same with this crate.
 //!
-//! `node.rs` is such a program. It is compiled with each of the two crates, and every scenario runs in clusters of either
-//! crate, and of both. Only the result is compared: how many rounds a cluster needs for it may differ. `rows.rs` contains
-//! smaller ones, and `generated.rs` builds programs from random choices.
+//! `node.rs` is such a program. It is compiled with each of the two crates, and every scenario runs
+//! in clusters of either crate, and of both. Only the result is compared: how many rounds a cluster
+//! needs for it may differ. `rows.rs` contains smaller ones, and `generated.rs` builds programs
+//! from random choices.
 
 #![expect(
     clippy::duplicate_mod,

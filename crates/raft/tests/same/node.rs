@@ -10,7 +10,8 @@ use super::raft::prelude::*;
 use super::raft::storage::MemStorage;
 use crate::{Change, List, Mail, Member, Start, Style};
 
-/// Applies the membership change in an entry, and returns the new members. A command or an impossible change changes nothing.
+/// Applies the membership change in an entry, and returns the new members. A command or an
+/// impossible change changes nothing.
 pub(crate) fn apply_change<S: Storage>(node: &mut RawNode<S>, entry: &Entry) -> Option<ConfState> {
     match entry.get_entry_type() {
         EntryType::EntryNormal => None,

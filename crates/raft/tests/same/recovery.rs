@@ -1,4 +1,5 @@
-//! Small programs for raft 0.7 that catch up after a crash without their node, or recover from the loss of a majority.
+//! Small programs for raft 0.7 that catch up after a crash without their node, or recover from the
+//! loss of a majority.
 
 use std::sync::{Arc, Mutex};
 

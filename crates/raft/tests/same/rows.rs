@@ -39,7 +39,8 @@ pub(super) fn follower(config: &Config) -> RawNode<MemStorage> {
     node
 }
 
-/// Handles all output without reporting anything as applied. Returns the number of committed entries.
+/// Handles all output without reporting anything as applied. Returns the number of committed
+/// entries.
 pub(super) fn count_committed(node: &mut RawNode<MemStorage>) -> usize {
     let mut committed = 0;
     while node.has_ready() {

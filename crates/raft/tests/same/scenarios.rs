@@ -109,7 +109,8 @@ fn members_change_in_one_step() {
 
 #[test]
 fn members_change_in_two_steps() {
-    // If an application applies entries after `advance`, a leader of raft 0.7 ends the change twice.
+    // If an application applies entries after `advance`, a leader of raft 0.7 ends the change
+    // twice.
     let styles = [Style::Plain, Style::ApplyLater, Style::PersistLater];
     for is_explicit in [false, true] {
         compare_in(&styles, |cluster| {

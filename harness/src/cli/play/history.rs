@@ -1,7 +1,7 @@
 //! The run that the demo shows. The user can also go back to an earlier time of the run.
 //!
-//! Owns the actions of the user and their times. To show an earlier time, the demo restores the last saved state
-//! before that time, and repeats the run from there.
+//! Owns the actions of the user and their times. To show an earlier time, the demo restores the
+//! last saved state before that time, and repeats the run from there.
 
 use super::scenario::SCENARIOS;
 use super::world::{Action, World};
@@ -16,9 +16,9 @@ const LONGEST: u32 = 100_000;
 pub(super) struct History {
     pub(super) scenario: usize,
     now: World,
-    /// Saved states of the run, in the order of their times. Each state is saved before the user's actions at the
-    /// same time. For example, the state at time 250 lacks the actions at time 250. So these actions must be
-    /// repeated after the state is restored.
+    /// Saved states of the run, in the order of their times. Each state is saved before the user's
+    /// actions at the same time. For example, the state at time 250 lacks the actions at time 250.
+    /// So these actions must be repeated after the state is restored.
     copies: Vec<World>,
     actions: Vec<(u32, Action)>,
 }
@@ -36,8 +36,8 @@ impl History {
         }
     }
 
-    /// Returns the state of the run at the given time. If this time is after `LONGEST`, returns the state at
-    /// `LONGEST`.
+    /// Returns the state of the run at the given time. If this time is after `LONGEST`, returns the
+    /// state at `LONGEST`.
     pub(super) fn at(&mut self, time: u32) -> &World {
         let time = time.min(LONGEST);
         if time < self.now.time {
@@ -65,8 +65,8 @@ impl History {
         }
     }
 
-    /// Carries out an action of the user at the given time. Also removes all actions of the user at later times,
-    /// because the new action changes the rest of the run.
+    /// Carries out an action of the user at the given time. Also removes all actions of the user at
+    /// later times, because the new action changes the rest of the run.
     pub(super) fn act(&mut self, time: u32, action: Action) {
         let time = self.at(time).time;
         self.actions.retain(|(at, _)| *at <= time);

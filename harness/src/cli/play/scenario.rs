@@ -1,7 +1,7 @@
 //! The prepared scenarios of the demo.
 //!
-//! Owns the actions of each scenario, and the conditions that start them. The reactions of the nodes
-//! are not prepared, because the demo runs real nodes.
+//! Owns the actions of each scenario, and the conditions that start them. The reactions of the
+//! nodes are not prepared, because the demo runs real nodes.
 
 use almadia::RoleKind;
 
@@ -130,8 +130,8 @@ fn figure_8() -> Vec<Step> {
             "(c) node 1 leads again and copies x to a majority; x is still not committed, because it is from an earlier term",
             [side(0, &[2, 3, 4]), vec![start(0)]].concat(),
         ),
-        // Node 1 campaigns twice. The first campaign fails, because two nodes have already voted for
-        // node 5 in that term.
+        // Node 1 campaigns twice. The first campaign fails, because two nodes have already voted
+        // for node 5 in that term.
         Step::new(When::After(20), "", [campaign(0)]),
         Step::new(When::After(50), "", [campaign(0)]),
         Step::new(

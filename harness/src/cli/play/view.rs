@@ -34,8 +34,8 @@ struct Node {
     commit: u64,
     applied: u64,
     log: Vec<Line>,
-    /// The voters in this node's current membership. During a joint change, these are the new voters,
-    /// and `old_voters` contains the old ones.
+    /// The voters in this node's current membership. During a joint change, these are the new
+    /// voters, and `old_voters` contains the old ones.
     voters: Vec<u64>,
     old_voters: Vec<u64>,
 }

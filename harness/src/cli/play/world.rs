@@ -1,7 +1,8 @@
-//! The cluster of the demo: five real nodes. Their messages travel slowly enough for a user to watch them.
+//! The cluster of the demo: five real nodes. Their messages travel slowly enough for a user to
+//! watch them.
 //!
-//! Owns the nodes with their disks, the messages in flight, and the order of all events. The same actions at the same times
-//! always have the same result. Must not depend on the page.
+//! Owns the nodes with their disks, the messages in flight, and the order of all events. The same
+//! actions at the same times always have the same result. Must not depend on the page.
 
 use almadia::{
     Body, Committed, ConfState, Config, Duties, Entry, LogId, LogWrite, MemStorage, MemberChange,
@@ -16,8 +17,8 @@ use super::scenario::{Scenario, Step};
 pub(super) const PLACES: usize = 5;
 /// The number of units of simulated time between two ticks of a node.
 const TICK: u32 = 10;
-/// The travel times of messages, in units of simulated time. The page shows the nodes in a circle. The first value is for
-/// messages between neighbors, and the second one for all other messages.
+/// The travel times of messages, in units of simulated time. The page shows the nodes in a circle.
+/// The first value is for messages between neighbors, and the second one for all other messages.
 const TRAVEL: [u32; 2] = [14, 22];
 /// The maximum length of a proposed value, in characters. The rest of a longer value is removed.
 const MAX_VALUE: usize = 12;
@@ -34,13 +35,15 @@ pub(super) enum Action {
     Stop { place: usize },
     /// Replaces a node by a new node with an empty disk and a new id.
     Wipe { place: usize },
-    /// Moves a node to one side of a network partition. Nodes can reach each other only if they are on the same side.
+    /// Moves a node to one side of a network partition. Nodes can reach each other only if they are
+    /// on the same side.
     Move { place: usize, side: u8 },
     /// Makes a node start an election immediately.
     Campaign { place: usize },
     /// Proposes a value on the leader.
     Propose { value: String },
-    /// Adds and removes voters. Both lists contain ids of nodes, which can differ from their indexes in `World::places`.
+    /// Adds and removes voters. Both lists contain ids of nodes, which can differ from their
+    /// indexes in `World::places`.
     Members { add: Vec<u64>, remove: Vec<u64> },
 }
 
@@ -99,8 +102,8 @@ pub(super) struct World {
     last_id: u64,
 }
 
-/// The callbacks of `RawNode::drive` for one node. They write to the node's log, apply its committed entries, and collect its
-/// messages.
+/// The callbacks of `RawNode::drive` for one node. They write to the node's log, apply its
+/// committed entries, and collect its messages.
 struct Hands<'a> {
     sent: Vec<Message>,
     applied: &'a mut Applied,
@@ -252,8 +255,8 @@ impl World {
         self.notes.drain(..old);
     }
 
-    /// Returns the index of the leader in `places`. If several nodes consider themselves the leader, returns the one with the
-    /// latest term.
+    /// Returns the index of the leader in `places`. If several nodes consider themselves the
+    /// leader, returns the one with the latest term.
     pub(super) fn leader(&self) -> Option<usize> {
         let term_of = |place: &Place| {
             let node = place.node()?;
@@ -289,7 +292,8 @@ impl World {
         }
     }
 
-    /// Passes the node at the index `at` to `call`, if the node is running. If `call` fails, stops the node and adds a note.
+    /// Passes the node at the index `at` to `call`, if the node is running. If `call` fails, stops
+    /// the node and adds a note.
     fn with(
         &mut self,
         at: usize,
@@ -323,8 +327,8 @@ impl World {
             let mut reply = None;
             if let Some((_, to)) = reaches {
                 self.with(to, |node| {
-                    // If the node rejects the message, its state does not change. The error can contain a reply for the
-                    // sender.
+                    // If the node rejects the message, its state does not change. The error can
+                    // contain a reply for the sender.
                     reply = node.step(message).err().and_then(StepError::into_reply);
                     Ok(())
                 });
@@ -386,7 +390,8 @@ impl World {
         }
     }
 
-    /// Adds a note for each node that has become a candidate or the leader since `before`, an earlier result of `roles`.
+    /// Adds a note for each node that has become a candidate or the leader since `before`, an
+    /// earlier result of `roles`.
     pub(super) fn compare(&mut self, before: &[(RoleKind, Term)]) {
         for at in 0..PLACES {
             let id = self.places[at].id;
@@ -422,7 +427,8 @@ impl World {
         (0..PLACES).map(|at| self.role_of(at)).collect()
     }
 
-    /// Carries out an action, and adds a note about it. If the action is impossible, the note contains the reason.
+    /// Carries out an action, and adds a note about it. If the action is impossible, the note
+    /// contains the reason.
     pub(super) fn act(&mut self, action: &Action) {
         let done = self.try_to(action);
         self.note(done.unwrap_or_else(|reason| reason));
@@ -506,7 +512,8 @@ impl World {
         ))
     }
 
-    /// Passes the leader to `call`, and returns the id of the leader. Returns an error if there is no leader or `call` fails.
+    /// Passes the leader to `call`, and returns the id of the leader. Returns an error if there is
+    /// no leader or `call` fails.
     fn lead(
         &mut self,
         call: impl FnOnce(&mut RawNode<MemStorage>) -> Result<(), String>,

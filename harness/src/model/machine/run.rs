@@ -1,8 +1,8 @@
 //! The effect of an input on a machine.
 //!
-//! Owns the calls on the node, and the processing of its `Ready`s. Checks new log entries, applied entries,
-//! and the writes that must precede a message. `watch.rs` compares the state of the node before and after
-//! each call.
+//! Owns the calls on the node, and the processing of its `Ready`s. Checks new log entries, applied
+//! entries, and the writes that must precede a message. `watch.rs` compares the state of the node
+//! before and after each call.
 
 use std::collections::VecDeque;
 use std::panic::{self, AssertUnwindSafe};
@@ -52,8 +52,8 @@ impl Machine {
     }
 }
 
-/// Carries out an input on a copy of the machine. Returns `None` if the node rejects the input for a valid
-/// reason.
+/// Carries out an input on a copy of the machine. Returns `None` if the node rejects the input for
+/// a valid reason.
 ///
 /// # Errors
 ///
@@ -93,7 +93,8 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Carries out an input, and processes the node's output. Returns whether the node accepts the input.
+    /// Carries out an input, and processes the node's output. Returns whether the node accepts the
+    /// input.
     fn take(&mut self, input: Input, message: Option<&Message>) -> Checked<bool> {
         let taken = match input {
             // The clock of a stopped machine advances without effect.
@@ -201,8 +202,8 @@ impl Run<'_> {
             return Ok(false);
         };
         let text = super::describe(&message);
-        // A peer can report that it no longer has an acknowledged entry, and the leader accepts this report
-        // (Deviation D4). No other message may decrease a match index.
+        // A peer can report that it no longer has an acknowledged entry, and the leader accepts
+        // this report (Deviation D4). No other message may decrease a match index.
         let denies = matches!(
             message.body,
             Body::AppendEntriesResponse(AppendEntriesResponse::Rejected { .. })
@@ -216,8 +217,8 @@ impl Run<'_> {
         let Err(error) = outcome else {
             return Ok(true);
         };
-        // A node may reject a forwarded request that it cannot fulfil, or a message from an unknown sender.
-        // In a correct cluster, no other message is rejected.
+        // A node may reject a forwarded request that it cannot fulfil, or a message from an unknown
+        // sender. In a correct cluster, no other message is rejected.
         let is_expected = matches!(
             error,
             StepError::NotAMember { .. }
@@ -235,7 +236,8 @@ impl Run<'_> {
         })
     }
 
-    /// Requests a lease read. If the lease cannot answer it, the node processes it as an ordinary read.
+    /// Requests a lease read. If the lease cannot answer it, the node processes it as an ordinary
+    /// read.
     fn lease_read(&mut self) -> Checked<bool> {
         let taken = self.call(|node| node.lease_read(LEASE_READ).is_ok())?;
         self.settle()?;
@@ -293,8 +295,8 @@ impl Run<'_> {
             write.hard_state = process.unsynced.take();
             process.writes.push_back(write);
         } else if let Some(last) = process.writes.back_mut() {
-            // The messages after a write depend on all earlier output. If this `Ready` has no write,
-            // its messages wait for the last pending write.
+            // The messages after a write depend on all earlier output. If this `Ready` has no
+            // write, its messages wait for the last pending write.
             let after = &mut last.messages_after_persist;
             after.append(&mut write.messages_after_persist);
         } else {
@@ -307,7 +309,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Sends messages. Before that, checks that the data on which each message depends is on the disk.
+    /// Sends messages. Before that, checks that the data on which each message depends is on the
+    /// disk.
     fn send(&mut self, messages: Vec<Message>) -> Checked {
         let disk = self.machine.disk();
         for message in messages {
@@ -401,7 +404,8 @@ impl Run<'_> {
         self.expect("the write", result)
     }
 
-    /// Reports to the node that the first `count` writes are durable. Completes them first if necessary.
+    /// Reports to the node that the first `count` writes are durable. Completes them first if
+    /// necessary.
     fn acknowledge(&mut self, count: usize) -> Checked {
         let written = self.process()?.written;
         self.write(count.saturating_sub(written))?;
@@ -498,7 +502,8 @@ impl Run<'_> {
             *incarnation += 1;
         }
         if self.preset.bounds.ticks == 0 {
-            // A node can campaign at any moment here. Its plan for an early campaign (Deviation D16) would only multiply the states.
+            // A node can campaign at any moment here. Its plan for an early campaign (Deviation
+            // D16) would only multiply the states.
             let config = self.expect("start", builder.clone().build())?;
             let timeout = config.election_timeout_ticks();
             builder = builder.max_election_timeout_ticks(timeout.saturating_add(1));

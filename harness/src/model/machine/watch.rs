@@ -1,9 +1,9 @@
 //! Checks of a single node: the changes that are allowed in one call, and the actions that a leader
 //! must not omit.
 //!
-//! Owns the properties that involve only one node. Some numbers must never decrease, a vote must not change,
-//! and a leader must commit every entry that it can commit. The checks must not depend on which method of
-//! the node was called, or on other machines.
+//! Owns the properties that involve only one node. Some numbers must never decrease, a vote must
+//! not change, and a leader must commit every entry that it can commit. The checks must not depend
+//! on which method of the node was called, or on other machines.
 
 use almadia::{LogIndex, MemStorage, NodeId, RawNode, RoleKind, Term};
 
@@ -13,8 +13,8 @@ use crate::violation::ViolationKind;
 
 type Checked = Result<(), ViolationKind>;
 
-/// The state of a node before or after a call. The numbers must never decrease. The vote must not change
-/// within a term.
+/// The state of a node before or after a call. The numbers must never decrease. The vote must not
+/// change within a term.
 #[derive(Clone, Copy)]
 pub(super) struct Seen {
     pub(super) term: Term,
@@ -97,8 +97,9 @@ pub(super) fn check_matches(
     Ok(())
 }
 
-/// Checks that a leader commits every entry that a quorum has acknowledged, and leaves a joint configuration
-/// automatically if required. Without this check, a cluster that never makes progress would pass.
+/// Checks that a leader commits every entry that a quorum has acknowledged, and leaves a joint
+/// configuration automatically if required. Without this check, a cluster that never makes progress
+/// would pass.
 pub(super) fn check_diligence(machine: &Machine) -> Checked {
     let Some(node) = machine.node().filter(|_| machine.leads()) else {
         return Ok(());

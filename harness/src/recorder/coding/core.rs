@@ -1,9 +1,9 @@
 //! Encoding and decoding of the core's types.
 //!
-//! Owns the order of the fields of these types, and the numbers of their variants. Both are part of the
-//! format, so increase `format::VERSION` with every change. The code names all fields, so a new field causes
-//! a compile error until it is recorded. There is one exception. The fields of [`Config`] are private, so a
-//! test compares them with the source code of `Config`.
+//! Owns the order of the fields of these types, and the numbers of their variants. Both are part of
+//! the format, so increase `format::VERSION` with every change. The code names all fields, so a new
+//! field causes a compile error until it is recorded. There is one exception. The fields of
+//! [`Config`] are private, so a test compares them with the source code of `Config`.
 
 use std::sync::Arc;
 
@@ -160,8 +160,8 @@ impl Coded for Purpose {
             }
             Self::Apply => out.byte(1),
             Self::Scan => out.byte(2),
-            // A later version of the core may have more purposes, but it is used with a later version
-            // of this recorder.
+            // A later version of the core may have more purposes, but it is used with a later
+            // version of this recorder.
             _ => out.byte(u8::MAX),
         }
     }
@@ -193,8 +193,8 @@ impl Coded for EntriesRequest {
     }
 }
 
-/// An error of the embedder's storage. Only its text is recorded, so two errors with the same text are
-/// equal.
+/// An error of the embedder's storage. Only its text is recorded, so two errors with the same text
+/// are equal.
 #[derive(Clone, Debug, Error)]
 #[error("{0}")]
 struct Foreign(String);
@@ -225,7 +225,8 @@ impl Coded for StorageError {
             0 => Ok(Self::Compacted),
             1 => Ok(Self::Unavailable),
             2 => Ok(Self::TemporarilyUnavailable),
-            // The text is never freed. This is acceptable, because a node halts at the first such error.
+            // The text is never freed. This is acceptable, because a node halts at the first such
+            // error.
             3 => Ok(Self::Contract(String::decode(from)?.leak())),
             4 => Ok(Self::Other(Arc::new(Foreign(String::decode(from)?)))),
             _ => Err(Malformed("unknown variant of StorageError")),
@@ -233,8 +234,8 @@ impl Coded for StorageError {
     }
 }
 
-/// Implements [`Coded`] for the configuration. Encodes the node id and the incarnation, and then the given
-/// fields in their order.
+/// Implements [`Coded`] for the configuration. Encodes the node id and the incarnation, and then
+/// the given fields in their order.
 macro_rules! coded_config {
     ($($field:ident),* $(,)?) => {
         impl Coded for Config {

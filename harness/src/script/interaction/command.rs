@@ -102,7 +102,8 @@ pub enum Command {
         /// The proposed change.
         change: Change,
     },
-    /// `_breakpoint`: has no effect. In etcd/raft, developers use it as a place to stop the debugger.
+    /// `_breakpoint`: has no effect. In etcd/raft, developers use it as a place to stop the
+    /// debugger.
     Breakpoint,
 }
 
@@ -133,8 +134,8 @@ pub struct Bootstrap {
 pub struct Settings {
     /// The maximum number of unacknowledged append messages to one peer. `None` means no limit.
     pub inflight: Option<usize>,
-    /// Whether nodes have separate storage threads, which write and apply entries when the script says
-    /// so.
+    /// Whether nodes have separate storage threads, which write and apply entries when the script
+    /// says so.
     pub async_storage_writes: bool,
     /// Whether pre-vote is enabled.
     pub pre_vote: bool,
@@ -142,8 +143,8 @@ pub struct Settings {
     pub check_quorum: bool,
     /// The maximum size of the entries that are applied at once, in bytes. `None` means no limit.
     pub max_committed_size_per_ready: Option<u64>,
-    /// Whether leaders accept proposed membership changes without a check. If `false`, a leader rejects
-    /// impossible changes. It also rejects every change while another one is in progress.
+    /// Whether leaders accept proposed membership changes without a check. If `false`, a leader
+    /// rejects impossible changes. It also rejects every change while another one is in progress.
     pub disable_conf_change_validation: bool,
     /// Whether leaders use leases to answer reads.
     pub lease_based: bool,
@@ -180,9 +181,9 @@ pub enum Span {
 /// A membership change that a script proposes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
-    /// The changes of individual members, in order. `None` stands for a step that does not affect Raft,
-    /// for example `u1`, a change of application data. If the list is empty, the cluster leaves its
-    /// joint configuration.
+    /// The changes of individual members, in order. `None` stands for a step that does not affect
+    /// Raft, for example `u1`, a change of application data. If the list is empty, the cluster
+    /// leaves its joint configuration.
     pub steps: Vec<Option<MemberChange>>,
     /// The text of `steps` in the script.
     pub words: String,

@@ -9,8 +9,8 @@ const LEVELS: [&str; 5] = ["DEBUG ", "INFO ", "WARN ", "ERROR ", "FATAL "];
 /// The commands whose whole output describes the state of nodes.
 const STATE: [&str; 4] = ["compact", "raft-log", "raft-state", "status"];
 
-/// The prefixes of output lines that describe the normal work of a node. Lines with entries or messages
-/// also describe work, but have no fixed prefix.
+/// The prefixes of output lines that describe the normal work of a node. Lines with entries or
+/// messages also describe work, but have no fixed prefix.
 const WORK: [&str; 18] = [
     "<empty Ready>",
     "> ",
@@ -32,8 +32,8 @@ const WORK: [&str; 18] = [
     "ok",
 ];
 
-/// Removes the log lines from an output. Log lines begin with a log level, for example `INFO`. Returns
-/// `ok` if no other lines remain.
+/// Removes the log lines from an output. Log lines begin with a log level, for example `INFO`.
+/// Returns `ok` if no other lines remain.
 #[must_use]
 pub fn without_log(text: &str) -> String {
     let is_logged = |line: &str| {
@@ -50,8 +50,8 @@ pub fn without_log(text: &str) -> String {
 }
 
 /// Returns the part of a command's output that contains state or errors. If the command only shows
-/// state, this is the whole output without log lines. For all other commands, these are only the lines
-/// with errors.
+/// state, this is the whole output without log lines. For all other commands, these are only the
+/// lines with errors.
 #[must_use]
 pub fn state_in(command: &str, text: &str) -> String {
     let text = without_log(text);
@@ -65,8 +65,8 @@ pub fn state_in(command: &str, text: &str) -> String {
         .collect()
 }
 
-/// Returns whether an output line is an error message. All lines that do not describe normal work are
-/// error messages.
+/// Returns whether an output line is an error message. All lines that do not describe normal work
+/// are error messages.
 fn is_error(line: &str) -> bool {
     let line = line.strip_prefix("dropped: ").unwrap_or(line);
     let first_word = line.split(' ').next().unwrap_or(line);

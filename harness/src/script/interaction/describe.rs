@@ -1,7 +1,7 @@
 //! The formats in which interaction scripts show states, entries and messages.
 //!
-//! Owns the formats, and two adaptations to etcd/raft. First, each term has the number that it would
-//! have in etcd/raft. Second, each message has the fields that it would have in etcd/raft.
+//! Owns the formats, and two adaptations to etcd/raft. First, each term has the number that it
+//! would have in etcd/raft. Second, each message has the fields that it would have in etcd/raft.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,16 +12,16 @@ use almadia::{
     Snapshot, Storage, Term,
 };
 
-/// Returns the current term of a node as etcd/raft would show it: one lower than in almadia. The nodes
-/// of a script start with a log that contains term 1. With this log, an almadia node starts in term 1,
-/// but a node of etcd/raft starts in term 0.
+/// Returns the current term of a node as etcd/raft would show it: one lower than in almadia. The
+/// nodes of a script start with a log that contains term 1. With this log, an almadia node starts
+/// in term 1, but a node of etcd/raft starts in term 0.
 pub(super) const fn current_term(term: Term) -> u64 {
     term.0.saturating_sub(1)
 }
 
 /// Returns the term of an entry as etcd/raft would show it. The first election begins term 2 in
-/// almadia, but term 1 in etcd/raft. So 2 becomes 1, 3 becomes 2, and so on. But 1 remains 1: the log
-/// with which a node starts has term 1 in both libraries.
+/// almadia, but term 1 in etcd/raft. So 2 becomes 1, 3 becomes 2, and so on. But 1 remains 1: the
+/// log with which a node starts has term 1 in both libraries.
 pub(super) const fn log_term(term: Term) -> u64 {
     if term.0 <= 1 { term.0 } else { term.0 - 1 }
 }
@@ -97,10 +97,10 @@ pub(super) fn entry(entry: &Entry) -> String {
     format!("{} {}", log_id(entry.id), content(entry))
 }
 
-/// Returns the text for the content of an entry. A script can propose a change with steps that do not
-/// affect Raft, for example `u1`. Almadia does not store these steps. So `propose_change` stores the
-/// text of the whole change in the context of the entry. If the entry has a context, this function
-/// returns it.
+/// Returns the text for the content of an entry. A script can propose a change with steps that do
+/// not affect Raft, for example `u1`. Almadia does not store these steps. So `propose_change`
+/// stores the text of the whole change in the context of the entry. If the entry has a context,
+/// this function returns it.
 fn content(entry: &Entry) -> String {
     match (&entry.payload, entry.context.as_ref()) {
         (Payload::Data(data), b"") => format!("EntryNormal {}", quoted(data)),
@@ -114,7 +114,8 @@ fn content(entry: &Entry) -> String {
     }
 }
 
-/// Returns the text for an entry with a membership change. `words` lists the changes of the members.
+/// Returns the text for an entry with a membership change. `words` lists the changes of the
+/// members.
 pub(super) fn change_entry(form: ChangeForm, words: &str) -> String {
     let kind = match form {
         ChangeForm::V1 { .. } => "EntryConfChange",
@@ -267,8 +268,8 @@ impl Letter {
     }
 }
 
-/// Returns one line for each member with the progress that the leader knows. Returns an empty text if
-/// the node is not the leader.
+/// Returns one line for each member with the progress that the leader knows. Returns an empty text
+/// if the node is not the leader.
 pub(super) fn progress<S: Storage>(raft: &RawNode<S>) -> String {
     let status = raft.status();
     let mut lines = BTreeMap::new();

@@ -1,12 +1,12 @@
-//! The undelivered messages in an interaction script: messages between nodes, and internal messages of
-//! a node.
+//! The undelivered messages in an interaction script: messages between nodes, and internal messages
+//! of a node.
 //!
 //! Owns the kinds of messages, and their text. `node/input.rs` defines their effects.
 //!
-//! In etcd/raft, a node exchanges internal messages with itself and with its storage threads. Almadia
-//! has no such messages. Instead, the embedder calls `persisted` and `applied`. But the scripts show
-//! the internal messages, and decide when they arrive. So this module simulates them. When an internal
-//! message arrives, `node/input.rs` calls `persisted` or `applied`.
+//! In etcd/raft, a node exchanges internal messages with itself and with its storage threads.
+//! Almadia has no such messages. Instead, the embedder calls `persisted` and `applied`. But the
+//! scripts show the internal messages, and decide when they arrive. So this module simulates them.
+//! When an internal message arrives, `node/input.rs` calls `persisted` or `applied`.
 
 use almadia::{
     AppendEntriesResponse, Body, Entry, HardState, LogId, LogIndex, Message, NodeId, Proposal,
@@ -153,8 +153,8 @@ impl AppendWork {
 }
 
 impl ApplyWork {
-    /// Returns the message that `node`'s apply thread sends after it has applied the entries of this
-    /// `ApplyWork`.
+    /// Returns the message that `node`'s apply thread sends after it has applied the entries of
+    /// this `ApplyWork`.
     pub(super) fn response(&self, node: NodeId) -> Mail {
         Mail::Applied {
             node,
@@ -163,7 +163,8 @@ impl ApplyWork {
         }
     }
 
-    /// Returns the text of the message with which `node` sends this `ApplyWork` to its apply thread.
+    /// Returns the text of the message with which `node` sends this `ApplyWork` to its apply
+    /// thread.
     pub(super) fn describe(&self, node: NodeId, with_responses: bool) -> String {
         let response = self.response(node);
         let responses = with_responses.then(|| response.letter());
@@ -192,8 +193,8 @@ const fn at(index: LogIndex) -> LogId {
     }
 }
 
-/// Returns the fields that etcd/raft would show for this message. In etcd/raft, vote requests and all
-/// kinds of responses have no commit index, so this function leaves it out.
+/// Returns the fields that etcd/raft would show for this message. In etcd/raft, vote requests and
+/// all kinds of responses have no commit index, so this function leaves it out.
 fn of_message(message: &Message) -> Letter {
     let letter = |kind| {
         Letter::new(
@@ -262,8 +263,8 @@ fn of_message(message: &Message) -> Letter {
     }
 }
 
-/// Returns the text of a proposal. A proposal has no position in the log yet, so the text shows it as
-/// an entry at position 0/0.
+/// Returns the text of a proposal. A proposal has no position in the log yet, so the text shows it
+/// as an entry at position 0/0.
 fn proposed(proposal: &Proposal) -> String {
     describe::entry(&Entry {
         id: LogId::ZERO,
@@ -279,9 +280,9 @@ fn refusal(response: &VoteResponse) -> Option<LogIndex> {
     }
 }
 
-/// Returns two values that etcd/raft would show for a response to AppendEntries: the log position, and
-/// the hint. Only a rejection has a hint. It is the index where the leader continues its search for the
-/// last common entry.
+/// Returns two values that etcd/raft would show for a response to AppendEntries: the log position,
+/// and the hint. Only a rejection has a hint. It is the index where the leader continues its search
+/// for the last common entry.
 fn of_append_response(response: &AppendEntriesResponse) -> (LogId, Option<LogIndex>) {
     match *response {
         AppendEntriesResponse::Accepted { match_index, .. } => (at(match_index), None),

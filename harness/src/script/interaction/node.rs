@@ -1,8 +1,8 @@
 //! One node of an interaction script.
 //!
 //! Owns the start of the node, the collection of its output, and the state that a script can see.
-//! `node/input.rs` contains the calls on the node, and `node/disk.rs` processes its writes. Must not
-//! depend on the other nodes: the caller delivers all messages.
+//! `node/input.rs` contains the calls on the node, and `node/disk.rs` processes its writes. Must
+//! not depend on the other nodes: the caller delivers all messages.
 
 mod disk;
 mod input;
@@ -30,8 +30,8 @@ pub(super) struct Node {
     clock: Clock,
     output: Output,
     seen: Seen,
-    /// The state machine, which consists only of a snapshot. `last_included` is the last applied entry.
-    /// When a command is applied, its data is appended to the data of the snapshot.
+    /// The state machine, which consists only of a snapshot. `last_included` is the last applied
+    /// entry. When a command is applied, its data is appended to the data of the snapshot.
     state: Snapshot,
     append_work: VecDeque<AppendWork>,
     apply_work: VecDeque<ApplyWork>,
@@ -75,8 +75,8 @@ impl Node {
             raft,
         };
         if settings.lease_based {
-            // After its start, a node with leases waits until all earlier leases must have ended. Let
-            // this time pass before the script uses the node.
+            // After its start, a node with leases waits until all earlier leases must have ended.
+            // Let this time pass before the script uses the node.
             node.call(|raft| raft.tick_many(ELECTION_TICKS))
                 .map_err(|error| error.to_string())?;
             node.clock = Clock::new(&node.raft);
@@ -88,9 +88,9 @@ impl Node {
         self.raft.id()
     }
 
-    /// Calls the node, and immediately collects its output. Otherwise almadia could combine the effects
-    /// of several calls in one message. But etcd/raft sends a separate message for each proposal, and
-    /// for each new commit index.
+    /// Calls the node, and immediately collects its output. Otherwise almadia could combine the
+    /// effects of several calls in one message. But etcd/raft sends a separate message for each
+    /// proposal, and for each new commit index.
     fn call<T>(&mut self, call: impl FnOnce(&mut RawNode<MemStorage>) -> T) -> T {
         self.call_in(0, call)
     }
@@ -140,8 +140,8 @@ impl Node {
         !self.output.is_empty() || self.seen != now(&self.raft)
     }
 
-    /// Processes the collected output, and appends the node's messages to `sent`. Returns the text that
-    /// the script shows.
+    /// Processes the collected output, and appends the node's messages to `sent`. Returns the text
+    /// that the script shows.
     pub(super) fn process_ready(&mut self, sent: &mut Vec<Mail>) -> (String, Result<(), String>) {
         let mut output = std::mem::take(&mut self.output);
         let before = std::mem::replace(&mut self.seen, now(&self.raft));
@@ -190,7 +190,8 @@ fn config(id: NodeId, settings: &Settings, applied: LogId) -> Result<Config, Str
         let words = "CheckQuorum must be enabled when ReadOnlyOption is ReadOnlyLeaseBased";
         return Err(words.to_owned());
     }
-    // Without storage threads, etcd/raft applies committed entries even if they are not written yet.
+    // Without storage threads, etcd/raft applies committed entries even if they are not written
+    // yet.
     let unpersisted = if settings.async_storage_writes {
         0
     } else {

@@ -1,7 +1,7 @@
 //! The output of a node, collected from several `Ready`s until the script processes it.
 //!
-//! Owns the combination of several `Ready`s into the one `Ready` that a node of etcd/raft would have
-//! created, and the text of that `Ready`. Must not depend on how the output is processed.
+//! Owns the combination of several `Ready`s into the one `Ready` that a node of etcd/raft would
+//! have created, and the text of that `Ready`. Must not depend on how the output is processed.
 
 use almadia::{
     Body, Entry, HardState, LogIndex, MemStorage, Message, NodeId, Payload, ReadState, Ready,
@@ -17,8 +17,8 @@ use crate::checker::is_covered;
 pub(super) struct Output {
     /// Messages that may be sent immediately.
     pub(super) at_once: Vec<Message>,
-    /// Messages that must wait until all data in this output is durable. They are for other nodes, or
-    /// for the node itself.
+    /// Messages that must wait until all data in this output is durable. They are for other nodes,
+    /// or for the node itself.
     pub(super) after_persist: Vec<Mail>,
     pub(super) snapshot: Option<Snapshot>,
     pub(super) entries: Vec<Entry>,
@@ -26,14 +26,15 @@ pub(super) struct Output {
     pub(super) hard_state: Option<HardState>,
     /// Whether a node of etcd/raft would request an fsync for these writes.
     must_sync: bool,
-    /// Whether the node requests an fsync of only its commit index, which no membership change explains yet.
+    /// Whether the node requests an fsync of only its commit index, which no membership change
+    /// explains yet.
     syncs_commit: bool,
-    /// The texts of messages that the node wants to send immediately, although they depend on data that
-    /// is not durable yet. This would be a bug in almadia, so the script shows these messages.
+    /// The texts of messages that the node wants to send immediately, although they depend on data
+    /// that is not durable yet. This would be a bug in almadia, so the script shows these messages.
     too_early: Vec<String>,
     pub(super) committed: Vec<Entry>,
-    /// The index for the next call of `RawNode::applied`. That call reports that the snapshot and all
-    /// committed entries in this output are applied.
+    /// The index for the next call of `RawNode::applied`. That call reports that the snapshot and
+    /// all committed entries in this output are applied.
     pub(super) applies_to: Option<LogIndex>,
     pub(super) read_states: Vec<ReadState>,
     /// The numbers of the combined `Ready`s, in order.
@@ -48,8 +49,8 @@ pub(super) struct Seen {
 }
 
 impl Output {
-    /// Adds a `Ready` of `node`. `leads_in` is the term of the node if it is the leader, and otherwise
-    /// `None`. `durable` is the content of the node's disk.
+    /// Adds a `Ready` of `node`. `leads_in` is the term of the node if it is the leader, and
+    /// otherwise `None`. `durable` is the content of the node's disk.
     pub(super) fn add(
         &mut self,
         ready: Box<Ready>,
@@ -114,7 +115,8 @@ impl Output {
         self.must_sync || self.syncs_commit
     }
 
-    /// Takes the entries up to `commit_index` from the `next` output. They have waited for this write.
+    /// Takes the entries up to `commit_index` from the `next` output. They have waited for this
+    /// write.
     pub(super) fn take_released(&mut self, next: &mut Self, commit_index: LogIndex) {
         let count = next
             .committed
@@ -140,8 +142,8 @@ impl Output {
         messages.into_iter().map(Mail::Message).collect()
     }
 
-    /// Returns whether the output is empty. Ignores data that a node of etcd/raft would not return, for
-    /// example the numbers of the `Ready`s.
+    /// Returns whether the output is empty. Ignores data that a node of etcd/raft would not return,
+    /// for example the numbers of the `Ready`s.
     pub(super) fn is_empty(&self) -> bool {
         self.at_once.is_empty()
             && self.after_persist.is_empty()
@@ -189,8 +191,8 @@ impl Output {
 /// Returns whether a node of etcd/raft would request an fsync for this `Ready`.
 ///
 /// Usually, the result is `ready.must_sync`. There is one exception: a `Ready` with a snapshot, but
-/// without entries and without a new term or vote. For such a `Ready`, almadia must request an fsync,
-/// but etcd/raft does not request one. So the result is the opposite of `ready.must_sync`:
+/// without entries and without a new term or vote. For such a `Ready`, almadia must request an
+/// fsync, but etcd/raft does not request one. So the result is the opposite of `ready.must_sync`:
 ///
 /// * If `ready.must_sync` is `true`, almadia is correct. The result is `false`, as in etcd/raft.
 /// * If `ready.must_sync` is `false`, almadia has a bug. The result is `true`, so that the script

@@ -33,8 +33,8 @@ impl Filter {
     }
 }
 
-/// Rejects arguments that a command does not use. Otherwise a typing error could silently change what a script
-/// tests.
+/// Rejects arguments that a command does not use. Otherwise a typing error could silently change
+/// what a script tests.
 pub(super) fn check(directive: &Directive) -> Result<(), BadDirective> {
     let Some((places, keys)) = takes(&directive.command) else {
         return Err(BadDirective::UnknownCommand(directive.command.clone()));
@@ -54,8 +54,8 @@ pub(super) fn check(directive: &Directive) -> Result<(), BadDirective> {
     Ok(())
 }
 
-/// Returns the arguments that a command accepts: the maximum number of arguments without a value, and the keys
-/// of the arguments with a value. Returns `None` if the command does not exist.
+/// Returns the arguments that a command accepts: the maximum number of arguments without a value,
+/// and the keys of the arguments with a value. Returns `None` if the command does not exist.
 fn takes(command: &str) -> Option<(usize, &'static [&'static str])> {
     let takes: (usize, &[&str]) = match command {
         "campaign" | "compact" | "crash" | "elect" | "forget-leader" | "isolate" | "restart"
@@ -87,8 +87,8 @@ impl<'a> Arguments<'a> {
             .ok_or_else(|| argument.bad_value(text, "a node of the cluster"))
     }
 
-    /// Returns the id of the node that the argument at `position` names, and the index of this node in the
-    /// cluster.
+    /// Returns the id of the node that the argument at `position` names, and the index of this node
+    /// in the cluster.
     pub(super) fn node_at(&self, position: usize) -> Result<(u64, usize), BadDirective> {
         let argument = self.directive.argument_at(position, "id")?;
         let node = self.node_in(argument, &argument.key)?;
@@ -96,8 +96,8 @@ impl<'a> Arguments<'a> {
         Ok((node.get(), at.unwrap_or_default()))
     }
 
-    /// Returns the indexes of the nodes that the arguments name. Without arguments, returns the indexes of all
-    /// nodes.
+    /// Returns the indexes of the nodes that the arguments name. Without arguments, returns the
+    /// indexes of all nodes.
     pub(super) fn nodes_or_all(&self) -> Result<Vec<usize>, BadDirective> {
         match self.directive.arguments.len() {
             0 => Ok((0..self.nodes.len()).collect()),
@@ -141,8 +141,8 @@ impl<'a> Arguments<'a> {
         })
     }
 
-    /// Parses a membership change. The arguments `add`, `learn` and `remove` each contain one or several
-    /// nodes. The argument `transition` is optional.
+    /// Parses a membership change. The arguments `add`, `learn` and `remove` each contain one or
+    /// several nodes. The argument `transition` is optional.
     pub(super) fn change(&self) -> Result<MembershipChange, BadDirective> {
         let mut change = MembershipChange::default();
         for argument in self.directive.arguments.iter().skip(1) {
@@ -163,8 +163,8 @@ impl<'a> Arguments<'a> {
         Ok(change)
     }
 
-    /// Parses the commit groups in the arguments. The groups are in the order of the nodes' ids. Group 0 means
-    /// that the node has no group.
+    /// Parses the commit groups in the arguments. The groups are in the order of the nodes' ids.
+    /// Group 0 means that the node has no group.
     pub(super) fn groups(&self) -> Result<Vec<(NodeId, Option<NonZeroU64>)>, BadDirective> {
         let groups = self.directive.arguments.iter().skip(1);
         if let Some(beyond) = groups.clone().nth(self.nodes.len()) {

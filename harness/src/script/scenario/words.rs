@@ -1,7 +1,7 @@
 //! The texts that scenarios show. They use the terms of the Raft paper.
 //!
-//! Decides which data about nodes and messages a scenario shows, and owns the wording. Must not depend
-//! on when the data is shown.
+//! Decides which data about nodes and messages a scenario shows, and owns the wording. Must not
+//! depend on when the data is shown.
 
 use almadia::{
     AppendEntries, AppendEntriesResponse, Body, Entry, HeartbeatResponse, LogId, LogIndex,

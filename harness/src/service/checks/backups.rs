@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::{CallId, View};
 use crate::service::history::Point;
 
-/// Knows which writes had returned before which other ones began. Calls get rising numbers when they begin.
+/// Knows which writes had returned before which other ones began. Calls get rising numbers when
+/// they begin.
 #[derive(Default)]
 pub(super) struct WriteOrder {
     last_begun: u64,
@@ -23,7 +24,8 @@ impl WriteOrder {
         self.returned.push((call, self.last_begun));
     }
 
-    /// Checks that a backup with these states contains each write that had returned before one of its writes began.
+    /// Checks that a backup with these states contains each write that had returned before one of
+    /// its writes began.
     pub(super) fn check(&self, view: View<'_, '_>, states: &BTreeMap<u64, Point>) {
         let mut facts = view.cluster.history.lock();
         // Until the cluster has healed, it is not known which writes a recovery has dropped.

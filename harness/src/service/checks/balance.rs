@@ -1,10 +1,12 @@
-//! The checks that the catalog learns the sizes and the loads, and that a planner at rest has left no clear imbalance.
+//! The checks that the catalog learns the sizes and the loads, and that a planner at rest has left
+//! no clear imbalance.
 
 use almadia_host::{GroupReport, HostReport, PlacementReport};
 
 use super::View;
 
-/// Returns the size that the planner should see. The simulated sizes differ so much that their coarse values are exact.
+/// Returns the size that the planner should see. The simulated sizes differ so much that their
+/// coarse values are exact.
 fn weight(group: &GroupReport) -> u64 {
     group.size_bytes.filter(|&it| it >= 1 << 20).unwrap_or(0)
 }
@@ -34,7 +36,8 @@ pub(super) fn outdated(view: View<'_, '_>, report: &PlacementReport) -> Option<S
     Some(format!("the catalog has outdated weights: {host:?}"))
 }
 
-/// Compares the hosts of each zone, because a move between them never harms the spread over the zones.
+/// Compares the hosts of each zone, because a move between them never harms the spread over the
+/// zones.
 pub(super) fn check_balance(view: View<'_, '_>, report: &PlacementReport) {
     let hosts = || {
         report

@@ -23,12 +23,15 @@ pub(crate) struct Calls {
     /// The numbers of the writes that may be shed.
     pub(super) sheddable: BTreeSet<u64>,
     pub(crate) splits: Vec<Split>,
-    /// The snapshots of the catalog that a host had restored when its split began, by the number of the first command.
+    /// The snapshots of the catalog that a host had restored when its split began, by the number of
+    /// the first command.
     snapshots_before: BTreeMap<u64, Option<u64>>,
-    /// The machines whose placed replicas a recovery replaces while they run, and all writes that are acknowledged meanwhile.
+    /// The machines whose placed replicas a recovery replaces while they run, and all writes that
+    /// are acknowledged meanwhile.
     pub(crate) left_behind: BTreeSet<usize>,
     pub(crate) endangered: Vec<CallId>,
-    /// The machines that were left behind when an entry has refused a call, by the number of that call.
+    /// The machines that were left behind when an entry has refused a call, by the number of that
+    /// call.
     endangered_refusals: BTreeMap<u64, BTreeSet<usize>>,
 }
 
@@ -38,7 +41,8 @@ struct Begun {
     before: Option<Before>,
     /// Whether its group was placed. The call then uses the new handle of an adopted group.
     is_placed: bool,
-    /// The number of the recoveries of its group that the catalog of its host had. It is 0 while no host is left behind.
+    /// The number of the recoveries of its group that the catalog of its host had. It is 0 while no
+    /// host is left behind.
     recoveries: u64,
 }
 
@@ -53,7 +57,8 @@ pub(crate) struct Split {
     pub(crate) is_aborted: bool,
 }
 
-/// Returns whether the result of a service shows that its command was applied, and was not taken for a duplicate.
+/// Returns whether the result of a service shows that its command was applied, and was not taken
+/// for a duplicate.
 pub(super) fn is_applied(result: &[u8]) -> bool {
     result.first() != Some(&REPEATED)
 }
@@ -74,8 +79,9 @@ impl Calls {
         self.begun.insert(call.number, begun);
     }
 
-    /// Returns whether the host of a call can forward it to a replaced leader, because neither has learned of a recovery.
-    /// Such a call overlaps that recovery. Its host knows `recoveries` of them.
+    /// Returns whether the host of a call can forward it to a replaced leader, because neither has
+    /// learned of a recovery. Such a call overlaps that recovery. Its host knows `recoveries` of
+    /// them.
     fn reaches_replaced_leader(&self, view: View<'_, '_>, call: CallId, recoveries: u64) -> bool {
         let (cluster, replicas) = (
             view.cluster,
@@ -107,7 +113,8 @@ impl Calls {
         named.for_each(|it| it.is_aborted = true);
     }
 
-    /// As `Superseded` states, the new group can be deleted, and a snapshot of the catalog does not show why that group is gone.
+    /// As `Superseded` states, the new group can be deleted, and a snapshot of the catalog does not
+    /// show why that group is gone.
     pub(super) fn check_doubt(
         &self,
         view: View<'_, '_>,
@@ -133,7 +140,8 @@ impl Calls {
         self.begun[&call.number].before.is_none()
     }
 
-    /// Returns `None` if the call is outside of the history, because its host has been left behind or was made to deviate.
+    /// Returns `None` if the call is outside of the history, because its host has been left behind
+    /// or was made to deviate.
     fn end(&mut self, view: View<'_, '_>, call: CallId) -> Option<Before> {
         let program_bug = view.cluster.machines[call.at]
             .injector
@@ -144,7 +152,8 @@ impl Calls {
             let mut replicas = running_replicas(view.cluster, Some(call.group)).into_iter();
             known == 0 || replicas.any(|(_, it)| recovery_epoch(it.hard_state.current_term) > known)
         };
-        // Only a recovery of its group that such a machine has missed takes its call out of the history.
+        // Only a recovery of its group that such a machine has missed takes its call out of the
+        // history.
         if self.left_behind.contains(&call.at)
             && has_missed()
             && view.operator.placed.known.contains_key(&call.group)
@@ -218,12 +227,14 @@ impl Calls {
         let placed = placed.or(known);
         let was_full = |it: &Machine| it.full_until.max(it.fails_until) > cluster.healed_at;
         let is_own_full = was_full(&cluster.machines[call.at]);
-        // The disks of other hosts can end a write to a placed group, also before its adoption has returned.
+        // The disks of other hosts can end a write to a placed group, also before its adoption has
+        // returned.
         let is_routed = placed.is_some() || view.cluster.listings(call.group).next().is_some();
         let has_filled = is_own_full || is_routed && cluster.machines.iter().any(was_full);
         let is_doomed = placed.is_some_and(|it| view.operator.placed.doomed.contains(it))
             || view.operator.sort_of(call.group).is_none();
-        // `hosts` judges each pause during an upgrade, and has advice for the author of the program.
+        // `hosts` judges each pause during an upgrade, and has advice for the author of the
+        // program.
         let may_pause = cluster.config.upgrade != Upgrade::None
             || cluster.machines[call.at]
                 .injector
@@ -283,9 +294,11 @@ impl Calls {
                 facts.fenced.contains_key(&number) || facts.transactions.contains_key(&number),
                 facts.group(group),
             );
-            // A recovery can drop the first copy of a fenced write, together with the hosts that have applied it.
+            // A recovery can drop the first copy of a fenced write, together with the hosts that
+            // have applied it.
             let is_applied = order.has_applied(number, is_fenced && order.is_recovering());
-            // It can also drop a refusal that only the lost hosts have logged, and keep or receive another copy of the call.
+            // It can also drop a refusal that only the lost hosts have logged, and keep or receive
+            // another copy of the call.
             let lost = self.endangered_refusals.remove(&number);
             let is_dropped = situation(
                 "a recovery drops a refusal",
@@ -301,7 +314,8 @@ impl Calls {
     }
 }
 
-/// Checks that a caller can decode its reply. During an upgrade, the other program may have encoded it for an earlier call with the key.
+/// Checks that a caller can decode its reply. During an upgrade, the other program may have encoded
+/// it for an earlier call with the key.
 fn check_reply(view: View<'_, '_>, call: CallId, result: &[u8]) {
     let cluster = view.cluster;
     let is_dropped = cluster.config.forgets_keys && result == [REPEATED];

@@ -1,5 +1,6 @@
-//! The checks of the causes of errors. All calls end when the cluster heals, so a fault, a recovery, a restart or a removal has to be more
-//! recent. `refusals` applies these causes to the errors of placement, `disasters` to those of recoveries, and `restores` to those of restores.
+//! The checks of the causes of errors. All calls end when the cluster heals, so a fault, a
+//! recovery, a restart or a removal has to be more recent. `refusals` applies these causes to the
+//! errors of placement, `disasters` to those of recoveries, and `restores` to those of restores.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +76,8 @@ impl Causes {
         self.members.get(&at) == Some(&view.cluster.machines[at].directory)
     }
 
-    /// Like [`has_same_directory`](Self::has_same_directory), but false after a recovery, which can exclude any member.
+    /// Like [`has_same_directory`](Self::has_same_directory), but false after a recovery, which can
+    /// exclude any member.
     fn has_stayed(&self, view: View<'_, '_>, at: usize) -> bool {
         !self.is_recovered && self.has_same_directory(view, at)
     }
@@ -87,7 +89,8 @@ impl Causes {
             || view.operator.procedure().is_some()
     }
 
-    /// Returns whether a member can run an earlier release, or a host may not have heard all members yet.
+    /// Returns whether a member can run an earlier release, or a host may not have heard all
+    /// members yet.
     pub(super) fn may_need_upgrade(&self, view: View<'_, '_>) -> bool {
         view.cluster.config.lacks_features()
             || self.have_members_changed(view)
@@ -110,7 +113,8 @@ impl Causes {
             && is_undisturbed(view, at)
     }
 
-    /// Returns whether the members, their software and their state machines have stayed the same, and have had no fault.
+    /// Returns whether the members, their software and their state machines have stayed the same,
+    /// and have had no fault.
     pub(super) fn is_fault_free(&self, view: View<'_, '_>) -> bool {
         let is_fault_free = |&at: &usize| is_undisturbed(view, at) && has_had_room(view, at);
         !self.have_members_changed(view)
@@ -194,7 +198,8 @@ impl Causes {
     }
 }
 
-/// Returns whether a host has run all the time. After a start, it replays earlier states of the cluster.
+/// Returns whether a host has run all the time. After a start, it replays earlier states of the
+/// cluster.
 pub(super) fn has_run(view: View<'_, '_>, at: usize) -> bool {
     let running = view.cluster.machines[at].running.as_ref();
     running.is_some_and(|it| it.started <= view.cluster.healed_at && !it.application.is_leaving)
@@ -206,7 +211,8 @@ fn is_handing_over(view: View<'_, '_>, at: usize) -> bool {
     running.is_some_and(|it| it.is_calling("hand over"))
 }
 
-/// Returns whether a host has run all the time, and neither its machine nor its network has had a fault.
+/// Returns whether a host has run all the time, and neither its machine nor its network has had a
+/// fault.
 pub(super) fn is_undisturbed(view: View<'_, '_>, at: usize) -> bool {
     let machine = &view.cluster.machines[at];
     let since = machine.is_well_from().max(machine.slow_until);
@@ -243,7 +249,8 @@ pub(super) fn has_old_program(view: View<'_, '_>) -> bool {
     view.cluster.config.upgrade != Upgrade::None && members.any(|&at| may_be_old(view, at))
 }
 
-/// Returns whether the process on a machine can have lost a group on all hosts. Its status can follow the error of a call.
+/// Returns whether the process on a machine can have lost a group on all hosts. Its status can
+/// follow the error of a call.
 fn may_have_failed(view: View<'_, '_>, at: usize, group: u64) -> bool {
     let machine = &view.cluster.machines[at];
     let started = machine.running.as_ref().map_or(0, |it| it.started);

@@ -1,6 +1,7 @@
 //! Which replicas have logged the entry that decides a fenced write or a transaction.
 //!
-//! The first entry with the id of a request decides it. A recovery may change this outcome only if no remaining host has logged that entry.
+//! The first entry with the id of a request decides it. A recovery may change this outcome only if
+//! no remaining host has logged that entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +42,8 @@ impl Decisions {
         }
     }
 
-    /// Returns whether the `lost` machines have decided the call with this number by an entry that no other machine has logged.
+    /// Returns whether the `lost` machines have decided the call with this number by an entry that
+    /// no other machine has logged.
     pub(super) fn is_lost(&self, number: u64, lost: &BTreeSet<usize>) -> bool {
         let is_call = |it: &&Request| it.copies.values().any(|it| contains_command(it, number));
         self.0.values().filter(is_call).any(|it| it.is_lost(lost))
@@ -52,7 +54,8 @@ impl Request {
     fn is_lost(&self, lost: &BTreeSet<usize>) -> bool {
         let remaining = self.first.iter().filter(|((at, _), _)| !lost.contains(at));
         let kept = BTreeSet::from_iter(remaining.map(|(_, entry)| entry));
-        // Between two recoveries, each later leader has a committed entry. So a first entry with a lower term was not committed.
+        // Between two recoveries, each later leader has a committed entry. So a first entry with a
+        // lower term was not committed.
         let is_covered = |it: &LogId| {
             kept.iter().any(|other| {
                 recovery_epoch(other.term) == recovery_epoch(it.term) && other.term >= it.term

@@ -1,6 +1,7 @@
 //! The errors of recoveries, each with the causes that can explain it.
 //!
-//! The operator lists hosts as lost that only seem so. Whether the advice in an error helps, shows when the cluster has to heal.
+//! The operator lists hosts as lost that only seem so. Whether the advice in an error helps, shows
+//! when the cluster has to heal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ use crate::service::cluster::{FIRST, Time, name};
 use crate::service::faults::RECONNECTION_TIME;
 use crate::service::operator::has_outside_cause;
 
-/// The recoveries since the cluster has last healed. They have a group as their key, or `None` for the cluster.
+/// The recoveries since the cluster has last healed. They have a group as their key, or `None` for
+/// the cluster.
 #[derive(Default)]
 pub(super) struct Disasters {
     attempts: BTreeMap<Option<u64>, usize>,
@@ -71,7 +73,8 @@ impl Disasters {
             || self.attempts.contains_key(&None) && self.attempts.len() > 1
     }
 
-    /// Checks that a host that has stopped `HostBuilder::recover` with its answer can have sent one.
+    /// Checks that a host that has stopped `HostBuilder::recover` with its answer can have sent
+    /// one.
     pub(super) fn check_answer(&self, view: View<'_, '_>, at: usize, host: &str) {
         assert!(
             host == name(at) || self.inventories[&None].may_answer(view, host),
@@ -143,7 +146,8 @@ impl Disasters {
         (at, group): (usize, u64),
         error: &PlacementError,
     ) {
-        let (Some(name), Some(inventory)) = (replicas.name(group), self.inventories.get(&Some(group)))
+        let (Some(name), Some(inventory)) =
+            (replicas.name(group), self.inventories.get(&Some(group)))
         else {
             return;
         };
@@ -182,7 +186,8 @@ impl Disasters {
 }
 
 impl InventoryStart {
-    /// Returns whether a host has run during the inventory, or its last messages can have arrived late.
+    /// Returns whether a host has run during the inventory, or its last messages can have arrived
+    /// late.
     fn may_answer(&self, view: View<'_, '_>, host: &str) -> bool {
         machine(view, host).is_some_and(|at| {
             let machine = &view.cluster.machines[at];
@@ -198,7 +203,8 @@ impl InventoryStart {
         })
     }
 
-    /// Returns whether a group has come or gone or has got other members, or whether such a change runs.
+    /// Returns whether a group has come or gone or has got other members, or whether such a change
+    /// runs.
     fn have_groups_changed(&self, view: View<'_, '_>) -> bool {
         let is_changing = |&(_, group): &(usize, u64)| {
             view.cluster
@@ -260,8 +266,8 @@ fn is_splitting(view: View<'_, '_>, group: u64) -> bool {
     view.cluster.listings(group).any(|it| it.is_splitting)
 }
 
-/// Returns whether the hosts that are not listed have the data of a majority of a group. Its newest members count, and so do those
-/// of its most advanced running replica.
+/// Returns whether the hosts that are not listed have the data of a majority of a group. Its newest
+/// members count, and so do those of its most advanced running replica.
 fn has_majority(view: View<'_, '_>, replicas: &Replicas, group: u64) -> bool {
     let remains = |id: &&NodeId| {
         let key = (group, id.get());

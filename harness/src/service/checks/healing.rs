@@ -9,10 +9,12 @@ use crate::service::cluster::{FIRST, Handle, MILLISECOND, SECOND, name};
 use crate::service::code::{Observed, Sort};
 use crate::service::history::ADVICE;
 
-/// The default of `max_clock_offset`, and the error that the drift of the clocks adds to the estimates of a leader, in milliseconds.
+/// The default of `max_clock_offset`, and the error that the drift of the clocks adds to the
+/// estimates of a leader, in milliseconds.
 pub(crate) const MAX_OFFSET: u64 = 1000 + 1000;
 
-/// Returns whether a new host waits for its data, while the limits are low and most hosts have a full log.
+/// Returns whether a new host waits for its data, while the limits are low and most hosts have a
+/// full log.
 pub(crate) fn is_newcomer_outrun(view: View<'_, '_>) -> bool {
     let hosts = view.cluster.running();
     let statuses =
@@ -117,7 +119,8 @@ pub(crate) fn find_unhealed_background_client(view: View<'_, '_>) -> Option<Stri
     })
 }
 
-/// Returns whether the events of a host have named exactly the groups that it leads, with their terms.
+/// Returns whether the events of a host have named exactly the groups that it leads, with their
+/// terms.
 fn knows_leaderships(view: View<'_, '_>, at: usize, lasts: &dyn Fn(u64) -> bool) -> bool {
     let Some((host, mut told)) = view.cluster.machines[at]
         .running
@@ -159,8 +162,12 @@ fn of_service(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Opt
     view.operator
         .sort_of(group)
         .filter(|&it| it == Sort::Service)?;
-    let schedule = view.handle(at, group)?.read_stale(Observed::schedule).ok()?;
-    // Until then, each host has the first state of its own program. Hosts of an earlier release store none.
+    let schedule = view
+        .handle(at, group)?
+        .read_stale(Observed::schedule)
+        .ok()?;
+    // Until then, each host has the first state of its own program. Hosts of an earlier release
+    // store none.
     if schedule.first_state.is_some() && !view.cluster.config.lacks_features() {
         return Some("the first state is not stored".to_owned());
     }
@@ -187,7 +194,8 @@ pub(super) fn of_schedule(
         let advice = "Its command must remove or postpone it, and `next_timer` must not put one before it that needs a higher version";
         return Some(format!("a timer stays due. {advice}"));
     }
-    // Hosts of an earlier release report no versions of kinds, so a new placed group can stay behind.
+    // Hosts of an earlier release report no versions of kinds, so a new placed group can stay
+    // behind.
     let may_lag =
         cluster.config.lacks_features() && view.operator.placed.is_enabled && !is_upgraded(view);
     (version != Some(lowest) && !may_lag)
@@ -216,7 +224,8 @@ fn of_host(view: View<'_, '_>, at: usize, status: &Status) -> Option<String> {
                 .keys()
                 .any(|id| file.starts_with(&format!("{id:016x}-")))
     };
-    // Hosts forget the problems of connections only after some time. An alarm has reported a faulty encoding already.
+    // Hosts forget the problems of connections only after some time. An alarm has reported a faulty
+    // encoding already.
     let is_current = |it: &&Problem| {
         let is_old = is_of_connection(it) || matches!(it, Problem::Encoding { .. });
         !(is_old || operator.accepts(it) || may_keep && matches!(it, Problem::EntriesPileUp { .. }))
@@ -303,7 +312,8 @@ pub(crate) fn check_states(view: View<'_, '_>, group: u64) {
     }
 }
 
-/// Describes all hosts for the report of a failed run. It begins with a fault of a state machine, which is the likely cause of the rest.
+/// Describes all hosts for the report of a failed run. It begins with a fault of a state machine,
+/// which is the likely cause of the rest.
 pub(crate) fn describe(view: View<'_, '_>) -> String {
     let (mut lines, mut cause) = (Vec::new(), None);
     let groups = [

@@ -1,6 +1,7 @@
 //! The checks that a cluster is as healthy as it says.
 //!
-//! `Admin::health` gives the verdict. It cannot judge the age of a status here, because it has no simulated clock.
+//! `Admin::health` gives the verdict. It cannot judge the age of a status here, because it has no
+//! simulated clock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,14 +11,17 @@ use almadia_host::Finding;
 use super::{Replicas, View, shortfall};
 use crate::service::cluster::{FIRST, SECOND, Time, name};
 
-/// Hosts have to notice each problem within this time. The longest one that they state is five election timeouts.
+/// Hosts have to notice each problem within this time. The longest one that they state is five
+/// election timeouts.
 const DETECTION_TIME: Time = 10 * SECOND;
-/// A replica can fail at the end of that time, after it has applied its commands. The status shows this within this time.
+/// A replica can fail at the end of that time, after it has applied its commands. The status shows
+/// this within this time.
 const STATUS_DELAY: Time = SECOND;
 
 #[derive(Default)]
 pub(super) struct Health {
-    /// The time since which the cluster has called itself healthy, and what its replicas then had to reach.
+    /// The time since which the cluster has called itself healthy, and what its replicas then had
+    /// to reach.
     claim: Option<(Time, Vec<ExpectedProgress>)>,
 }
 
@@ -39,7 +43,8 @@ fn claims_health(view: View<'_, '_>) -> bool {
     let (cluster, placed) = (view.cluster, &view.operator.placed);
     let is_accepted =
         |it: &Finding| matches!(it, Finding::Problem(it) if view.operator.accepts(it));
-    // An unhealthy member has to show a problem of its own, because programs can also read only the status.
+    // An unhealthy member has to show a problem of its own, because programs can also read only the
+    // status.
     let is_harmless = |it: &Finding| is_accepted(it) || matches!(it, Finding::SickMember(_));
     let is_healthy = |&at: &usize| {
         view.handle(at, FIRST).is_some_and(|host| {
@@ -68,7 +73,8 @@ impl Health {
         let (since, expectations) = self
             .claim
             .get_or_insert_with(|| (view.cluster.now, expectations(view, replicas)));
-        // The operator knows which groups it has closed or adopted. Such a group can also lack a leader on the other hosts.
+        // The operator knows which groups it has closed or adopted. Such a group can also lack a
+        // leader on the other hosts.
         let is_open = |group| {
             let mut members = view.operator.members.iter();
             !view.operator.placed.adopting.contains(&group)
@@ -143,7 +149,8 @@ fn expectations(view: View<'_, '_>, replicas: &Replicas) -> Vec<ExpectedProgress
         .collect()
 }
 
-/// Checks that each group that can bear a loss keeps its majority without the directory of this machine.
+/// Checks that each group that can bear a loss keeps its majority without the directory of this
+/// machine.
 pub(super) fn check_replacement(view: View<'_, '_>, at: usize, replicas: &Replicas) {
     let check = |group: u64, homes: Vec<Option<usize>>| {
         let remaining = homes.iter().flatten().filter(|&&it| it != at).count();

@@ -14,7 +14,8 @@ use crate::service::code::{PANIC, Upgrade};
 use crate::service::history::ADVICE;
 use crate::service::totals::Totals;
 
-/// The space in the log with which one group gets its replicas back: entries, also in the catalog, and their share of new files.
+/// The space in the log with which one group gets its replicas back: entries, also in the catalog,
+/// and their share of new files.
 const REPAIR_BYTES: u64 = 2048;
 
 #[derive(Default)]
@@ -37,7 +38,8 @@ pub(super) fn check_engine(view: View<'_, '_>, at: usize) {
     }
 }
 
-/// Returns whether the old program on a machine may pause, because the new one has not declared a version.
+/// Returns whether the old program on a machine may pause, because the new one has not declared a
+/// version.
 fn may_pause(view: View<'_, '_>, at: usize) -> bool {
     view.cluster.config.upgrade == Upgrade::Undeclared && !view.cluster.machines[at].is_new
 }
@@ -114,7 +116,8 @@ impl Hosts {
         }
     }
 
-    /// Checks that a log is below twice its limit plus one command, and that its format suits the other hosts.
+    /// Checks that a log is below twice its limit plus one command, and that its format suits the
+    /// other hosts.
     pub(super) fn check_log(
         &mut self,
         view: View<'_, '_>,
@@ -131,9 +134,11 @@ impl Hosts {
         let has_worked = machine.full_until.max(machine.fails_until) <= cluster.healed_at;
         if !cluster.config.has_old_release && has_worked && limit > 0 {
             let bytes = machine.log_bytes();
-            // `HostBuilder::recover` fills a log beyond its limit. The first cleaning can copy all of it.
+            // `HostBuilder::recover` fills a log beyond its limit. The first cleaning can copy all
+            // of it.
             let copies = if machine.has_recovered { 2 } else { 1 };
-            // After a failed snapshot, writes leave little room for the changes of the members, which never wait.
+            // After a failed snapshot, writes leave little room for the changes of the members,
+            // which never wait.
             let is_crowded =
                 machine.unsaved_until > cluster.healed_at && view.operator.is_changing_members();
             let mut changes = if is_crowded { limit / 4 } else { 0 };

@@ -1,4 +1,5 @@
-//! The ledger of all groups, also of the catalog. It looks at an engine after each of its steps, and checks that
+//! The ledger of all groups, also of the catalog. It looks at an engine after each of its steps,
+//! and checks that
 //!
 //! * a term has one leader;
 //! * an index and a term have one entry;
@@ -18,7 +19,8 @@ use super::{CallId, View};
 use crate::service::cluster::{Machine, name};
 use crate::service::operator::CATALOG;
 
-/// The groups by their [clusters and fences](AwakeReplica::cluster_and_fence) and their ids. After a recovery of the cluster, a group without any copy begins again.
+/// The groups by their [clusters and fences](AwakeReplica::cluster_and_fence) and their ids. After
+/// a recovery of the cluster, a group without any copy begins again.
 #[derive(Default)]
 pub(super) struct Ledger(BTreeMap<([u64; 2], u64), GroupLedger>);
 
@@ -34,7 +36,8 @@ struct GroupLedger {
 }
 
 impl Ledger {
-    /// Returns whether only the `lost` machines have logged the entry that has decided a call there.
+    /// Returns whether only the `lost` machines have logged the entry that has decided a call
+    /// there.
     pub(super) fn is_decision_lost(&self, call: CallId, lost: &BTreeSet<usize>) -> bool {
         let mut ledgers = self.0.iter().filter(|((_, group), _)| *group == call.group);
         ledgers.any(|(_, it)| it.decisions.is_lost(call.number, lost))
@@ -129,7 +132,8 @@ impl GroupLedger {
     }
 }
 
-/// A recovery of the cluster closes a group on all hosts that has no entries, and the operator opens it again.
+/// A recovery of the cluster closes a group on all hosts that has no entries, and the operator
+/// opens it again.
 fn may_begin_again(view: View<'_, '_>, group: u64, last: LogId) -> bool {
     last.index == LogIndex::ZERO
         && group < CATALOG

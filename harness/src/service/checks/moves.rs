@@ -1,4 +1,5 @@
-//! The checks that a placed group keeps the voters of its policy: through each step of a move, and through the removal of a member.
+//! The checks that a placed group keeps the voters of its policy: through each step of a move, and
+//! through the removal of a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,9 +19,11 @@ pub(super) struct Moves {
     planners: BTreeSet<usize>,
     /// The time until which the catalog can receive the decisions of a paused planner.
     paused_until: Time,
-    /// The groups for which such a decision can have dropped a further voter. No host counts as spare for it.
+    /// The groups for which such a decision can have dropped a further voter. No host counts as
+    /// spare for it.
     shrunk_in_pause: BTreeSet<u64>,
-    /// The lowest earlier policy of each group that has not reached its new one yet. A running move can still reach its old target.
+    /// The lowest earlier policy of each group that has not reached its new one yet. A running move
+    /// can still reach its old target.
     earlier_policies: BTreeMap<u64, usize>,
     /// The groups and the numbers of replicas in the policies that a removal can have missed.
     missed_policies: BTreeSet<(u64, usize)>,
@@ -70,8 +73,8 @@ impl Moves {
         has_run(view, at) && self.planners.iter().chain([&at]).all(is_connected)
     }
 
-    /// Checks that a group gives up only a broken or lost voter. A lost one requires a move that drops another replica, a majority that
-    /// remains, and no spare host.
+    /// Checks that a group gives up only a broken or lost voter. A lost one requires a move that
+    /// drops another replica, a majority that remains, and no spare host.
     pub(super) fn check_step(&mut self, view: View<'_, '_>, step: &Step<'_>) {
         let (group, homes, after) = (step.group, &step.homes, &step.after.voters);
         let recent = view.operator.placed.policies_of(group, step.name);
@@ -136,8 +139,9 @@ impl Moves {
         self.missed_policies.extend(is_removing.then_some(policy));
     }
 
-    /// Records a call on the machine `at` that removes the member `old`. It misses the policies that the catalog lacks there. It also
-    /// ignores a policy that is not met yet, if that member can take no replica.
+    /// Records a call on the machine `at` that removes the member `old`. It misses the policies
+    /// that the catalog lacks there. It also ignores a policy that is not met yet, if that member
+    /// can take no replica.
     pub(super) fn removal_begins(
         &mut self,
         view: View<'_, '_>,
@@ -156,7 +160,8 @@ impl Moves {
         self.missed_policies.extend(policies.filter(is_missed));
     }
 
-    /// Checks that a removal can have missed one of the policies from which a group has got more replicas than there are members.
+    /// Checks that a removal can have missed one of the policies from which a group has got more
+    /// replicas than there are members.
     pub(super) fn check_shortage(&self, policies: &BTreeSet<(u64, usize)>) {
         assert!(
             !self.missed_policies.is_disjoint(policies),

@@ -10,8 +10,9 @@ use crate::service::operator::CATALOG;
 
 /// Returns what the cluster still has to achieve in spite of these faults.
 ///
-/// Each group with a working majority has to answer its calls, and its other replicas have to catch up. A placed group also has to
-/// replace the replica that a fault has stopped, if there is a spare host.
+/// Each group with a working majority has to answer its calls, and its other replicas have to catch
+/// up. A placed group also has to replace the replica that a fault has stopped, if there is a spare
+/// host.
 pub(crate) fn shortfall(view: View<'_, '_>, replicas: &Replicas, hits: &[Hit]) -> Option<String> {
     let on_all = view.operator.group_ids().into_iter();
     let on_all = on_all.filter_map(|group| of_group_on_all_hosts(view, hits, group));
@@ -46,7 +47,8 @@ fn is_hit(view: View<'_, '_>, hits: &[Hit], at: usize, group: u64) -> bool {
         .running
         .as_ref()
         .map(|it| &it.application);
-    // All groups of a host depend on the first one. A host that shuts down waits for a call that hangs.
+    // All groups of a host depend on the first one. A host that shuts down waits for a call that
+    // hangs.
     let is_leaving = application.is_none_or(|it| it.is_leaving);
     // Together with other faults, one partial partition can divide the remaining majority.
     let stops =
@@ -56,20 +58,23 @@ fn is_hit(view: View<'_, '_>, hits: &[Hit], at: usize, group: u64) -> bool {
         .any(|hit| is_leaving || hit.group.is_none_or(|it| it == FIRST || it == group))
 }
 
-/// Returns whether a machine cannot reach some other one, and none of these voters can lead in their place.
+/// Returns whether a machine cannot reach some other one, and none of these voters can lead in
+/// their place.
 fn is_at_partition(view: View<'_, '_>, hits: &[Hit], at: usize, voters: &[usize]) -> bool {
     let is_end = |at| {
         let mut partitions = hits.iter().filter(|it| it.fault == Fault::PartialPartition);
         partitions.any(|it| [it.at, it.other].contains(&at))
     };
-    // Earlier releases do not notice a partial partition, and further faults can stop the voters between its ends.
+    // Earlier releases do not notice a partial partition, and further faults can stop the voters
+    // between its ends.
     let is_avoided = hits.len() == 1
         && !view.cluster.config.lacks_features()
         && voters.iter().any(|&it| !is_end(it));
     is_end(at) && !is_avoided
 }
 
-/// Returns whether no third host can pass on the calls of a machine at the end of a partial partition.
+/// Returns whether no third host can pass on the calls of a machine at the end of a partial
+/// partition.
 fn is_cut_off(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
     let mut partitions = hits
         .iter()
@@ -81,7 +86,8 @@ fn is_cut_off(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
     })
 }
 
-/// Returns whether a machine reports that it cannot look up groups, because of a partial partition that an earlier release does not notice.
+/// Returns whether a machine reports that it cannot look up groups, because of a partial partition
+/// that an earlier release does not notice.
 fn lacks_catalog(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
     let waits = |it: &Problem| matches!(it, Problem::CallsWait { group: CATALOG, .. });
     view.cluster.config.lacks_features()

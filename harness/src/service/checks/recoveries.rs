@@ -1,7 +1,7 @@
 //! The checks of recoveries and restores.
 //!
-//! When a recovery begins, this module reads the logs on all remaining disks. The history then lets the group go back, but not below the
-//! commands that one of these disks has.
+//! When a recovery begins, this module reads the logs on all remaining disks. The history then lets
+//! the group go back, but not below the commands that one of these disks has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,16 +23,19 @@ pub(super) const RECOVERED_TERM: u64 = 1_000_000_000;
 
 #[derive(Default)]
 pub(super) struct Recoveries {
-    /// The groups for which an attempt of the running recovery has begun, and the directories that it has listed as lost.
+    /// The groups for which an attempt of the running recovery has begun, and the directories that
+    /// it has listed as lost.
     groups: BTreeSet<u64>,
     listed: BTreeSet<u64>,
     /// The directories that earlier recoveries have excluded.
     former: BTreeSet<u64>,
-    /// The directories that had no entries yet when their recovery began. They can join the recovered cluster.
+    /// The directories that had no entries yet when their recovery began. They can join the
+    /// recovered cluster.
     empty: BTreeSet<u64>,
     /// A machine that has remained in the last recovery.
     recovered: Option<usize>,
-    /// For each group: an excluded machine and another one that have answered a call since the recovery.
+    /// For each group: an excluded machine and another one that have answered a call since the
+    /// recovery.
     servers: BTreeMap<u64, [Option<usize>; 2]>,
     /// The time at which the last recovery has ended.
     fenced_at: Time,
@@ -64,7 +67,8 @@ fn has_no_entries(machine: &Machine) -> bool {
     machine.file_names().is_empty() || log_of(machine).is_some_and(is_blank)
 }
 
-/// Returns whether a recovery has begun a new history of any group. If each attempt has failed early or has found no work, no host is excluded.
+/// Returns whether a recovery has begun a new history of any group. If each attempt has failed
+/// early or has found no work, no host is excluded.
 fn has_reset(view: View<'_, '_>) -> bool {
     let (cluster, groups) = (view.cluster, view.operator.group_ids());
     let of_host = |at| {
@@ -82,8 +86,8 @@ fn has_reset(view: View<'_, '_>) -> bool {
         .any(|it| it >= RECOVERED_TERM)
 }
 
-/// Returns the number of the commands of a group that a log and its snapshot contain. If the history `has_forked`, an index proves
-/// nothing: the old majority has used it for another command.
+/// Returns the number of the commands of a group that a log and its snapshot contain. If the
+/// history `has_forked`, an index proves nothing: the old majority has used it for another command.
 fn supply(log: &GroupLog<SimDisk>, order: &Order, has_forked: bool) -> u64 {
     let committed = match has_forked {
         true => LogIndex::ZERO,
@@ -142,7 +146,8 @@ fn begin(
         let logs = logs
             .iter()
             .map(|(at, log)| (*at, log.group(GroupId(group))));
-        // A returning host can have a replica that an earlier recovery has replaced. `check_set_aside` looks for its further writes.
+        // A returning host can have a replica that an earlier recovery has replaced.
+        // `check_set_aside` looks for its further writes.
         let newest = logs.clone().map(|it| epoch(&it.1)).max();
         let is_replaced = |at, log: &_| returning.contains(&at) && Some(epoch(log)) < newest;
         let has_forked = !returning.is_empty() && order.is_recovering() && newest > Some(0);
@@ -154,7 +159,8 @@ fn begin(
         let holder = best
             .map(|it| format!("the disk of {}", name(it.1)))
             .unwrap_or_default();
-        // Until a call has seen the outcome of an earlier recovery, `supply` may count commands that this one has rightly dropped.
+        // Until a call has seen the outcome of an earlier recovery, `supply` may count commands
+        // that this one has rightly dropped.
         let earlier = order.open_floor().map_or(u64::MAX, |it| it.count);
         let count = best.map_or(0, |it| it.0).min(earlier);
         order.forget_floors(count, |it| directories.contains(&it));
@@ -187,7 +193,8 @@ impl Recoveries {
         self.former.contains(&directory) || self.listed.contains(&directory)
     }
 
-    /// The first attempt for a group decides what it has to keep. If a later one lists further machines, that can only become less.
+    /// The first attempt for a group decides what it has to keep. If a later one lists further
+    /// machines, that can only become less.
     pub(super) fn begin(
         &mut self,
         view: View<'_, '_>,
@@ -306,7 +313,8 @@ impl Recoveries {
         gone.into_iter().collect()
     }
 
-    /// Records that a call was answered. `is_former` is true if it began after the recovery, on a host of the former cluster.
+    /// Records that a call was answered. `is_former` is true if it began after the recovery, on a
+    /// host of the former cluster.
     pub(super) fn served(
         &mut self,
         view: View<'_, '_>,

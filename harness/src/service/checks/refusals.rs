@@ -160,7 +160,8 @@ impl Attempt {
             .map(|(&id, _)| id)
     }
 
-    /// Returns whether the group is gone, or has this property in any copy of the catalog. That of the caller may have advanced.
+    /// Returns whether the group is gone, or has this property in any copy of the catalog. That of
+    /// the caller may have advanced.
     fn is_listed(&self, view: View<'_, '_>, property: impl Fn(&ListedGroup) -> bool) -> bool {
         self.id(view)
             .is_none_or(|id| view.cluster.listings(id).any(|it| property(&it)))

@@ -1,4 +1,5 @@
-//! The checks of single placed replicas. They look at the Raft nodes and the kinds, and do not trust the catalog.
+//! The checks of single placed replicas. They look at the Raft nodes and the kinds, and do not
+//! trust the catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +69,8 @@ impl Replicas {
         self.names.iter().rfind(|it| it.1 == name).map(|it| *it.0)
     }
 
-    /// Returns the number of replicas that have stored the state of the last group with this name, and the number of its voters.
+    /// Returns the number of replicas that have stored the state of the last group with this name,
+    /// and the number of its voters.
     pub(super) fn holders(&self, name: &str) -> (usize, usize) {
         let group = self.id_of(name).unwrap_or(0);
         let stored = self.stored.range((group, 0)..(group + 1, 0));
@@ -78,7 +80,8 @@ impl Replicas {
         )
     }
 
-    /// Ends the exceptions for recovered groups in a healed cluster. Their indexes may have gone back.
+    /// Ends the exceptions for recovered groups in a healed cluster. Their indexes may have gone
+    /// back.
     pub(crate) fn end_recoveries(&mut self, view: View<'_, '_>) {
         self.newest.retain(|&group, _| !is_recovering(view, group));
         let mut facts = view.cluster.history.lock();
@@ -151,7 +154,8 @@ impl Replicas {
 
     /// Returns the sets of voters of which a group needs a majority. A joint membership has two.
     ///
-    /// A leader can stop right after it has committed the end of a joint membership. The running replicas then still need the former voters.
+    /// A leader can stop right after it has committed the end of a joint membership. The running
+    /// replicas then still need the former voters.
     pub(super) fn quorums(
         &self,
         view: View<'_, '_>,
@@ -228,7 +232,8 @@ impl Replicas {
         }
     }
 
-    /// A program without the kind destroys a replica without a call, unless its state machine has a disk. Only the directory shows this.
+    /// A program without the kind destroys a replica without a call, unless its state machine has a
+    /// disk. Only the directory shows this.
     pub(super) fn note_silent_removals(&mut self, view: View<'_, '_>, at: usize) {
         let machine = &view.cluster.machines[at];
         let Some(host) = &machine.running else {

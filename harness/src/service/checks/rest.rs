@@ -1,4 +1,5 @@
-//! The checks that placement comes to rest when the faults end, and that each group is then where it should be.
+//! The checks that placement comes to rest when the faults end, and that each group is then where
+//! it should be.
 
 use std::collections::{BTreeMap, BTreeSet};
 

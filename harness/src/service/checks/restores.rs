@@ -1,4 +1,5 @@
-//! The checks of restores. The history compares the content of the restored groups with their backup.
+//! The checks of restores. The history compares the content of the restored groups with their
+//! backup.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +9,14 @@ use super::causes::{Causes, is_stopping};
 use super::{Replicas, View, describe};
 use crate::service::cluster::FIRST;
 
-/// The last restore of the cluster. The operator repeats it on further hosts, and such a call can come too early or too late.
+/// The last restore of the cluster. The operator repeats it on further hosts, and such a call can
+/// come too early or too late.
 #[derive(Default)]
 pub(super) struct Restores {
     /// The names of its placed groups.
     groups: Vec<String>,
-    /// The machines whose last call has begun before the first of these groups, or before all members had joined.
+    /// The machines whose last call has begun before the first of these groups, or before all
+    /// members had joined.
     early: BTreeSet<usize>,
 }
 

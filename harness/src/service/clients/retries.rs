@@ -1,4 +1,5 @@
-//! The calls that a client repeats on any host and at any time, although their keys expire. The service panics if it gets one twice.
+//! The calls that a client repeats on any host and at any time, although their keys expire. The
+//! service panics if it gets one twice.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

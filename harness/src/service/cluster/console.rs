@@ -1,4 +1,5 @@
-//! What the operator and the clients can do with the cluster: start and stop hosts, and use their handles.
+//! What the operator and the clients can do with the cluster: start and stop hosts, and use their
+//! handles.
 //!
 //! A [`Console`] hides the cluster, so these parts can see neither disks nor engines nor faults.
 
@@ -170,7 +171,8 @@ impl<'c, 'a> Console<'c, 'a> {
         }
     }
 
-    /// Begins a call on a machine. `what` contains the kind of the call and its group. The call ends with its process.
+    /// Begins a call on a machine. `what` contains the kind of the call and its group. The call
+    /// ends with its process.
     pub(crate) fn call(
         &mut self,
         at: usize,
@@ -203,7 +205,8 @@ impl<'c, 'a> Console<'c, 'a> {
         self.0.wake_now(at);
     }
 
-    /// Drops the oldest call with one of these kinds, as a caller with a timeout does. Returns whether there was one.
+    /// Drops the oldest call with one of these kinds, as a caller with a timeout does. Returns
+    /// whether there was one.
     pub(crate) fn give_up(&mut self, at: usize, kinds: &[&str]) -> bool {
         let Some(running) = &mut self.0.machines[at].running else {
             return false;
@@ -231,7 +234,8 @@ impl<'c, 'a> Console<'c, 'a> {
             .map(|it| it.0)
     }
 
-    /// Returns the time from which the host of a machine is to run. `None` if the machine is not used.
+    /// Returns the time from which the host of a machine is to run. `None` if the machine is not
+    /// used.
     pub(crate) fn starts_at(&self, at: usize) -> Option<Time> {
         self.0.machines[at].starts_at
     }
@@ -371,7 +375,8 @@ impl<'c, 'a> Console<'c, 'a> {
         }
     }
 
-    /// Returns a random question for the placed service of a user, and the version of the program that asks.
+    /// Returns a random question for the placed service of a user, and the version of the program
+    /// that asks.
     pub(crate) fn question(&self, at: usize, group: u64, dice: &mut Dice) -> Option<(Bytes, u32)> {
         let program = self.0.placed_program_of(self.0.machines[at].is_new)?;
         Some((
@@ -390,7 +395,8 @@ impl<'c, 'a> Console<'c, 'a> {
         }
     }
 
-    /// Gives a command its number and its padding. `text` describes it in the report of a failed run.
+    /// Gives a command its number and its padding. `text` describes it in the report of a failed
+    /// run.
     pub(crate) fn numbered(
         &mut self,
         command: &[u8],

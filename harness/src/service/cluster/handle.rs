@@ -36,7 +36,8 @@ macro_rules! either {
     };
 }
 
-/// Evaluates an expression with the [`Wrapped`] type of an [`Observed`]. The value in its `Result` becomes an [`Either`].
+/// Evaluates an expression with the [`Wrapped`] type of an [`Observed`]. The value in its `Result`
+/// becomes an [`Either`].
 macro_rules! wrapped {
     ($machine:expr, $it:ident => $body:expr) => {
         match $machine {

@@ -27,9 +27,11 @@ const TIME_SLICE: Time = 4 * MILLISECOND;
 
 pub(super) enum Work {
     Job(Job),
-    /// The rest of a job that hangs in this call of this group: the events that it has not sent yet.
+    /// The rest of a job that hangs in this call of this group: the events that it has not sent
+    /// yet.
     Hung((Hook, u64), Vec<Event>),
-    /// The rest of a job on a machine with a finite speed: its next event or its end, and the time of that.
+    /// The rest of a job on a machine with a finite speed: its next event or its end, and the time
+    /// of that.
     Slow(Time, Option<Event>),
 }
 
@@ -73,7 +75,8 @@ impl Context<'_> {
         self.injector.speed.spent.load(Relaxed)
     }
 
-    /// Returns the rest of the work, if it is slow or hangs. Slow work begins at `busy_until`, and moves this time.
+    /// Returns the rest of the work, if it is slow or hangs. Slow work begins at `busy_until`, and
+    /// moves this time.
     fn run(self, work: Work, busy_until: &mut Time) -> Vec<Work> {
         *self.injector.hung() = None;
         self.injector.speed.spent.store(0, Relaxed);

@@ -16,7 +16,8 @@ use crate::Dice;
 use crate::service::code::{Defect, FailureMode, FaultInjector, Hook, Sort, Upgrade};
 use crate::storage::{Place, SimDisk};
 
-/// The limit of the logs in most runs, in bytes. The minimum of the builder would make runs much slower.
+/// The limit of the logs in most runs, in bytes. The minimum of the builder would make runs much
+/// slower.
 pub(crate) const SMALL_LOG_BYTES: u64 = 32 << 10;
 
 /// The rate at which the hosts check their files, in bytes per second.
@@ -39,8 +40,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) may_log_grow: bool,
     /// Whether the members watch groups, and the service of the simulator has effects.
     pub(crate) has_background_clients: bool,
-    /// Whether the members run [transactions](crate::service::transactions). States on a disk then also link their splits, and stream
-    /// their snapshots.
+    /// Whether the members run [transactions](crate::service::transactions). States on a disk then
+    /// also link their splits, and stream their snapshots.
     pub(crate) is_database: bool,
     pub(crate) snapshot_padding: u64,
     /// The longest usual time of a job.
@@ -52,20 +53,23 @@ pub(crate) struct ClusterConfig {
     pub(crate) is_loaded: bool,
     /// Whether a diverged replica has to stop.
     pub(crate) is_compared: bool,
-    /// Whether keys have little time and memory. A repeated key then comes with a new command, which may be applied.
+    /// Whether keys have little time and memory. A repeated key then comes with a new command,
+    /// which may be applied.
     pub(crate) forgets_keys: bool,
     pub(crate) has_kinds: bool,
     pub(crate) zones: usize,
     pub(crate) repair_after: Time,
     pub(crate) max_moves: usize,
-    /// Whether the new software balances by size and by load, and whether the state machines claim large sizes.
+    /// Whether the new software balances by size and by load, and whether the state machines claim
+    /// large sizes.
     pub(crate) has_weights: bool,
     pub(crate) has_sizes: bool,
     /// The features of the library in the old software.
     pub(crate) old_features: Features,
     /// Whether this is the first release, which lacks services, learners and placement.
     pub(crate) has_old_release: bool,
-    /// What else the old software lacks: the new program of the services, and the kinds on one machine.
+    /// What else the old software lacks: the new program of the services, and the kinds on one
+    /// machine.
     pub(crate) upgrade: Upgrade,
     pub(crate) without_kinds: Option<usize>,
 }
@@ -158,7 +162,8 @@ impl ClusterConfig {
         self.lacks_features() || self.upgrade != Upgrade::None || self.without_kinds.is_some()
     }
 
-    /// Returns whether states on a disk choose their data to verify. Beside an older release, the manual forbids `verify` for those.
+    /// Returns whether states on a disk choose their data to verify. Beside an older release, the
+    /// manual forbids `verify` for those.
     pub(crate) fn has_checksums(&self) -> bool {
         self.is_database && !self.lacks_features()
     }
@@ -184,7 +189,8 @@ pub(crate) struct Machine {
     pub(crate) may_form: bool,
     /// Whether the next start uses the new software.
     pub(crate) is_new: bool,
-    /// Whether the host has to keep the versions from rising. Without the kinds, its old software is not enough for this.
+    /// Whether the host has to keep the versions from rising. Without the kinds, its old software
+    /// is not enough for this.
     pub(super) is_holding: bool,
     /// Whether the host has to keep the way back to the last release.
     pub(super) is_compatible: bool,
@@ -197,14 +203,16 @@ pub(crate) struct Machine {
     pub(super) clock_speed: u64,
     /// The milliseconds by which the other clock is wrong.
     pub(crate) clock_error: Arc<AtomicI64>,
-    /// The times until which the process is paused, and the disk hangs, is full, is nearly full, fails writes or fails reads.
+    /// The times until which the process is paused, and the disk hangs, is full, is nearly full,
+    /// fails writes or fails reads.
     pub(crate) paused_until: Time,
     pub(crate) hangs_until: Time,
     pub(crate) full_until: Time,
     pub(crate) nearly_full_until: Time,
     pub(crate) fails_until: Time,
     pub(crate) unreadable_until: Time,
-    /// The times until which state machines are slow or have defects, and the certificates are invalid.
+    /// The times until which state machines are slow or have defects, and the certificates are
+    /// invalid.
     pub(crate) slow_until: Time,
     pub(crate) broken_until: Time,
     pub(crate) expired_until: Time,

@@ -1,7 +1,8 @@
 //! The simulated network: streams of bytes between the processes of the hosts.
 //!
-//! Like TCP, a stream loses and reorders nothing while it lives. A partition only delays its bytes. A stream can also be reset, or
-//! die without any sign, in one direction or in both. With a wrong MTU, it stalls at its first large write.
+//! Like TCP, a stream loses and reorders nothing while it lives. A partition only delays its bytes.
+//! A stream can also be reset, or die without any sign, in one direction or in both. With a wrong
+//! MTU, it stalls at its first large write.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +19,8 @@ pub(crate) const SECOND: Time = 1000 * MILLISECOND;
 /// The end of a fault that does not end by itself.
 pub(crate) const FOREVER: Time = Time::MAX / 2;
 
-/// The size of the buffers of the system, in bytes. A stream that is closed loses what does not fit into them.
+/// The size of the buffers of the system, in bytes. A stream that is closed loses what does not fit
+/// into them.
 const BUFFER_BYTES: usize = 8 << 10;
 /// A stream delivers its bytes in chunks of at most this size.
 const CHUNK_BYTES: usize = 4 << 10;
@@ -90,7 +92,8 @@ pub(crate) struct Network {
     pub(crate) latency: Time,
     /// A further delay, until the faults end.
     pub(crate) extra_latency: Time,
-    /// The bytes per second from each machine to each other one. All their streams share this, and take turns.
+    /// The bytes per second from each machine to each other one. All their streams share this, and
+    /// take turns.
     pub(crate) bandwidth: Option<u64>,
     /// The time until which each of these links is busy.
     busy_until: BTreeMap<(usize, usize), Time>,
@@ -100,9 +103,11 @@ pub(crate) struct Network {
     pub(crate) partitioned_until: Vec<Vec<Time>>,
     /// The bytes per second of each stream of a machine, and the time until which this limit holds.
     pub(crate) slow_until: Vec<(u64, Time)>,
-    /// The times until which each machine loses the large packets that it sends, and those that it should receive.
+    /// The times until which each machine loses the large packets that it sends, and those that it
+    /// should receive.
     pub(crate) narrow_until: Vec<[Time; 2]>,
-    /// The time until which a firewall drops the packets for the port of each machine. The connections that it opens still work.
+    /// The time until which a firewall drops the packets for the port of each machine. The
+    /// connections that it opens still work.
     pub(crate) port_blocked_until: Vec<Time>,
     /// The process that accepts connections on each machine.
     pub(crate) listeners: Vec<Option<ProcessId>>,

@@ -235,7 +235,8 @@ impl Cluster<'_> {
         Ok(either!(copy, it => it.machine().0.point))
     }
 
-    /// Returns what each way to start a host needs: its settings, its files, and the state machine of its first group.
+    /// Returns what each way to start a host needs: its settings, its files, and the state machine
+    /// of its first group.
     pub(crate) fn start_arguments(&mut self, at: usize) -> (Settings, AnyFiles, Observed) {
         let machine = &self.machines[at];
         let files = AnyFiles::new(Unreliable(machine.disk.clone(), machine.injector.clone()));
@@ -320,7 +321,8 @@ impl Cluster<'_> {
         self.call_until(Time::MAX, at, what, future);
     }
 
-    /// Like [`call`](Self::call), but drops the call if it still waits at the time `limit`. `with_timeout` does this with a real timer.
+    /// Like [`call`](Self::call), but drops the call if it still waits at the time `limit`.
+    /// `with_timeout` does this with a real timer.
     pub(super) fn call_until(
         &mut self,
         limit: Time,
@@ -372,10 +374,12 @@ impl Cluster<'_> {
         });
     }
 
-    /// Calls `shutdown` on a machine, whose host then starts again at the time `until`. Returns false if this is not possible.
+    /// Calls `shutdown` on a machine, whose host then starts again at the time `until`. Returns
+    /// false if this is not possible.
     pub(crate) fn shut_down(&mut self, at: usize, until: Time) -> bool {
         let machine = &mut self.machines[at];
-        // An old copy could be restarted until it looks new. But one that has failed reaches no host that could reject it.
+        // An old copy could be restarted until it looks new. But one that has failed reaches no
+        // host that could reject it.
         let has_failed =
             |it: &Running| matches!(it.application.first.status().state, State::Failed(_));
         let running = machine
@@ -433,7 +437,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// Deletes the directory of a machine. Its host starts again soon, if the operator still wants it.
+    /// Deletes the directory of a machine. Its host starts again soon, if the operator still wants
+    /// it.
     pub(crate) fn wipe(&mut self, at: usize) {
         self.note(format_args!("{} loses its directory", name(at)));
         self.end_process(at, false);

@@ -1,5 +1,5 @@
-//! The state machine for tests of `almadia-host` itself. One variant keeps its state in memory, and the
-//! other one on a simulated disk.
+//! The state machine for tests of `almadia-host` itself. One variant keeps its state in memory, and
+//! the other one on a simulated disk.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
@@ -52,8 +52,8 @@ struct Transactions {
     opened: u64,
 }
 
-/// A `Chain` that keeps its state on a simulated disk. A crash loses some of the transactions that are not
-/// durable. Sometimes the disk is full.
+/// A `Chain` that keeps its state on a simulated disk. A crash loses some of the transactions that
+/// are not durable. Sometimes the disk is full.
 #[derive(Debug)]
 pub(crate) struct StoredChain {
     disk: Arc<Mutex<Transactions>>,
@@ -96,8 +96,8 @@ impl Disks {
             disk.durable = disk.all.len();
             disk.opened
         });
-        // Use different random numbers for each attempt, so that the attempts do not all fail in the same
-        // way.
+        // Use different random numbers for each attempt, so that the attempts do not all fail in
+        // the same way.
         chain.dice = Dice::new(number.wrapping_add(opened << 40));
         chain
     }

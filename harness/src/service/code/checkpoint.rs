@@ -1,4 +1,5 @@
-//! A local snapshot: the name of a checkpoint, which exists only on one machine, and only as long as its reader.
+//! A local snapshot: the name of a checkpoint, which exists only on one machine, and only as long
+//! as its reader.
 
 use std::io::{self, Cursor, Read};
 use std::sync::Arc;
@@ -24,7 +25,8 @@ impl Checkpoint {
         }
     }
 
-    /// Returns `None` unless a snapshot with these first 16 bytes is a local one. Otherwise returns its content, if the machine has it.
+    /// Returns `None` unless a snapshot with these first 16 bytes is a local one. Otherwise returns
+    /// its content, if the machine has it.
     pub(super) fn find(head: &[u8], machine: &FaultInjector) -> Option<Option<Arc<[u8]>>> {
         let number = u64::from_le_bytes(head.strip_prefix(&TAG)?.try_into().ok()?);
         Some(

@@ -1,6 +1,8 @@
-//! Tests each duty of a `DiskStateMachine` by itself. In a cluster, a broken one shows late, or a retry hides it.
+//! Tests each duty of a `DiskStateMachine` by itself. In a cluster, a broken one shows late, or a
+//! retry hides it.
 //!
-//! A first replica applies random commands, and provides the expected states. Further replicas then reach these states in other ways.
+//! A first replica applies random commands, and provides the expected states. Further replicas then
+//! reach these states in other ways.
 
 use std::cell::Cell;
 use std::io::{self, Read};
@@ -321,7 +323,8 @@ impl<'a> Duties<'a> {
             bytes.len().saturating_sub(1),
             bytes.len(),
         ] {
-            // The host checks its files first, so a state machine that already has all its data may succeed.
+            // The host checks its files first, so a state machine that already has all its data may
+            // succeed.
             if receiver
                 .machine
                 .restore(&mut bytes[..length].chain(Failing), &given)

@@ -13,7 +13,8 @@ use crate::Dice;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub struct Location {
-    /// The simulated host. Only a replica on the same host restores a local snapshot. Each seed has its own hosts.
+    /// The simulated host. Only a replica on the same host restores a local snapshot. Each seed has
+    /// its own hosts.
     pub host: u64,
     /// The replica on this host. Use it in place of `GroupInfo::id`.
     pub replica: u64,
@@ -41,13 +42,14 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns a random command.
     fn command(&self, dice: &mut Dice) -> Vec<u8>;
 
-    /// Returns the commands of a random split: for the old group, and for the new one. Default: two random commands.
+    /// Returns the commands of a random split: for the old group, and for the new one. Default: two
+    /// random commands.
     fn split(&self, dice: &mut Dice) -> [Vec<u8>; 2] {
         [self.command(dice), self.command(dice)]
     }
 
-    /// Drops the data of a closed replica that a power failure could lose. For example, put back a copy that the last `flush` has made.
-    /// Default: nothing is lost, so `flush` is not tested.
+    /// Drops the data of a closed replica that a power failure could lose. For example, put back a
+    /// copy that the last `flush` has made. Default: nothing is lost, so `flush` is not tested.
     fn lose_unflushed(&self, _at: Location) {}
 }
 

@@ -1,4 +1,5 @@
-//! Opens the state machines of one host. Its kinds record each placed state machine that the host opens or removes.
+//! Opens the state machines of one host. Its kinds record each placed state machine that the host
+//! opens or removes.
 
 use std::io;
 use std::sync::Arc;
@@ -49,7 +50,8 @@ pub(crate) struct StateMachineFactory {
 }
 
 impl StateMachineFactory {
-    /// The groups that the catalog creates keep their data outside of the directory of the host, so it outlasts the loss of that one.
+    /// The groups that the catalog creates keep their data outside of the directory of the host, so
+    /// it outlasts the loss of that one.
     fn disk(&self, group: u64) -> u64 {
         group
             ^ (if group >> 52 == 1 {

@@ -1,7 +1,8 @@
 //! Injects faults into the user's code and into the files of one machine.
 //!
-//! Jobs run on the thread of the simulator, so a call cannot really hang. It marks its job instead. The cluster then holds back
-//! everything that this job reports afterwards, and the later jobs of its queue, until the defect ends.
+//! Jobs run on the thread of the simulator, so a call cannot really hang. It marks its job instead.
+//! The cluster then holds back everything that this job reports afterwards, and the later jobs of
+//! its queue, until the defect ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -66,12 +67,14 @@ impl Defect {
     }
 }
 
-/// A job in which the machine crashes. The job runs to its end, and then the disk of the host returns to an earlier point. The disk of a
-/// state machine cannot return, so this point must be after its last transaction.
+/// A job in which the machine crashes. The job runs to its end, and then the disk of the host
+/// returns to an earlier point. The disk of a state machine cannot return, so this point must be
+/// after its last transaction.
 #[derive(Debug)]
 pub(crate) struct Crashing {
     pub(crate) disk: SimDisk,
-    /// The number of transactions that still succeed. It lets the crash also come before a transaction.
+    /// The number of transactions that still succeed. It lets the crash also come before a
+    /// transaction.
     pub(crate) transactions: u64,
 }
 
@@ -90,7 +93,8 @@ pub(crate) struct FaultInjector {
     /// The files that cannot be read until they are replaced.
     bad_files: Mutex<BTreeSet<String>>,
     pub(crate) read_bytes: AtomicU64,
-    /// The number of the errors that state machines with disks, or readers of snapshots, have returned without a defect.
+    /// The number of the errors that state machines with disks, or readers of snapshots, have
+    /// returned without a defect.
     pub(crate) disk_errors: AtomicU64,
     /// The sum of the checksums of the writes to its disk.
     pub(crate) fingerprint: AtomicU64,
@@ -99,7 +103,8 @@ pub(crate) struct FaultInjector {
     pub(crate) has_sizes: AtomicBool,
     /// How the program deviates from the others, and the only group in which it does.
     program_bug: Mutex<(ProgramBug, Option<u64>)>,
-    /// If set, `verify` compares the snapshots followed by this byte, as data that the state machines have chosen.
+    /// If set, `verify` compares the snapshots followed by this byte, as data that the state
+    /// machines have chosen.
     verify_suffix: Mutex<Option<u8>>,
     /// The key, the group and the number of commands of each state machine that exists.
     instances: Mutex<Vec<[u64; 3]>>,
@@ -221,7 +226,8 @@ impl FaultInjector {
         }
     }
 
-    /// Lets the service on this thread behave like the program of this host. Returns whether that is correct.
+    /// Lets the service on this thread behave like the program of this host. Returns whether that
+    /// is correct.
     pub(super) fn enter(&self, group: u64) -> bool {
         PROGRAM_BUG.set(self.program_bug_in(group));
         MACHINE.set(self.machine);

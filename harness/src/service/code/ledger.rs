@@ -1,4 +1,5 @@
-//! The service with which the simulator tests `almadia-host` itself. It panics if the host breaks a promise to it.
+//! The service with which the simulator tests `almadia-host` itself. It panics if the host breaks a
+//! promise to it.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -60,8 +61,9 @@ impl Serialize for Set {
     }
 }
 
-/// After the first edition, the command, the reply and the state have a further field, and there is a further command. One of the later
-/// editions declares a version for this, and the other one does not.
+/// After the first edition, the command, the reply and the state have a further field, and there is
+/// a further command. One of the later editions declares a version for this, and the other one does
+/// not.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct Ledger<E: Edition> {

@@ -1,7 +1,8 @@
-//! The wrapper around the state machines of all hosts. It reports to the history, and fails when its machine has a defect.
+//! The wrapper around the state machines of all hosts. It reports to the history, and fails when
+//! its machine has a defect.
 //!
-//! The wrapper stores its [`Point`] in the history in front of snapshots and positions. It also adds padding to snapshots, so that even
-//! a tiny state needs a transfer in several chunks.
+//! The wrapper stores its [`Point`] in the history in front of snapshots and positions. It also
+//! adds padding to snapshots, so that even a tiny state needs a transfer in several chunks.
 
 use std::any::Any;
 use std::io::{self, Cursor, Read};
@@ -160,7 +161,8 @@ impl Observed {
         self.subject.schedule()
     }
 
-    /// From time to time, returns a snapshot of a user's service twice: as bytes, and as a clone that is not encoded yet.
+    /// From time to time, returns a snapshot of a user's service twice: as bytes, and as a clone
+    /// that is not encoded yet.
     fn clone_state(&self) -> Option<(Vec<u8>, Box<dyn Read + Send>)> {
         let count = self.point.count;
         (self.is_users_service && (count < 32 || count % 16 == 0)).then_some(())?;
@@ -246,7 +248,8 @@ impl Observed {
             for ((command, &number), result) in whole.iter().zip(&numbers).zip(&results) {
                 let after = point.after([number, command.index.0, self.time]);
                 if is_correct {
-                    // A copy applies the entries of its backup again, which the original has checked.
+                    // A copy applies the entries of its backup again, which the original has
+                    // checked.
                     if facts.transactions.contains_key(&number)
                         && !facts.inherits(self.group, after)
                     {
@@ -304,7 +307,8 @@ impl<const DISK: bool> Placeable for Wrapped<DISK> {
 
     fn size_bytes(&self) -> Option<u64> {
         self.0.injector.wait_for_lock(self.0.group);
-        // One group in four stays small. The others grow and shrink in steps, by a factor of at least two.
+        // One group in four stays small. The others grow and shrink in steps, by a factor of at
+        // least two.
         let (group, step) = (self.0.group, self.0.point.count / 8);
         let is_large = self.0.injector.has_sizes.load(Relaxed) && group % 4 > 0 && step > 0;
         Some(match is_large {
@@ -516,7 +520,8 @@ impl<const DISK: bool> Wrapped<DISK> {
         let Self(it) = self;
         let before = it.point;
         if !DISK {
-            // After an error, a state in memory is incomplete. The checks of reads notice this value.
+            // After an error, a state in memory is incomplete. The checks of reads notice this
+            // value.
             it.point = Point::default();
         }
         it.injector.check_crash()?;
@@ -553,7 +558,8 @@ impl<const DISK: bool> Wrapped<DISK> {
     }
 }
 
-/// A snapshot that the host reads after further commands. It must still contain the state at which it was taken.
+/// A snapshot that the host reads after further commands. It must still contain the state at which
+/// it was taken.
 struct LateReader {
     reader: Box<dyn Read + Send>,
     expected: Option<Vec<u8>>,

@@ -1,4 +1,5 @@
-//! The finite speed of a machine. A job counts its work here, and the cluster then lets that time pass before it reports the results.
+//! The finite speed of a machine. A job counts its work here, and the cluster then lets that time
+//! pass before it reports the results.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,7 +1,8 @@
 //! The transactions of the simulator's state machines.
 //!
-//! An evaluation accepts, refuses or fails at random, so two evaluations of one request often differ. Its command ends with the state that
-//! it has read. So the history can check what has come in between.
+//! An evaluation accepts, refuses or fails at random, so two evaluations of one request often
+//! differ. Its command ends with the state that it has read. So the history can check what has come
+//! in between.
 
 use std::io;
 
@@ -19,7 +20,8 @@ pub(crate) struct Request {
     pub(crate) number: u64,
     /// One bit for each key. All bits stand for the whole group.
     pub(crate) keys: u8,
-    /// Whether the caller has an old program that names no key. This field does not reach the leader.
+    /// Whether the caller has an old program that names no key. This field does not reach the
+    /// leader.
     #[serde(skip)]
     pub(crate) omits_keys: bool,
     pub(crate) command: Bytes,

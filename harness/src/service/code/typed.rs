@@ -71,7 +71,8 @@ pub(crate) trait PlacedProgram: Send + Sync {
     }
 }
 
-/// The functions for the first state and for commands, the one for questions, and whether the program is the new one.
+/// The functions for the first state and for commands, the one for questions, and whether the
+/// program is the new one.
 pub(crate) struct Placeably<N, C, Q>(pub(crate) (N, C), pub(crate) Q, pub(crate) bool);
 
 fn served<S: Service>(state: &dyn Any) -> &Served<S> {

@@ -84,8 +84,8 @@ impl Faults {
         self.is_enabled(loss).then_some(loss)
     }
 
-    /// Destroys data on a machine. For [`Fault::DamagedLog`], its host must have stopped in the normal way. After a crash, damage of
-    /// the last write would look like an interrupted write.
+    /// Destroys data on a machine. For [`Fault::DamagedLog`], its host must have stopped in the
+    /// normal way. After a crash, damage of the last write would look like an interrupted write.
     pub(crate) fn lose(&mut self, cluster: &mut Cluster<'_>, loss: Fault, at: usize) {
         let until = cluster.now + 2 * SECOND;
         if loss == Fault::OldCopy {
@@ -140,13 +140,14 @@ impl Faults {
         }
     }
 
-    /// Drops the copy of a directory, because the members change. Not all of them would have seen the newer start.
+    /// Drops the copy of a directory, because the members change. Not all of them would have seen
+    /// the newer start.
     pub(crate) fn drop_old_copy(&mut self) {
         self.old_copy = None;
     }
 
-    /// Takes a copy of a directory, and restarts its host. The next time, puts the copy back. All other members have then seen
-    /// the newer start, so they can detect the copy.
+    /// Takes a copy of a directory, and restarts its host. The next time, puts the copy back. All
+    /// other members have then seen the newer start, so they can detect the copy.
     fn use_old_copy(&mut self, cluster: &mut Cluster<'_>, at: usize) {
         let Some((at, disk, taken)) = self.old_copy.take() else {
             cluster.crash(at);

@@ -10,12 +10,14 @@ use super::{Facts, Point};
 pub(crate) struct Transaction {
     /// One bit for each key.
     pub(crate) keys: u8,
-    /// The result of each evaluation that was applied, by the hash of the state that it has read. Only a recovery allows two.
+    /// The result of each evaluation that was applied, by the hash of the state that it has read.
+    /// Only a recovery allows two.
     pub(crate) results: BTreeMap<u64, Bytes>,
 }
 
 impl Facts {
-    /// The replicas that a recovery has replaced can still apply a fenced write that the group has refused. It is no transaction then.
+    /// The replicas that a recovery has replaced can still apply a fenced write that the group has
+    /// refused. It is no transaction then.
     pub(crate) fn note_refusal(&mut self, group: u64, number: u64) {
         if self.group(group).is_recovering() {
             self.refused.insert(number);
@@ -60,7 +62,8 @@ impl Facts {
         }
     }
 
-    /// Checks a transaction that was evaluated in the first state, and is applied to the second one.
+    /// Checks a transaction that was evaluated in the first state, and is applied to the second
+    /// one.
     pub(crate) fn check_transaction(
         &mut self,
         group: u64,

@@ -30,7 +30,8 @@ impl Group {
 }
 
 impl Operator {
-    /// Only a cluster whose members are complete can derive a group, because the group depends on its founders at first.
+    /// Only a cluster whose members are complete can derive a group, because the group depends on
+    /// its founders at first.
     pub(crate) fn create_group(&mut self, console: &mut Console<'_, '_>, may_derive: bool) {
         let (id, mut group) = (console.next_number(), Group::new(self.any_sort()));
         if may_derive && self.dice.chance(300) {
@@ -163,7 +164,8 @@ impl Operator {
         });
     }
 
-    /// Gives up the openings that no caller waits for, and closes their groups. Some futures are dropped only after a later opening.
+    /// Gives up the openings that no caller waits for, and closes their groups. Some futures are
+    /// dropped only after a later opening.
     pub(super) fn end_neglected(&mut self, console: &mut Console<'_, '_>, at: usize) {
         let Some(application) = console.application_mut(at) else {
             return;

@@ -50,7 +50,8 @@ pub(crate) async fn compare_all(admin: Admin, groups: Listing) -> ChecksumReport
 }
 
 impl Operator {
-    /// Compares a group on all hosts and a placed one. The call also has to end for groups without data to verify.
+    /// Compares a group on all hosts and a placed one. The call also has to end for groups without
+    /// data to verify.
     pub(super) fn compare_checksums(&mut self, console: &mut Console<'_, '_>, at: usize) {
         let Some(admin) = console.handle(at, FIRST).map(|it| it.admin()) else {
             return;
@@ -66,7 +67,8 @@ impl Operator {
         });
     }
 
-    /// Only the scenarios know the right answers. In a random run, each call has to end, and no states may differ.
+    /// Only the scenarios know the right answers. In a random run, each call has to end, and no
+    /// states may differ.
     pub(super) fn query_host(&mut self, console: &mut Console<'_, '_>, at: usize) {
         let Some(host) = console.handle(at, FIRST).cloned() else {
             return;

@@ -17,7 +17,8 @@ pub(crate) struct Known {
 /// What the operator knows about placement.
 #[derive(Default)]
 pub(crate) struct Placing {
-    /// The lowest and the highest number of replicas in a policy. `None` if the operator does not use placement.
+    /// The lowest and the highest number of replicas in a policy. `None` if the operator does not
+    /// use placement.
     pub(crate) replicas: Option<(usize, usize)>,
     pub(crate) is_enabled: bool,
     /// The number of groups that the operator creates as soon as it can.
@@ -27,7 +28,8 @@ pub(crate) struct Placing {
     /// The names for which a deletion has begun, and those for which it has returned.
     pub(crate) doomed: BTreeSet<String>,
     pub(crate) deleted: BTreeSet<String>,
-    /// The names of the copies from the backup of the cluster. A restore can delete such a group until it has reported it.
+    /// The names of the copies from the backup of the cluster. A restore can delete such a group
+    /// until it has reported it.
     pub(crate) restored: BTreeSet<String>,
     /// The groups on all hosts for which an adoption has begun.
     pub(crate) adopting: BTreeSet<u64>,
@@ -37,15 +39,19 @@ pub(crate) struct Placing {
     pub(crate) lost: BTreeSet<String>,
     /// The names that recoveries have listed as lost since the cluster has last healed.
     pub(crate) listed: BTreeSet<String>,
-    /// The groups and the numbers of replicas in the calls of `set_policy` since the cluster has last healed.
+    /// The groups and the numbers of replicas in the calls of `set_policy` since the cluster has
+    /// last healed.
     pub(crate) recent_policies: BTreeSet<(u64, usize)>,
-    /// The group from which a split or a restore has taken the policy, by the name of the new group.
+    /// The group from which a split or a restore has taken the policy, by the name of the new
+    /// group.
     origins: BTreeMap<String, (u64, String)>,
-    /// The number of the moves and adoptions since then, by the kind of the call and the name of the group.
+    /// The number of the moves and adoptions since then, by the kind of the call and the name of
+    /// the group.
     recent_calls: BTreeMap<(&'static str, String), usize>,
     /// The number of the deletions of each name that were not refused.
     pub(super) deletions: BTreeMap<String, usize>,
-    /// The time between two reports, if the operator asks for them. Unless it reacts slowly, it then also ends a pause of the planner.
+    /// The time between two reports, if the operator asks for them. Unless it reacts slowly, it
+    /// then also ends a pause of the planner.
     pub(crate) report_period: Option<Time>,
     pub(super) next_report: Time,
     /// The last report, and the time at which its call began.
@@ -112,7 +118,8 @@ impl Placing {
         self.origins.get(name).map(|it| it.0)
     }
 
-    /// Returns the recent policies that a group can have: its own, and those that it may have inherited.
+    /// Returns the recent policies that a group can have: its own, and those that it may have
+    /// inherited.
     pub(crate) fn policies_of(&self, group: u64, name: &str) -> BTreeSet<(u64, usize)> {
         let own = self.recent_policies.iter().filter(|&&(id, _)| id == group);
         let origin = self.origins.get(name).into_iter();

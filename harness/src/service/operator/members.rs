@@ -18,10 +18,12 @@ pub(crate) struct Change {
     number: u64,
     pub(super) add: Option<usize>,
     pub(crate) remove: Option<usize>,
-    /// Whether the added machine does not vote, and whether it is a member already, so that only its role changes.
+    /// Whether the added machine does not vote, and whether it is a member already, so that only
+    /// its role changes.
     is_learner: bool,
     is_member: bool,
-    /// The host that has had an earlier call. Its request may still be on its way, and must not overtake a later change.
+    /// The host that has had an earlier call. Its request may still be on its way, and must not
+    /// overtake a later change.
     via: Option<usize>,
     is_to_repeat: bool,
     /// Whether a recovery has run while the change was unfinished.
@@ -79,7 +81,8 @@ impl Change {
 }
 
 impl Operator {
-    /// Returns whether all members know each other as the only replicas of all groups, with the right votes.
+    /// Returns whether all members know each other as the only replicas of all groups, with the
+    /// right votes.
     pub(crate) fn are_members_complete(&self, statuses: &[(usize, u64, Status)]) -> bool {
         let members: BTreeMap<String, u64> = statuses
             .iter()
@@ -104,7 +107,8 @@ impl Operator {
         self.changes.is_empty() && statuses.iter().all(|(_, _, status)| is_complete(status))
     }
 
-    /// Returns a host for a call that concerns the whole cluster. The member that is added may be the only one that is left.
+    /// Returns a host for a call that concerns the whole cluster. The member that is added may be
+    /// the only one that is left.
     pub(super) fn any_host(&mut self, console: &Console<'_, '_>) -> Option<(usize, Handle)> {
         let runs = |&at: &usize| {
             console
@@ -234,7 +238,8 @@ impl Operator {
         self.changes.push(change);
     }
 
-    /// Repeats the calls that have not succeeded yet, and cancels additions of the member that never runs.
+    /// Repeats the calls that have not succeeded yet, and cancels additions of the member that
+    /// never runs.
     pub(super) fn continue_changes(&mut self, console: &mut Console<'_, '_>) {
         let Some((at, host)) = self.any_host(console) else {
             return;
@@ -280,7 +285,8 @@ impl Operator {
             name(at)
         ));
         let change = self.changes.iter().find(|it| it.number == number);
-        // A group that lacks a replica can take the new host of a replacement. The old one then has to stay.
+        // A group that lacks a replica can take the new host of a replacement. The old one then has
+        // to stay.
         let needs_both = |pair: (usize, usize), group: ListedGroup| {
             let has = |at| group.target.contains(&name(at));
             group.replicas > self.members.len() && has(pair.0) && has(pair.1)

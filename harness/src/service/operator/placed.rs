@@ -1,4 +1,5 @@
-//! The placed groups: the operator creates, moves, splits, copies, adopts, recovers and deletes them.
+//! The placed groups: the operator creates, moves, splits, copies, adopts, recovers and deletes
+//! them.
 
 use almadia_host::{Placement, PlacementError, PlacementReport, Policy};
 
@@ -15,7 +16,8 @@ pub(crate) const CATALOG: u64 = 1 << 52;
 /// Further groups are not created.
 const MAX_GROUPS: usize = 5;
 
-/// Returns the search for the handle of a placed group on a machine. `None` if the group is not known, or the host does not run.
+/// Returns the search for the handle of a placed group on a machine. `None` if the group is not
+/// known, or the host does not run.
 pub(crate) fn find_placed(
     operator: &Operator,
     console: &Console<'_, '_>,
@@ -172,7 +174,8 @@ impl Operator {
         }
     }
 
-    /// A policy and a removal at the same time can both succeed, and leave too few hosts. The manual then asks for a lower policy.
+    /// A policy and a removal at the same time can both succeed, and leave too few hosts. The
+    /// manual then asks for a lower policy.
     fn lower_policies(
         &mut self,
         console: &mut Console<'_, '_>,
@@ -650,7 +653,8 @@ impl Operator {
         });
     }
 
-    /// Deletes a group without a usable copy. During a split, the refusal asks to recover the new group first, which can have no problem.
+    /// Deletes a group without a usable copy. During a split, the refusal asks to recover the new
+    /// group first, which can have no problem.
     fn delete_lost(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64, group: String) {
         self.delete_placed(console, at, id, group);
         if !console.listings(id).any(|it| it.is_splitting) {

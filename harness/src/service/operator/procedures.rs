@@ -1,4 +1,5 @@
-//! The procedures of the manual that stop hosts or empty directories. The operator follows one at a time.
+//! The procedures of the manual that stop hosts or empty directories. The operator follows one at a
+//! time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +18,15 @@ use crate::service::pairs::Home;
 pub(super) enum Procedure {
     /// "A majority of the nodes is permanently lost."
     Recovery(Box<Recovery>),
-    /// A recovery has excluded these machines with these directories. They get empty ones at this time, unless they ask earlier.
+    /// A recovery has excluded these machines with these directories. They get empty ones at this
+    /// time, unless they ask earlier.
     Recovered(BTreeMap<usize, u64>, Time),
     RestoreCluster(Box<Restore>),
-    /// "You want a new cluster with the data of a backup", on this machine. These further groups still have to be restored, or only
-    /// opened if a failed attempt has stored their backup.
+    /// "You want a new cluster with the data of a backup", on this machine. These further groups
+    /// still have to be restored, or only opened if a failed attempt has stored their backup.
     Restore(usize, BTreeMap<u64, (Option<Vec<u8>>, Sort)>),
-    /// "Replace a lost directory", for this number of further hosts. The cluster has looked complete since this time.
+    /// "Replace a lost directory", for this number of further hosts. The cluster has looked
+    /// complete since this time.
     Replacement(usize, Option<Time>),
 }
 
@@ -77,7 +80,8 @@ impl Operator {
         }
     }
 
-    /// Returns whether the current recovery may stop the host with this directory. A recovery on a stopped host excludes all others.
+    /// Returns whether the current recovery may stop the host with this directory. A recovery on a
+    /// stopped host excludes all others.
     pub(crate) fn may_exclude(&self, at: usize, directory: u64) -> bool {
         match &self.procedure {
             Some(Procedure::Recovery(recovery)) if recovery.stopped.is_some() => true,
@@ -179,7 +183,8 @@ impl Operator {
     /// Returns whether the manual allows to empty a further directory.
     fn looks_complete(&self, console: &Console<'_, '_>) -> bool {
         let is_healthy = |it: &Status| {
-            // Only the end of an upgrade drops the entries that pile up, and the operator upgrades nothing meanwhile.
+            // Only the end of an upgrade drops the entries that pile up, and the operator upgrades
+            // nothing meanwhile.
             let is_harmless = |it| self.accepts(it) || matches!(it, &Problem::EntriesPileUp { .. });
             it.state == State::Running
                 && it.leader.is_some()
@@ -205,7 +210,8 @@ impl Operator {
         })
     }
 
-    /// Restores the first group, and then one further group after the other. Afterwards, adds a second member.
+    /// Restores the first group, and then one further group after the other. Afterwards, adds a
+    /// second member.
     fn continue_restore(&mut self, console: &mut Console<'_, '_>, at: usize) {
         let Some(Procedure::Restore(_, further)) = &mut self.procedure else {
             return;

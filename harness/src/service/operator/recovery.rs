@@ -1,4 +1,5 @@
-//! The recovery of a cluster that has lost a majority: with a plan on a running host, or with `HostBuilder::recover` on a stopped one.
+//! The recovery of a cluster that has lost a majority: with a plan on a running host, or with
+//! `HostBuilder::recover` on a stopped one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ use super::{CATALOG, Operator, Rollout, Task, has_outside_cause};
 use crate::service::checks::Record;
 use crate::service::cluster::{Console, FIRST, OfflineTask, SECOND, Signal, Time, name};
 
-/// The time for which excluded hosts run with their old directories, if the operator makes this mistake.
+/// The time for which excluded hosts run with their old directories, if the operator makes this
+/// mistake.
 const OLD_HOSTS_TIME: Time = 10 * SECOND;
 
 pub(super) struct Recovery {
@@ -118,7 +120,8 @@ impl Operator {
         }
     }
 
-    /// A recovery closes a group on all hosts of which it finds no data. The operator opens it again afterwards.
+    /// A recovery closes a group on all hosts of which it finds no data. The operator opens it
+    /// again afterwards.
     pub(super) fn may_be_forgotten(&self, group: u64) -> bool {
         let is_wanted = self.groups.get(&group).is_some_and(|it| !it.is_to_delete);
         self.has_begun_recovery
@@ -127,7 +130,8 @@ impl Operator {
             && !self.placed.adopting.contains(&group)
     }
 
-    /// A recovery takes back an adoption that only the lost hosts knew. New members then ask for the group, so the operator opens it again.
+    /// A recovery takes back an adoption that only the lost hosts knew. New members then ask for
+    /// the group, so the operator opens it again.
     pub(super) fn notice_lost_adoptions(&mut self, console: &Console<'_, '_>) {
         if !self.has_begun_recovery || self.reacts_slowly || self.placed.closed.is_empty() {
             return;
@@ -174,7 +178,8 @@ impl Operator {
         }
     }
 
-    /// An excluded host that runs on can reach an emptied one before a remaining host does. The new directory is then excluded too.
+    /// An excluded host that runs on can reach an emptied one before a remaining host does. The new
+    /// directory is then excluded too.
     pub(super) fn notice_endangered_hosts(&mut self, console: &Console<'_, '_>) {
         let runs_on = |at| {
             self.is_excluded(console, at)
@@ -469,7 +474,8 @@ impl Operator {
         }
     }
 
-    /// `lost` are the machines that can no longer use their directories, and `kept` the groups that have data.
+    /// `lost` are the machines that can no longer use their directories, and `kept` the groups that
+    /// have data.
     fn recovered(
         &mut self,
         console: &mut Console<'_, '_>,
@@ -516,7 +522,8 @@ impl Operator {
         self.deleted.retain(|&id, _| !has_data(id));
         self.forget_backups();
         let placed = &mut self.placed;
-        // The catalog may lack the last changes. The operator repeats no deletion, and no longer uses groups without data.
+        // The catalog may lack the last changes. The operator repeats no deletion, and no longer
+        // uses groups without data.
         placed
             .known
             .retain(|&id, _| has_data(id) && has_data(CATALOG));
@@ -541,7 +548,8 @@ impl Operator {
         self.procedure = Some(Procedure::Recovered(directories.collect(), until));
     }
 
-    /// Lets the excluded members join with empty directories, unless their hosts have already asked for them.
+    /// Lets the excluded members join with empty directories, unless their hosts have already asked
+    /// for them.
     pub(super) fn empty_old_hosts(
         &mut self,
         console: &mut Console<'_, '_>,

@@ -1,6 +1,7 @@
 //! The restores from the backup of a cluster: into a new cluster, and of one group as a copy.
 //!
-//! During the restore of a cluster, clients and scheduled jobs already reach its hosts. The operator can continue it on another host.
+//! During the restore of a cluster, clients and scheduled jobs already reach its hosts. The
+//! operator can continue it on another host.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -42,7 +43,8 @@ fn policies(groups: &[GroupBackup]) -> Vec<(String, usize)> {
 }
 
 impl Operator {
-    /// Begins a new cluster of another size with the last backup of the cluster. All hosts are lost.
+    /// Begins a new cluster of another size with the last backup of the cluster. All hosts are
+    /// lost.
     pub(crate) fn restore_cluster(&mut self, console: &mut Console<'_, '_>) {
         let Some(backup) = self.cluster_backup.take() else {
             return;
@@ -154,7 +156,8 @@ impl Operator {
         });
     }
 
-    /// Lets a client, a program that creates groups, or a scheduled backup use a host that has joined the `first` one.
+    /// Lets a client, a program that creates groups, or a scheduled backup use a host that has
+    /// joined the `first` one.
     fn disturb_restore(&mut self, console: &mut Console<'_, '_>, first: usize) {
         let Some(Procedure::RestoreCluster(restore)) = &self.procedure else {
             return;
@@ -233,7 +236,8 @@ impl Operator {
                     group.clone(),
                     is_missing().await.then_some("is missing on a ready host"),
                 ),
-                // This call lasts as long as the restore, so it must leave room for the other calls.
+                // This call lasts as long as the restore, so it must leave room for the other
+                // calls.
                 3 if open_calls < 2 && host.ready_all().await.is_ok() => Record::MetRestore(
                     group.clone(),
                     is_missing()

@@ -11,11 +11,13 @@ use crate::service::plan::Plan;
 /// Which software a host gets at its next start.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Rollout {
-    /// The host on this machine keeps the old software. So the manual allows the others to go back, and they do so if the flag is true.
+    /// The host on this machine keeps the old software. So the manual allows the others to go back,
+    /// and they do so if the flag is true.
     Trial(usize, bool),
     /// All hosts go back.
     Back(usize),
-    /// Hosts get the new software when they restart for other reasons. They often miss a new release of the library.
+    /// Hosts get the new software when they restart for other reasons. They often miss a new
+    /// release of the library.
     Gradual,
     /// All hosts get the new software.
     Forward,
@@ -62,8 +64,8 @@ impl Rollout {
         let was_new = console.has_new_software(at);
         let is_new = match self {
             _ if console.now() == 0 => return,
-            Self::Trial(held, may_go_back) => {
-                at != held && (was_new && !may_go_back || dice.chance(700))
+            Self::Trial(old_host, may_go_back) => {
+                at != old_host && (was_new && !may_go_back || dice.chance(700))
             }
             Self::Back(_) => false,
             Self::Gradual => {
@@ -81,7 +83,8 @@ impl Rollout {
         }
     }
 
-    /// Restarts the next host that has the wrong software. The manual says to wait until the others work, and the operator often does.
+    /// Restarts the next host that has the wrong software. The manual says to wait until the others
+    /// work, and the operator often does.
     pub(super) fn proceed(self, console: &mut Console<'_, '_>, dice: &mut Dice) {
         let used: Vec<usize> = console
             .machines()
@@ -116,7 +119,8 @@ impl Operator {
         !console.settings().has_old_release || self.is_upgraded(console)
     }
 
-    /// Returns whether all hosts have the release that recoveries and backups of the cluster need, and will keep it.
+    /// Returns whether all hosts have the release that recoveries and backups of the cluster need,
+    /// and will keep it.
     pub(super) fn has_current_release(&self, console: &Console<'_, '_>) -> bool {
         !console.settings().lacks_features() || self.is_upgraded(console)
     }

@@ -20,7 +20,8 @@ fn set_balancing(world: &mut World<'_>, is_on: bool) {
     assert_eq!(result, Ok(()));
 }
 
-/// Writes to the first group, and only reads the others. The rate of each group varies around ten calls in a second.
+/// Writes to the first group, and only reads the others. The rate of each group varies around ten
+/// calls in a second.
 fn call(world: &mut World<'_>, groups: &[u64], seconds: u64) {
     for _ in 0..20 * seconds {
         for (at, &id) in groups.iter().enumerate() {

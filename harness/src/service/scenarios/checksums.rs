@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use almadia_host::{ChecksumFault, UnreadyGroup, Verification};
 use almadia_host::host_engine::Features;
+use almadia_host::{ChecksumFault, UnreadyGroup, Verification};
 
 use super::new_groups::split_slowly;
 use super::placement::{begin_with_group, leader_and_followers};

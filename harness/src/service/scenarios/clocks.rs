@@ -12,7 +12,8 @@ use crate::service::world::World;
 
 const YEAR: i64 = 365 * 86_400_000;
 
-/// The wrong clocks are the majority of a group, and later its only voter. The checks of the world compare each timestamp with the true time.
+/// The wrong clocks are the majority of a group, and later its only voter. The checks of the world
+/// compare each timestamp with the true time.
 pub(super) fn a_minority_of_the_clocks_moves_no_time(world: &mut World<'_>) {
     let id = begin_with_group(world, 5);
     let [leader, follower, _] = leader_and_followers(world, id);

@@ -50,7 +50,8 @@ pub(super) fn the_operator_ends_an_upgrade(world: &mut World<'_>) {
     install(world, 2, true);
 }
 
-/// The hosts come from 0.1.2, and stay compatible with 0.1.3. They then need the formats of that release, but no later ones.
+/// The hosts come from 0.1.2, and stay compatible with 0.1.3. They then need the formats of that
+/// release, but no later ones.
 pub(super) fn an_upgrade_can_end_with_the_formats_of_the_last_release(world: &mut World<'_>) {
     let config = &mut world.cluster.config;
     config.begin_with_release(Features::RELEASED[3]);

@@ -1,4 +1,5 @@
-//! The scenarios about files that are damaged while their host runs. No start may fail afterwards, unless a scenario says so.
+//! The scenarios about files that are damaged while their host runs. No start may fail afterwards,
+//! unless a scenario says so.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -82,7 +83,8 @@ fn wait_for_health(world: &mut World<'_>, at: usize) {
     });
 }
 
-/// Returns a placed group with a replica on each of three hosts. All groups have a snapshot on host 1.
+/// Returns a placed group with a replica on each of three hosts. All groups have a snapshot on
+/// host 1.
 fn begin_with_snapshots(world: &mut World<'_>) -> u64 {
     let id = begin_with_small_logs(world);
     while !world.has_disk() && snapshot(world, 1, CATALOG).is_none() {
@@ -210,7 +212,8 @@ pub(super) fn small_files_are_replaced(world: &mut World<'_>) {
     }
 }
 
-/// Host 1 has ignored values. With a snapshot that lacks them, it would differ from the others after its upgrade.
+/// Host 1 has ignored values. With a snapshot that lacks them, it would differ from the others
+/// after its upgrade.
 pub(super) fn a_damaged_history_stays_until_the_upgrade_is_undone(world: &mut World<'_>) {
     begin(world);
     world.wait_until_healthy();

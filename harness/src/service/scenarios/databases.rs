@@ -1,4 +1,5 @@
-//! The scenarios about the calls of a database: fenced writes, local reads, and snapshots without a file.
+//! The scenarios about the calls of a database: fenced writes, local reads, and snapshots without a
+//! file.
 
 use almadia_host::State;
 use almadia_host::log::Files;

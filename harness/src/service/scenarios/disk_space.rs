@@ -2,7 +2,9 @@
 
 use almadia_host::Problem;
 
-use super::placement::{begin_with_group, create_with_data, leader_and_followers, restart, use_group};
+use super::placement::{
+    begin_with_group, create_with_data, leader_and_followers, restart, use_group,
+};
 use super::unhealthy_hosts::hang;
 use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, SMALL_LOG_BYTES, Time};
 use crate::service::code::{Defect, FailureMode, Hook};
@@ -133,7 +135,8 @@ pub(super) fn deleted_groups_keep_no_memory(world: &mut World<'_>) {
     });
 }
 
-/// Makes all disks full for good, and crashes the leader. Returns whether a read is answered after the crash.
+/// Makes all disks full for good, and crashes the leader. Returns whether a read is answered after
+/// the crash.
 pub(super) fn reads_with_full_disks(world: &mut World<'_>) -> bool {
     let leader = world.wait_until_healthy();
     (0..5).for_each(|at| world.cluster.machines[at].fill_disk(Time::MAX - SECOND));
@@ -141,7 +144,8 @@ pub(super) fn reads_with_full_disks(world: &mut World<'_>) -> bool {
     world.pass(5 * SECOND);
     world.cluster.crash(leader);
     world.pass(10 * SECOND);
-    // A host notices a full disk when its log file has to grow. It can then stay behind a leader that has not noticed it yet.
+    // A host notices a full disk when its log file has to grow. It can then stay behind a leader
+    // that has not noticed it yet.
     let is_full = |at| world.has_problem(at, |it| matches!(it, almadia_host::Problem::DiskFull));
     let end = |at| world.status(at, FIRST).last_entry;
     let is_behind = |&new: &usize| is_full(leader) && !is_full(new) && end(leader) < end(new);

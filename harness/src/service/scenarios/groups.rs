@@ -120,7 +120,8 @@ pub(super) fn an_opening_can_be_given_up_at_any_time(world: &mut World<'_>) {
     closing_waits_for_all_state_machines(world, group);
 }
 
-/// A second call to open the group is refused, and its state machine takes a long time to be dropped.
+/// A second call to open the group is refused, and its state machine takes a long time to be
+/// dropped.
 fn closing_waits_for_all_state_machines(world: &mut World<'_>, group: u64) {
     world.wait_until_healthy();
     world.operator.reacts_slowly = true;
@@ -236,7 +237,8 @@ pub(super) fn a_panic_at_a_position_is_reported(world: &mut World<'_>) {
     let group = world.second_group();
     (0..8).for_each(|_| world.write(0, group, SMALL_LOG_BYTES / 16));
     world.wait_until_healthy();
-    // The entry of the next term has no command, so the state machine gets its position only when the log is compacted.
+    // The entry of the next term has no command, so the state machine gets its position only when
+    // the log is compacted.
     world.cluster.crash(0);
     world.wait_until_healthy();
     world.next_look = FOREVER;
@@ -251,7 +253,8 @@ pub(super) fn a_panic_at_a_position_is_reported(world: &mut World<'_>) {
     world.next_look = world.cluster.now;
 }
 
-/// Only a cut-off host has asked for the group. For the operator, this looks like a group that the recovery has forgotten.
+/// Only a cut-off host has asked for the group. For the operator, this looks like a group that the
+/// recovery has forgotten.
 pub(super) fn a_deletion_waits_for_a_host_that_opens_its_group(world: &mut World<'_>) {
     world.wait_until_healthy();
     world

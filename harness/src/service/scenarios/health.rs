@@ -1,8 +1,11 @@
-//! The scenarios about what a host tells its operator: whether it can stop, whether it is ready, and which problems it has.
+//! The scenarios about what a host tells its operator: whether it can stop, whether it is ready,
+//! and which problems it has.
 
 use almadia_host::{Problem, State, StopCheck};
 
-use super::placement::{begin_with_group, create_with_data, leader_and_followers, restart, set_paused, use_group};
+use super::placement::{
+    begin_with_group, create_with_data, leader_and_followers, restart, set_paused, use_group,
+};
 use super::unhealthy_hosts::{hang, hosts_of};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
 use crate::service::code::{Defect, FailureMode, Hook};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use almadia_host::{Notice, Problem, WriteError};
 use almadia_host::host_engine::Features;
+use almadia_host::{Notice, Problem, WriteError};
 
 use super::placement::use_group;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, Time, name};
@@ -169,7 +169,8 @@ pub(super) fn leaving_hosts_are_not_chosen(world: &mut World<'_>) {
     );
 }
 
-/// The answer to the first read is older than the write, and arrives after the second read has begun.
+/// The answer to the first read is older than the write, and arrives after the second read has
+/// begun.
 pub(super) fn a_later_read_asks_again(world: &mut World<'_>) {
     let leader = world.wait_until_healthy();
     let follower = (leader + 1) % 3;
@@ -258,8 +259,8 @@ pub(super) fn a_stuck_host_leads_if_no_other_can(world: &mut World<'_>) {
     );
 }
 
-/// Makes the disk of the leader hang during a write. Returns the time until another host leads, in tenths of the election
-/// timeout.
+/// Makes the disk of the leader hang during a write. Returns the time until another host leads, in
+/// tenths of the election timeout.
 pub(super) fn time_until_leadership_moves(world: &mut World<'_>) -> Option<usize> {
     let leader = world.wait_until_healthy();
     world.cluster.machines[leader].hangs_until = Time::MAX;
@@ -270,7 +271,8 @@ pub(super) fn time_until_leadership_moves(world: &mut World<'_>) -> Option<usize
     })
 }
 
-/// A transfer needs a successor with the whole log, and the heartbeats of the leader prevent an election.
+/// A transfer needs a successor with the whole log, and the heartbeats of the leader prevent an
+/// election.
 pub(super) fn a_leader_whose_last_entry_reaches_no_successor_steps_down(world: &mut World<'_>) {
     let leader = world.wait_until_healthy();
     world.cluster.network.narrow_until[leader] = [FOREVER; 2];

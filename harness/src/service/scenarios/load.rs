@@ -1,4 +1,5 @@
-//! The scenarios about links, disks and state machines with a finite speed. Nine seeds cover all clusters of `callers`.
+//! The scenarios about links, disks and state machines with a finite speed. Nine seeds cover all
+//! clusters of `callers`.
 
 mod callers;
 
@@ -37,7 +38,8 @@ fn goodput(callers: &mut Callers<'_, '_>, rate: u64, warm_up: Time) -> u64 {
     100 * ends.filter(|&it| it >= start).count() as u64 * SECOND / time
 }
 
-/// Offers twice and ten times the capacity. Each measurement begins when an unlimited queue would let no write succeed.
+/// Offers twice and ten times the capacity. Each measurement begins when an unlimited queue would
+/// let no write succeed.
 fn overload(mut callers: Callers<'_, '_>, capacity: u64, bottleneck: Bottleneck) {
     let terms = callers.terms();
     for (factor, warm_up) in [(2, 10 * SECOND), (10, 6 * SECOND)] {
@@ -70,7 +72,8 @@ fn overload(mut callers: Callers<'_, '_>, capacity: u64, bottleneck: Bottleneck)
         callers.pass(TIMEOUT + SECOND);
     }
     assert_eq!(callers.terms(), terms, "overload causes elections");
-    // Small batches fill a new log file with zeros first, so half of the capacity could still occupy a disk.
+    // Small batches fill a new log file with zeros first, so half of the capacity could still
+    // occupy a disk.
     let attempts = callers.run(capacity / 4, 2 * SECOND);
     callers.pass(SECOND);
     callers.expect(

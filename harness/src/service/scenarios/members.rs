@@ -1,9 +1,11 @@
 //! The scenarios about changes of the members.
 
-use almadia_host::{Obstacle, PlacementError, Problem, State, WriteError};
 use almadia_host::host_engine::Features;
+use almadia_host::{Obstacle, PlacementError, Problem, State, WriteError};
 
-use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time, name};
+use crate::service::cluster::{
+    FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time, name,
+};
 use crate::service::code::{Defect, FailureMode, Hook, Sort};
 use crate::service::world::World;
 
@@ -182,7 +184,8 @@ pub(super) fn a_replacement_outlasts_a_change_of_the_leader(world: &mut World<'_
     );
 }
 
-/// The leader drops the new replica while it is cut off. The lost voter is still a member when that replica asks again.
+/// The leader drops the new replica while it is cut off. The lost voter is still a member when that
+/// replica asks again.
 pub(super) fn a_silent_replacement_is_not_removed(world: &mut World<'_>) {
     let leader = world.wait_until_healthy();
     let replaced = (leader + 1) % 3;
@@ -234,7 +237,8 @@ pub(super) fn an_incomplete_replacement_is_reported(world: &mut World<'_>) {
     });
 }
 
-/// The removed member no longer learns that the creation of the group is committed, but the group needs its vote.
+/// The removed member no longer learns that the creation of the group is committed, but the group
+/// needs its vote.
 pub(super) fn a_removed_member_opens_a_group_that_it_has_forgotten(_: &mut World<'_>) {
     // Only some delays lead to this, and each needs a new cluster.
     let has_forgotten = |&seed: &u64| {
@@ -246,7 +250,8 @@ pub(super) fn a_removed_member_opens_a_group_that_it_has_forgotten(_: &mut World
     assert!((0..30).filter(has_forgotten).count() > 0);
 }
 
-/// Removes a member, and creates a group after `delay`. Returns whether the member has forgotten the group.
+/// Removes a member, and creates a group after `delay`. Returns whether the member has forgotten
+/// the group.
 fn forgets_group(world: &mut World<'_>, delay: u64) -> bool {
     let leaving = 1 - world.wait_until_healthy();
     // The creation and the removal should be on their way at the same time.
@@ -295,7 +300,8 @@ pub(super) fn a_host_with_the_first_release_learns_of_its_removal(world: &mut Wo
     world.cluster.retire(2);
 }
 
-/// Replaces a member, and then crashes and separates all members. Returns whether they still know the change.
+/// Replaces a member, and then crashes and separates all members. Returns whether they still know
+/// the change.
 pub(super) fn remembers_change(world: &mut World<'_>) -> bool {
     world.wait_until_healthy();
     world.begin_change(Some(3), Some(0));
@@ -313,7 +319,8 @@ pub(super) fn remembers_change(world: &mut World<'_>) -> bool {
     })
 }
 
-/// The host of the caller applies both entries at once. After a recovery, this happens without a second caller.
+/// The host of the caller applies both entries at once. After a recovery, this happens without a
+/// second caller.
 pub(super) fn a_removal_that_a_later_entry_takes_back_is_cancelled(world: &mut World<'_>) {
     let leader = world.wait_until_healthy();
     let follower = (leader + 1) % 3;

@@ -1,14 +1,18 @@
-//! The scenarios about partial partitions: two hosts cannot reach each other, but both reach a third one.
+//! The scenarios about partial partitions: two hosts cannot reach each other, but both reach a
+//! third one.
 
 use almadia_host::Policy;
 
 use super::health::can_stop;
-use super::placement::{begin_with_group, leader_and_followers, leader_of, restart, set_paused, use_group};
+use super::placement::{
+    begin_with_group, leader_and_followers, leader_of, restart, set_paused, use_group,
+};
 use super::unhealthy_hosts::hosts_of;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
 use crate::service::world::World;
 
-/// Nothing arrives from the first machine at the second one. With some seeds, the other direction fails too.
+/// Nothing arrives from the first machine at the second one. With some seeds, the other direction
+/// fails too.
 fn partition(world: &mut World<'_>, from: usize, to: usize) {
     world.cluster.network.partitioned_until[from][to] = FOREVER;
     if world.dice.chance(500) {

@@ -15,7 +15,8 @@ use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::faults::Fault;
 use crate::service::world::World;
 
-/// Begins with a paused planner, and with one group on the machines 1 to 3. Only machine 0 votes in the catalog.
+/// Begins with a paused planner, and with one group on the machines 1 to 3. Only machine 0 votes in
+/// the catalog.
 pub(super) fn begin_with_group(world: &mut World<'_>, hosts: usize) -> u64 {
     world.prepare_placement(hosts, hosts, 3..=3);
     world.cluster.config.zones = 1;
@@ -232,7 +233,8 @@ pub(super) fn old_replicas_stay_until_all_voters_know(world: &mut World<'_>) {
     use_group(world, ignorant, id);
 }
 
-/// The first repair cannot end without the second voter. The group must not give that one up, because a host is spare.
+/// The first repair cannot end without the second voter. The group must not give that one up,
+/// because a host is spare.
 pub(super) fn a_voter_that_is_lost_in_a_repair_is_replaced(world: &mut World<'_>) {
     let id = begin_with_group(world, 7);
     world.change_policy(0, id, Policy::replicas(5));
@@ -299,7 +301,8 @@ pub(super) fn a_granted_read_outlasts_its_replica(world: &mut World<'_>) {
     world.wait_for_calls("read");
 }
 
-/// The remaining replica has the last write, but may not know that it is committed. The lost hosts come back afterwards.
+/// The remaining replica has the last write, but may not know that it is committed. The lost hosts
+/// come back afterwards.
 pub(super) fn a_group_is_recovered(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
     let [leader, first, remaining] = leader_and_followers(world, id);
@@ -343,7 +346,8 @@ pub(super) fn a_nearly_full_host_receives_nothing(world: &mut World<'_>) {
     world.prepare_placement(4, 4, 3..=3);
     world.cluster.machines[3].fill_nearly(FOREVER);
     world.begin_placement(3);
-    // `enable` does not wait for a host that is silent for the moment. The one that stops must have reported its kinds.
+    // `enable` does not wait for a host that is silent for the moment. The one that stops must have
+    // reported its kinds.
     while world
         .report(0)
         .hosts
@@ -399,7 +403,8 @@ pub(super) fn the_operator_chooses_the_leader(world: &mut World<'_>) {
     }
 }
 
-/// Moves a replica from machine 1 to machine 0. The group is split off from another one, so this needs a snapshot.
+/// Moves a replica from machine 1 to machine 0. The group is split off from another one, so this
+/// needs a snapshot.
 fn move_by_snapshot(world: &mut World<'_>) -> u64 {
     let parent = begin_with_group(world, 4);
     let id = split_now(world, parent);

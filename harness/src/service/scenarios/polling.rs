@@ -1,4 +1,5 @@
-//! The scenarios about the short waits of an engine: when it polls, and when it pauses for further writes.
+//! The scenarios about the short waits of an engine: when it polls, and when it pauses for further
+//! writes.
 
 use crate::service::cluster::{Activity, FIRST, MILLISECOND, SECOND, Time};
 use crate::service::world::World;
@@ -6,7 +7,8 @@ use crate::service::world::World;
 /// The time between two writes of a busy caller.
 const BUSY: Time = 300;
 
-/// Runs a load on the leader, with a fast disk and network. Returns the activity of the leader, and then of the followers.
+/// Runs a load on the leader, with a fast disk and network. Returns the activity of the leader, and
+/// then of the followers.
 fn activity_during(
     world: &mut World<'_>,
     load: impl FnOnce(&mut World<'_>, usize),

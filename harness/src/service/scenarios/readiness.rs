@@ -30,7 +30,8 @@ fn assert_unready(world: &mut World<'_>, at: usize, reason: &str) {
     );
 }
 
-/// Begins with this number of groups on the machines 1 to 3 of four. Only machine 0 votes in the first group.
+/// Begins with this number of groups on the machines 1 to 3 of four. Only machine 0 votes in the
+/// first group.
 fn begin(world: &mut World<'_>, count: usize) -> u64 {
     let id = begin_with_group(world, 4);
     world.cluster.machines[0].fill_nearly(FOREVER);

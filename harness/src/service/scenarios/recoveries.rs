@@ -1,4 +1,5 @@
-//! The scenarios about recoveries and backups. Each shows a rule that other safeguards hide in random runs.
+//! The scenarios about recoveries and backups. Each shows a rule that other safeguards hide in
+//! random runs.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +41,8 @@ fn plan_recovery(world: &mut World<'_>, at: usize, lost: &[usize]) -> RecoveryPl
     plan.unwrap_or_else(|error| panic!("no recovery is planned: {error}"))
 }
 
-/// The recovery may already have chosen another replica. An election with a lost one would then give the group two leaders.
+/// The recovery may already have chosen another replica. An election with a lost one would then
+/// give the group two leaders.
 pub(super) fn a_held_replica_waits_for_its_recovery(world: &mut World<'_>) {
     let (id, [first, second, frozen]) = lose_two_replicas(world);
     let group = world.operator.placed.known[&id].name.clone();
@@ -103,7 +105,8 @@ pub(super) fn a_recovery_keeps_the_other_copies(world: &mut World<'_>) {
     );
 }
 
-/// Each backup is delayed at another step on the way to one leader. Meanwhile, a client writes to two groups in turns.
+/// Each backup is delayed at another step on the way to one leader. Meanwhile, a client writes to
+/// two groups in turns.
 pub(super) fn a_backup_with_a_late_host_shows_one_moment(world: &mut World<'_>) {
     (world.cluster.config.job_time, world.cluster.network.latency) = (MILLISECOND, 2 * MILLISECOND);
     let id = begin_with_group(world, 4);
@@ -128,7 +131,8 @@ pub(super) fn a_backup_with_a_late_host_shows_one_moment(world: &mut World<'_>) 
     assert_eq!(world.totals().cluster_backups, 30);
 }
 
-/// Two hosts cannot reach each other, and each one gives the other one up. With leases, both calls pause, so they overlap.
+/// Two hosts cannot reach each other, and each one gives the other one up. With leases, both calls
+/// pause, so they overlap.
 pub(super) fn only_one_of_two_rival_recoveries_succeeds(world: &mut World<'_>) {
     world.cluster.config.has_leases = true;
     let id = begin_with_group(world, 4);
@@ -154,7 +158,8 @@ pub(super) fn only_one_of_two_rival_recoveries_succeeds(world: &mut World<'_>) {
     assert_eq!(results.iter().flatten().flatten().count(), 1, "{results:?}");
 }
 
-/// Two of the three first voters of the catalog apply its creation only after a recovery. They must not elect their own leader.
+/// Two of the three first voters of the catalog apply its creation only after a recovery. They must
+/// not elect their own leader.
 pub(super) fn a_recovery_holds_the_late_voters_of_a_new_catalog(world: &mut World<'_>) {
     world.prepare_placement(3, 3, 3..=3);
     let replicas = world.operator.placed.replicas.take();
@@ -166,7 +171,8 @@ pub(super) fn a_recovery_holds_the_late_voters_of_a_new_catalog(world: &mut Worl
         hosts.any(|it| it.1.engine.logged_groups().contains(&CATALOG))
     });
     delay(world, 0, FIRST, 6 * SECOND);
-    // No host applies the creation of this group. So the recovery drops it, and continues the first group and the catalog.
+    // No host applies the creation of this group. So the recovery drops it, and continues the first
+    // group and the catalog.
     world.create_group();
     world.pass(SECOND / 2);
     world.operate(|operator, console| operator.recover(console, BTreeSet::new(), false));
@@ -186,7 +192,8 @@ pub(super) fn a_recovery_holds_the_late_voters_of_a_new_catalog(world: &mut Worl
     world.start(0);
 }
 
-/// The Raft node of the remaining host has added a member, but its state machine has not learned the name yet.
+/// The Raft node of the remaining host has added a member, but its state machine has not learned
+/// the name yet.
 pub(super) fn a_late_host_recovers_without_a_new_member(world: &mut World<'_>) {
     world.prepare_placement(3, 4, 3..=3);
     world.begin_placement(3);
@@ -204,7 +211,8 @@ pub(super) fn a_late_host_recovers_without_a_new_member(world: &mut World<'_>) {
     lost.iter().for_each(|&at| world.start(at));
 }
 
-/// The log of the catalog on the remaining host begins after a received snapshot, but its state machine still has an earlier state.
+/// The log of the catalog on the remaining host begins after a received snapshot, but its state
+/// machine still has an earlier state.
 pub(super) fn a_recovery_reads_a_catalog_that_awaits_its_restore(world: &mut World<'_>) {
     let id = begin_with_small_logs(world);
     world.heal();

@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use almadia_host::{BackupError, BackupFile, BackupSummary, PlacementError, Policy, Problem, Restored};
+use almadia_host::{
+    BackupError, BackupFile, BackupSummary, PlacementError, Policy, Problem, Restored,
+};
 
 use super::placement::{begin_with_group, create_with_data, set_paused, use_group};
 use crate::service::checks::{Record, running_replicas};
@@ -86,7 +88,8 @@ fn interrupt(world: &mut World<'_>, file: &Rc<BackupFile>, delay: u64) {
     world.stop_for_long(0);
 }
 
-/// Returns the place for the result of a restore on machine 0, which has opened its first new replica.
+/// Returns the place for the result of a restore on machine 0, which has opened its first new
+/// replica.
 fn begin_cluster_restore(
     world: &mut World<'_>,
     file: &Rc<BackupFile>,
@@ -335,7 +338,8 @@ pub(super) fn a_new_cluster_serves_only_after_its_restore(world: &mut World<'_>)
     assert!(is_protected(&old, back_up(world).summary()));
 }
 
-/// Restores a copy, and returns the numbers of commands and of effects with which it has continued by itself.
+/// Restores a copy, and returns the numbers of commands and of effects with which it has continued
+/// by itself.
 fn activity_of_copy(
     world: &mut World<'_>,
     (file, original): (&Rc<BackupFile>, &str),
@@ -394,7 +398,8 @@ pub(super) fn an_inert_copy_runs_no_timers_and_no_effects(world: &mut World<'_>)
     world.operate(|operator, console| operator.delete_placed(console, 0, id, inert));
 }
 
-/// Each host tries from the first moment, so its catalog does not know the members yet. Only its empty backup may end the call.
+/// Each host tries from the first moment, so its catalog does not know the members yet. Only its
+/// empty backup may end the call.
 pub(super) fn a_restore_waits_for_the_hosts_of_a_new_catalog(world: &mut World<'_>) {
     world.prepare_placement(3, 3, 3..=3);
     world.wait_until("the hosts do not start", 10 * SECOND, |world| {
@@ -439,7 +444,8 @@ pub(super) fn a_group_whose_restore_has_failed_late_opens_with_its_backup(world:
         }
     }
     assert!(begin_restore(world));
-    // The first call reads the backup, and only hangs for a moment. The second one reads the stored snapshot.
+    // The first call reads the backup, and only hangs for a moment. The second one reads the stored
+    // snapshot.
     for failure_mode in [FailureMode::Hangs, FailureMode::Fails] {
         let defect = Defect {
             group: Some(id),

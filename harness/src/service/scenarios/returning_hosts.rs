@@ -1,8 +1,12 @@
-//! The scenarios about hosts that a recovery takes for lost, although they still run and later return.
+//! The scenarios about hosts that a recovery takes for lost, although they still run and later
+//! return.
 
 use almadia_host::Notice;
 
-use super::placement::{RecoveryResult, begin_recovery, begin_with_group, end_recovery, leader_and_followers, recover_placed, set_paused, use_group};
+use super::placement::{
+    RecoveryResult, begin_recovery, begin_with_group, end_recovery, leader_and_followers,
+    recover_placed, set_paused, use_group,
+};
 use crate::service::cluster::{FIRST, FOREVER, SECOND};
 use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::operator::CATALOG;
@@ -79,10 +83,12 @@ pub(super) fn a_recovery_returns_when_the_members_have_confirmed_it(world: &mut 
     check_set_aside(world);
 }
 
-/// The member with this number has no replica, and is the only remaining host that reaches the lost ones.
+/// The member with this number has no replica, and is the only remaining host that reaches the lost
+/// ones.
 const LATE: usize = 4;
 
-/// Begins the recovery of a group on the first machine. The late member learns of it a second after the catalog.
+/// Begins the recovery of a group on the first machine. The late member learns of it a second after
+/// the catalog.
 fn recover_beside_late_member(world: &mut World<'_>) -> (u64, RecoveryResult) {
     let id = begin_with_group(world, 5);
     let [leader, follower, _] = leader_and_followers(world, id);
@@ -123,7 +129,8 @@ pub(super) fn a_recovery_waits_for_a_late_member(world: &mut World<'_>) {
     check_that_no_lost_leader_has_a_write(world);
 }
 
-/// The clients do not wait for the call of the operator. They continue as soon as the group has answered once.
+/// The clients do not wait for the call of the operator. They continue as soon as the group has
+/// answered once.
 pub(super) fn a_recovered_group_waits_for_a_late_member(world: &mut World<'_>) {
     let (id, recovered) = recover_beside_late_member(world);
     world.write(0, id, 0);
@@ -136,7 +143,8 @@ pub(super) fn a_recovered_group_waits_for_a_late_member(world: &mut World<'_>) {
     check_that_no_lost_leader_has_a_write(world);
 }
 
-/// The lost hosts reach the survivor again, but not the catalog. So their old replicas run on beside the recovered group.
+/// The lost hosts reach the survivor again, but not the catalog. So their old replicas run on
+/// beside the recovered group.
 pub(super) fn a_replaced_replica_is_compared_with_no_other(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
     let [leader, follower, survivor] = leader_and_followers(world, id);

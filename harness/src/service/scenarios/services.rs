@@ -10,7 +10,8 @@ use crate::service::code::ProgramBug;
 use crate::service::operator::Operator;
 use crate::service::world::{World, stick_timers};
 
-/// Writes need the standings of a majority, which has to go on sending them while its Raft nodes sleep.
+/// Writes need the standings of a majority, which has to go on sending them while its Raft nodes
+/// sleep.
 pub(super) fn idle_services_outlive_a_host(world: &mut World<'_>) {
     (0..4).for_each(|_| world.create_group());
     for lost in 0..3 {
@@ -192,7 +193,8 @@ pub(super) fn replicas_that_all_differ_continue(world: &mut World<'_>) {
     );
 }
 
-/// By default, a state machine only reports. Its replicas are silent while the group is idle, and one command has to be enough.
+/// By default, a state machine only reports. Its replicas are silent while the group is idle, and
+/// one command has to be enough.
 pub(super) fn idle_state_machine_reports_divergence(world: &mut World<'_>) {
     world.create_group();
     world.wait_until_healthy();

@@ -1,4 +1,5 @@
-//! The scenarios about sleeping groups. No caller wakes these groups, so they have to notice each failure themselves.
+//! The scenarios about sleeping groups. No caller wakes these groups, so they have to notice each
+//! failure themselves.
 
 use crate::service::checks::describe;
 use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, Time};
@@ -48,7 +49,8 @@ pub(super) fn sleeping_groups_send_nothing(world: &mut World<'_>) {
         world.write(0, group, 0);
     }
     let with_many = bytes_while_idle(world);
-    // The messages of the first group and the tests of the connections vary a little. One heartbeat a second would need 7,000 bytes.
+    // The messages of the first group and the tests of the connections vary a little. One heartbeat
+    // a second would need 7,000 bytes.
     assert!(
         with_many < with_one + 1500,
         "sleeping groups send messages: {with_many} bytes in place of {with_one}"
@@ -82,7 +84,8 @@ pub(super) fn sleeping_groups_send_nothing(world: &mut World<'_>) {
     );
 }
 
-/// This includes the comparison of its results, for which one round of standings would take too many bytes.
+/// This includes the comparison of its results, for which one round of standings would take too
+/// many bytes.
 pub(super) fn a_single_write_costs_few_messages(world: &mut World<'_>) {
     let group = world.second_group();
     let [leader, ..] = asleep(world, group);
@@ -97,7 +100,8 @@ pub(super) fn a_single_write_costs_few_messages(world: &mut World<'_>) {
     assert!(bytes < 1200, "a single write takes {bytes} bytes");
 }
 
-/// Writes in almost every tick for five seconds. Returns the replicas like [`asleep`], and the bytes that the writes have caused.
+/// Writes in almost every tick for five seconds. Returns the replicas like [`asleep`], and the
+/// bytes that the writes have caused.
 fn write_steadily(world: &mut World<'_>, group: u64) -> ([usize; 3], u64) {
     let idle = bytes_while_idle(world);
     let hosts @ [leader, follower, _] = asleep(world, group);
@@ -120,13 +124,14 @@ fn write_steadily(world: &mut World<'_>, group: u64) -> ([usize; 3], u64) {
     (hosts, world.cluster.network.delivered_bytes - before - idle)
 }
 
-/// Only for state machines in memory. Those on a disk fail at random and then hand over, and the commands of services vary in size.
+/// Only for state machines in memory. Those on a disk fail at random and then hand over, and the
+/// commands of services vary in size.
 pub(super) fn steady_groups_send_less_and_miss_no_failure(world: &mut World<'_>) {
     // With this limit, two awake groups are many.
     world.cluster.config.limits.turns = 1;
     world.cluster.config.has_leases = false;
     let group = world.second_group();
-    let (_, steady) = write_steadily(world, group);
+    let (_, coalesced) = write_steadily(world, group);
 
     let ([leader, first, second], _) = write_steadily(world, group);
     world.cluster.network.isolate(leader, FOREVER);
@@ -140,8 +145,8 @@ pub(super) fn steady_groups_send_less_and_miss_no_failure(world: &mut World<'_>)
     (0..3).for_each(|at| world.start(at));
     let (_, usual) = write_steadily(world, group);
     assert!(
-        steady < usual * 4 / 5,
-        "a steady group sends {steady} bytes, and another one {usual}"
+        coalesced < usual * 4 / 5,
+        "a coalesced group sends {coalesced} bytes, and another one {usual}"
     );
 }
 
@@ -278,7 +283,8 @@ pub(super) fn a_replica_without_its_entries_stays_awake(world: &mut World<'_>) {
     world.pass(3 * SECOND);
 }
 
-/// The followers wait for the results of a closed replica. The heartbeats for a read end their sleep, and then the leader fails.
+/// The followers wait for the results of a closed replica. The heartbeats for a read end their
+/// sleep, and then the leader fails.
 pub(super) fn waiting_for_results_delays_no_election(world: &mut World<'_>) {
     world.cluster.config.has_leases = false;
     let group = world.second_group();

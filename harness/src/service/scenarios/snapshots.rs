@@ -115,7 +115,8 @@ pub(super) fn a_large_snapshot_stops_no_other_group(world: &mut World<'_>) {
         8 * SECOND,
         |world| !world.is_calling("write"),
     );
-    // The kept entries leave the group no room for its own writes. The small snapshot of the first group can pause, but ends soon.
+    // The kept entries leave the group no room for its own writes. The small snapshot of the first
+    // group can pause, but ends soon.
     let has_no_pause = (0..3).any(|_| {
         let pauses = world.totals().snapshot_pauses;
         keep_writing(world);
@@ -138,7 +139,8 @@ pub(super) fn a_large_snapshot_delays_no_shutdown(world: &mut World<'_>) {
     }
 }
 
-/// Writes this number of bytes in each tick. Returns the longest time in which the group has applied nothing.
+/// Writes this number of bytes in each tick. Returns the longest time in which the group has
+/// applied nothing.
 fn write_steadily(
     world: &mut World<'_>,
     (at, count, bytes): (usize, usize, u64),

@@ -14,7 +14,8 @@ use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::faults::{Fault, flip_bit};
 use crate::service::world::{World, recover};
 
-/// The host gets the first entry of the split in time, but copies its parent only after the last one.
+/// The host gets the first entry of the split in time, but copies its parent only after the last
+/// one.
 pub(super) fn a_lagging_parent_splits(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
     let [_, other, late] = leader_and_followers(world, id);
@@ -68,7 +69,8 @@ pub(super) fn a_split_whose_copy_hangs_is_aborted(world: &mut World<'_>) {
     use_group(world, 0, id);
 }
 
-/// The only host of both groups runs, so the child seems to have a majority. The errors must still lead to the deletion of both.
+/// The only host of both groups runs, so the child seems to have a majority. The errors must still
+/// lead to the deletion of both.
 pub(super) fn a_split_of_a_damaged_parent_can_be_given_up(world: &mut World<'_>) {
     world.cluster.config.max_log_bytes = Some(SMALL_LOG_BYTES);
     let id = begin_with_group(world, 4);
@@ -106,7 +108,8 @@ pub(super) fn a_split_of_a_damaged_parent_can_be_given_up(world: &mut World<'_>)
     assert_eq!(world.totals().groups_deleted, 1);
 }
 
-/// Returns a parent, its child, and their hosts. Only the last one remains. It has the whole split in the log of the parent, but no copy.
+/// Returns a parent, its child, and their hosts. Only the last one remains. It has the whole split
+/// in the log of the parent, but no copy.
 fn lose_all_copies_of_a_child(world: &mut World<'_>, hosts: usize) -> ([u64; 2], [usize; 3]) {
     let id = begin_with_group(world, hosts);
     let [leader, other, late] = leader_and_followers(world, id);
@@ -143,7 +146,8 @@ fn recover_all<const N: usize>(world: &mut World<'_>, groups: [u64; N], lost: &[
     }
 }
 
-/// The parent hangs while it sets its state aside for the first split. The wait for the second child must not excuse that.
+/// The parent hangs while it sets its state aside for the first split. The wait for the second
+/// child must not excuse that.
 pub(super) fn a_parent_that_hangs_between_two_splits_is_reported(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
     let [leader, other, late] = leader_and_followers(world, id);
@@ -182,7 +186,8 @@ pub(super) fn a_stopped_host_takes_no_half_of_a_split(world: &mut World<'_>) {
     assert!(matches!(error, Some(OpenError::LaterLog(_))), "{error:?}");
 }
 
-/// Returns a parent, its child, and their hosts. The last one has missed the split, and hears nothing from the catalog.
+/// Returns a parent, its child, and their hosts. The last one has missed the split, and hears
+/// nothing from the catalog.
 fn miss_a_split(world: &mut World<'_>, needs_snapshot: bool) -> ([u64; 2], [usize; 3]) {
     world.cluster.config.max_log_bytes = needs_snapshot.then_some(SMALL_LOG_BYTES);
     let id = begin_with_group(world, 4);
@@ -217,8 +222,8 @@ pub(super) fn a_host_that_catches_up_takes_the_child_first(world: &mut World<'_>
     recover_all(world, groups, &[leader, other]);
 }
 
-/// Returns a parent, its grandchild, and their hosts. The group between the two is deleted. The last host has missed all this, and cannot
-/// open the grandchild for five seconds.
+/// Returns a parent, its grandchild, and their hosts. The group between the two is deleted. The
+/// last host has missed all this, and cannot open the grandchild for five seconds.
 fn miss_two_splits(world: &mut World<'_>, needs_snapshot: bool) -> ([u64; 2], [usize; 3]) {
     let ([id, child], hosts @ [.., late]) = miss_a_split(world, needs_snapshot);
     world.stop_for_long(late);

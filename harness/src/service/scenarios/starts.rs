@@ -1,11 +1,11 @@
 //! The scenarios about the start of a host, and about wrong settings and directories.
 
-use std::convert::identity;
 use std::collections::BTreeMap;
+use std::convert::identity;
 use std::time::Duration;
 
-use almadia_host::{OpenError, Problem, RecoveryError, State, host_engine};
 use almadia_host::host_engine::formation::{ClusterId, Member, Plan, ReplicaId};
+use almadia_host::{OpenError, Problem, RecoveryError, State, host_engine};
 
 use super::steps::wait_for_problem;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name, wrapped};
@@ -36,7 +36,8 @@ pub(super) fn wrong_settings_form_no_cluster(world: &mut World<'_>) {
     }
 }
 
-/// A host without a list forms a cluster alone. It can change its name, and gets a second member without any list.
+/// A host without a list forms a cluster alone. It can change its name, and gets a second member
+/// without any list.
 pub(super) fn a_single_host_grows(world: &mut World<'_>) {
     world.cluster.machines[0].adjust = |it| it.cluster::<String>([]).name("z");
     world.wait_until("a single host has no leader", 5 * SECOND, |it| {
@@ -223,7 +224,8 @@ pub(super) fn long_timeouts_work(world: &mut World<'_>) {
     assert_eq!(world.status(leader, FIRST).term, term);
 }
 
-/// The third host still has the old socket address behind the name of the second one, and reaches the first host there.
+/// The third host still has the old socket address behind the name of the second one, and reaches
+/// the first host there.
 pub(super) fn a_cluster_does_not_form_without_a_host_whose_address_another_one_has_taken(
     world: &mut World<'_>,
 ) {

@@ -7,7 +7,9 @@ use std::rc::Rc;
 use almadia_host::{OpenError, Placement, PlacementReport, Policy, Problem, Status, Verification};
 
 use crate::service::checks::{check_rest, describe};
-use crate::service::cluster::{FIRST, FOREVER, Handle, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time};
+use crate::service::cluster::{
+    FIRST, FOREVER, Handle, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time,
+};
 use crate::service::code::{Defect, FailureMode, Hook, Observed, Sort};
 use crate::service::operator::Operator;
 use crate::service::world::World;
@@ -135,7 +137,8 @@ impl World<'_> {
             ((0..hosts).collect(), Some(replicas.into_inner()));
     }
 
-    /// Forms the cluster, and enables placement. All members after the first `voters` become learners.
+    /// Forms the cluster, and enables placement. All members after the first `voters` become
+    /// learners.
     pub(super) fn begin_placement(&mut self, voters: usize) {
         self.wait_until("placement is not enabled", 60 * SECOND, |world| {
             world.operator.placed.is_enabled

@@ -192,7 +192,8 @@ fn write_and_wait(world: &mut World<'_>, at: usize) {
     world.pass(SECOND / 10);
 }
 
-/// Returns the newest log file of a machine, and the offset of the last byte of its last batch. See `docs/host.md` for the format.
+/// Returns the newest log file of a machine, and the offset of the last byte of its last batch. See
+/// `docs/host.md` for the format.
 pub(super) fn end_of_log(world: &World<'_>, at: usize) -> (PathBuf, u64) {
     let disk = &world.cluster.machines[at].disk;
     let mut logs = disk.names().expect("reads do not fail");
@@ -258,7 +259,8 @@ pub(super) fn hanging_snapshots_stop_no_other_group(world: &mut World<'_>) {
     world.fill_log(0, group);
 }
 
-/// The copy contains entries that were never committed. It hears the new leader before it learns that it is outdated.
+/// The copy contains entries that were never committed. It hears the new leader before it learns
+/// that it is outdated.
 pub(super) fn an_old_copy_applies_no_replaced_entries(world: &mut World<'_>) {
     world.cluster.config.has_names = true;
     let (old, others) = cut_off_leader(world);

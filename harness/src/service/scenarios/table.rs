@@ -1,4 +1,5 @@
-// Each scenario with its setting and its sorts. `scenarios.rs` makes a list of them, and `tests/host_scenarios.rs` makes tests.
+// Each scenario with its setting and its sorts. `scenarios.rs` makes a list of them, and
+// `tests/host_scenarios.rs` makes tests.
 scenarios! {
     balance::busy_leaders_spread_and_then_stay: Placement, MEMORY;
     balance::a_nearly_full_host_gives_replicas_away_without_balancing: Placement, BOTH;

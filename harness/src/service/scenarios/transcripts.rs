@@ -1,14 +1,15 @@
-//! A move, a split and a recovery without other faults. `tests/host_transcripts.rs` turns the logs of these scenarios into transcripts.
+//! A move, a split and a recovery without other faults. `tests/host_transcripts.rs` turns the logs
+//! of these scenarios into transcripts.
 //!
-//! The hosts log most of their decisions. The notes of a [`Narrator`] add the changes of replicas that they do not log.
+//! The hosts log most of their decisions. The notes of a [`Narrator`] add the changes of replicas
+//! that they do not log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::NodeId;
 
 use super::placement::{
-    begin_recovery, begin_with_group, end_recovery, leader_and_followers, split_now,
-    use_group,
+    begin_recovery, begin_with_group, end_recovery, leader_and_followers, split_now, use_group,
 };
 use super::recoveries::RECOVERED_TERM;
 use crate::service::checks::running_replicas;
@@ -29,7 +30,8 @@ struct Narrator {
 }
 
 impl Narrator {
-    /// Begins a transcript. It numbers the machines in this order, so it does not depend on the winner of an election.
+    /// Begins a transcript. It numbers the machines in this order, so it does not depend on the
+    /// winner of an election.
     fn begin(world: &mut World<'_>, machines: &[usize]) -> Self {
         world.pass(SETTLING_TIME);
         let mut narrator = Self::default();
@@ -69,7 +71,9 @@ impl Narrator {
                 }
             }
             if replica.is_leader {
-                self.first_indexes.entry(replica.group).or_insert(replica.last_index);
+                self.first_indexes
+                    .entry(replica.group)
+                    .or_insert(replica.last_index);
                 let members = &replica.members;
                 let roles = [
                     ("voters", &members.voters),
@@ -121,7 +125,11 @@ pub(super) fn transcript_of_a_move(world: &mut World<'_>) {
     let id = split_now(world, parent);
     let [leader, staying, leaving] = leader_and_followers(world, id);
     let mut narrator = Narrator::begin(world, &[0, leader, staying, leaving]);
-    note_call(world, "move_replica", &format!("from {} to {}", name(leaving), name(0)));
+    note_call(
+        world,
+        "move_replica",
+        &format!("from {} to {}", name(leaving), name(0)),
+    );
     world.move_placed(0, id, leaving, 0);
     narrator.follow(world, "move", SETTLING_TIME);
     end_transcript(world);
@@ -147,7 +155,11 @@ pub(super) fn transcript_of_a_recovery(world: &mut World<'_>) {
     world.stop_for_long(lost);
     world.stop_for_long(leader);
     let mut narrator = Narrator::begin(world, &[0, leader, lost, survivor]);
-    note_call(world, "recover", &format!("without {}, {}", name(leader), name(lost)));
+    note_call(
+        world,
+        "recover",
+        &format!("without {}, {}", name(leader), name(lost)),
+    );
     let result = begin_recovery(world, 0, id, &[leader, lost]);
     narrator.follow(world, "complete", 0);
     assert_eq!(end_recovery(world, 0, id, &result), Ok(()));

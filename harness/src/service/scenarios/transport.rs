@@ -116,7 +116,8 @@ pub(super) fn a_transfer_keeps_its_rate(world: &mut World<'_>) {
     a_replica_catches_up_beside_the_writers(world);
 }
 
-/// Writes for this number of ticks, five times in each. Returns the number of entries that the machine 1 then lacks.
+/// Writes for this number of ticks, five times in each. Returns the number of entries that the
+/// machine 1 then lacks.
 fn lag_after(world: &mut World<'_>, ticks: u64) -> u64 {
     for _ in 0..5 * ticks {
         world.write(0, FIRST, 600);
@@ -128,7 +129,8 @@ fn lag_after(world: &mut World<'_>, ticks: u64) -> u64 {
         .saturating_sub(world.status(1, FIRST).last_entry)
 }
 
-/// A transfer to the machine 1 runs. Afterwards, that machine may gain four or five entries in a tick.
+/// A transfer to the machine 1 runs. Afterwards, that machine may gain four or five entries in a
+/// tick.
 fn a_replica_catches_up_beside_the_writers(world: &mut World<'_>) {
     // The transfer has then had half of the six seconds that its rate requires.
     lag_after(world, 40);
@@ -184,7 +186,8 @@ fn only_writers_that_outrun_a_transfer_wait(world: &mut World<'_>) {
     assert!(late > 4 * SECOND, "writers outrun a transfer: {times:?}");
 }
 
-/// The last of five transfers of 75 KiB waits for its turn, and begins again shortly before its end. Both take over 30 seconds.
+/// The last of five transfers of 75 KiB waits for its turn, and begins again shortly before its
+/// end. Both take over 30 seconds.
 pub(super) fn a_long_transfer_is_not_repeated(world: &mut World<'_>) {
     world.cluster.config.snapshot_padding = 75 << 10;
     world.cluster.config.limits.step_bytes = 1 << 20;
@@ -309,8 +312,8 @@ pub(super) fn dead_connections_are_replaced_soon(world: &mut World<'_>) {
     });
 }
 
-/// Opens connections to a host from a program that is no host, and sends these bytes on each. Returns the answers, and the
-/// number of connections that have ended within a second.
+/// Opens connections to a host from a program that is no host, and sends these bytes on each.
+/// Returns the answers, and the number of connections that have ended within a second.
 fn call_as_stranger(world: &mut World<'_>, to: usize, count: u64, bytes: &[u8]) -> (String, u64) {
     let from = ProcessId {
         machine: 4,

@@ -74,7 +74,8 @@ pub(super) fn a_replica_without_progress_is_missing_and_then_replaced(world: &mu
     }
 }
 
-/// The group has no write that would show the problem. Its leader could never carry out a repair, because its catalog stays behind.
+/// The group has no write that would show the problem. Its leader could never carry out a repair,
+/// because its catalog stays behind.
 pub(super) fn an_idle_leader_leaves_a_hanging_disk(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
     world.pass(5 * SECOND);
@@ -92,11 +93,12 @@ pub(super) fn an_idle_leader_leaves_a_hanging_disk(world: &mut World<'_>) {
     world.heal();
 }
 
-/// Disks and state machines are as slow as the manual allows, at random places and often without a break. The simulated database
-/// is left out, because it also fails now and then.
+/// Disks and state machines are as slow as the manual allows, at random places and often without a
+/// break. The simulated database is left out, because it also fails now and then.
 pub(super) fn slow_disks_and_state_machines_cause_no_repair(world: &mut World<'_>) {
     world.cluster.config.repair_after = SECOND;
-    // The simulator also charges this time for jobs that find nothing to do. A row of them would exceed the limit for one operation.
+    // The simulator also charges this time for jobs that find nothing to do. A row of them would
+    // exceed the limit for one operation.
     world.cluster.config.job_time = SECOND / 1000;
     world.cluster.config.max_log_bytes = Some(SMALL_LOG_BYTES).filter(|_| world.dice.chance(500));
     world.prepare_placement(4, 4, 3..=3);
@@ -130,7 +132,8 @@ pub(super) fn slow_disks_and_state_machines_cause_no_repair(world: &mut World<'_
             if *until + SECOND * 3 / 5 < now && dice.chance(chance) {
                 *until = now + dice.below(5 * SECOND);
                 if dice.chance(300) {
-                    // The last slow call must end before the next one hangs. Otherwise it would exceed the limit.
+                    // The last slow call must end before the next one hangs. Otherwise it would
+                    // exceed the limit.
                     (machine.slow_until, *until) = (*until, *until + SECOND);
                 } else {
                     machine.add_defect(Defect::new(
@@ -290,7 +293,8 @@ pub(super) fn the_catalog_leaves_a_full_disk(world: &mut World<'_>) {
     });
 }
 
-/// The catalog lists two working voters, but the group has already given one of the two votes to the lost host.
+/// The catalog lists two working voters, but the group has already given one of the two votes to
+/// the lost host.
 pub(super) fn a_majority_that_is_lost_in_a_move_is_reported(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
     world.operator.placed.replicas = Some((2, 3));
@@ -376,7 +380,8 @@ pub(super) fn transfers_to_a_hanging_disk_delay_no_other_host(world: &mut World<
     world.operator.broken = None;
 }
 
-/// The replica works until its host needs the room in the log. Then only a snapshot from its leader would help.
+/// The replica works until its host needs the room in the log. Then only a snapshot from its leader
+/// would help.
 pub(super) fn a_replica_that_cannot_save_catches_up_or_is_replaced(world: &mut World<'_>) {
     world.cluster.config.max_log_bytes = Some(SMALL_LOG_BYTES);
     let id = begin_with_group(world, 4);
@@ -441,7 +446,8 @@ pub(super) fn verify_does_not_wait_for_a_hanging_replica(world: &mut World<'_>) 
     );
 }
 
-/// The unhealthy host never learns of the new one, and so sends it no keepalives. It still answers the groups that the new one leads.
+/// The unhealthy host never learns of the new one, and so sends it no keepalives. It still answers
+/// the groups that the new one leads.
 pub(super) fn a_new_host_notices_one_that_was_already_sick(world: &mut World<'_>) {
     world.prepare_placement(3, 4, 3..=3);
     world.begin_placement(3);

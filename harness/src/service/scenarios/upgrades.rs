@@ -1,4 +1,5 @@
-//! The scenarios about the upgrade of services: when the version rises, and which data the programs keep for each other.
+//! The scenarios about the upgrade of services: when the version rises, and which data the programs
+//! keep for each other.
 
 use almadia_host::{Notice, Policy};
 
@@ -46,7 +47,8 @@ pub(super) fn finish(world: &mut World<'_>) {
     world.heal();
 }
 
-/// Only the new program sees the added field. A new member and the restarts need the entries that contain it.
+/// Only the new program sees the added field. A new member and the restarts need the entries that
+/// contain it.
 pub(super) fn ignored_values_outlast_snapshots(world: &mut World<'_>) {
     begin(world);
     world.wait_until_healthy();
@@ -233,7 +235,8 @@ pub(super) fn a_host_without_a_kind_holds_its_version(world: &mut World<'_>) {
     finish(world);
 }
 
-/// The child would begin with a snapshot of the new program, which the old one may be unable to read.
+/// The child would begin with a snapshot of the new program, which the old one may be unable to
+/// read.
 pub(super) fn a_split_waits_for_the_end_of_an_upgrade(world: &mut World<'_>) {
     begin(world);
     let id = begin_with_group(world, 4);
@@ -285,7 +288,8 @@ pub(super) fn a_restore_waits_for_the_end_of_an_upgrade(world: &mut World<'_>) {
     finish(world);
 }
 
-/// Only a host without a replica has the new program. Some of its random commands need the new version.
+/// Only a host without a replica has the new program. Some of its random commands need the new
+/// version.
 pub(super) fn a_split_needs_the_version_of_its_commands(world: &mut World<'_>) {
     begin(world);
     let id = begin_with_group(world, 4);

@@ -1,4 +1,5 @@
-//! The scenarios about the number and the zones of voters, and about drains and removals that would leave too few.
+//! The scenarios about the number and the zones of voters, and about drains and removals that would
+//! leave too few.
 
 use almadia_host::{Policy, Problem};
 
@@ -92,7 +93,8 @@ pub(super) fn a_removal_ends_although_a_policy_rises(world: &mut World<'_>) {
     });
 }
 
-/// The group has no replica on that host yet. Without it, the loss of the first host would leave two replicas for good.
+/// The group has no replica on that host yet. Without it, the loss of the first host would leave
+/// two replicas for good.
 pub(super) fn the_only_receiver_of_a_drain_cannot_be_removed(world: &mut World<'_>) {
     world.prepare_placement(4, 4, 3..=3);
     world.begin_placement(4);

@@ -52,7 +52,8 @@ pub(super) fn watches_and_effects_follow_their_group(world: &mut World<'_>) {
 
 /// The pause is longer than the time for which a leader holds a watch without its renewal.
 pub(super) fn idle_watches_send_nothing_and_stay(world: &mut World<'_>) {
-    // The bound is as small as the jitter of the keepalives, which the jobs of the meter would shift.
+    // The bound is as small as the jitter of the keepalives, which the jobs of the meter would
+    // shift.
     world.cluster.config.has_weights = false;
     let id = begin(world);
     let mut groups = vec![id];

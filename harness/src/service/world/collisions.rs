@@ -1,8 +1,9 @@
 //! Collisions: short runs in which one chosen fault begins in the middle of one chosen operation.
 //!
-//! A fault phase seldom hits a short procedure, and destroys data only while the operator has no other work. Collisions cover these pairs.
-//! The cluster has to heal afterwards, unless the fault has destroyed data while the operator was still repairing an earlier disaster.
-//! All other checks apply also then.
+//! A fault phase seldom hits a short procedure, and destroys data only while the operator has no
+//! other work. Collisions cover these pairs. The cluster has to heal afterwards, unless the fault
+//! has destroyed data while the operator was still repairing an earlier disaster. All other checks
+//! apply also then.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -34,7 +35,8 @@ pub(crate) fn collide(world: &mut World<'_>, aim: Aim) {
         let longest = [10 * MILLISECOND, 100 * MILLISECOND, SECOND][world.dice.position(3)];
         let end = world.now() + world.dice.below(longest);
         while aim.is_delayed && world.is_under_way(operation) && world.step(end) {}
-        // A restored cluster gets the files and the replicas that a fault needs only after some time.
+        // A restored cluster gets the files and the replicas that a fault needs only after some
+        // time.
         while !strike(world, fault, &mut old_copy)
             && world.is_under_way(operation)
             && world.now() < end + 20 * SECOND
@@ -58,7 +60,8 @@ pub(crate) fn collide(world: &mut World<'_>, aim: Aim) {
     world.heal();
 }
 
-/// Returns whether the fault can destroy the only copy with which a recovery or a restore continues.
+/// Returns whether the fault can destroy the only copy with which a recovery or a restore
+/// continues.
 fn is_second_disaster(aim: Aim) -> bool {
     let repairs = [
         "recover group",
@@ -109,7 +112,8 @@ fn prepare(
     set_timers(world, fault);
 }
 
-/// If the fault concerns timers, writes until each group has one that fires only after some seconds.
+/// If the fault concerns timers, writes until each group has one that fires only after some
+/// seconds.
 fn set_timers(world: &mut World<'_>, fault: Fault) {
     let mut groups = all_groups(world);
     while fault == Fault::StuckTimer && !groups.is_empty() {
@@ -144,7 +148,8 @@ fn copy_directory(world: &mut World<'_>) -> OldCopy {
     copy
 }
 
-/// Begins an operation, and returns as soon as it is under way. Returns false if the operator has seen no reason for it.
+/// Begins an operation, and returns as soon as it is under way. Returns false if the operator has
+/// seen no reason for it.
 fn reach(world: &mut World<'_>, operation: &str) -> bool {
     begin(world, operation);
     let limit = world.now() + 15 * SECOND;
@@ -195,7 +200,8 @@ fn begin(world: &mut World<'_>, operation: &str) {
             world.operate(|operator, console| operator.begin_change(console, add, remove));
         }
         "upgrade" => world.operator.rollout = Rollout::Forward,
-        // A fenced write has made the operator complete the upgrade. The manual allows no downgrade after that.
+        // A fenced write has made the operator complete the upgrade. The manual allows no downgrade
+        // after that.
         "rollback"
             if world.cluster.config.lacks_features()
                 && world.operator.rollout == Rollout::Forward => {}
@@ -234,7 +240,8 @@ fn task_for(operation: &str) -> Task {
     }
 }
 
-/// Begins a fault, and counts the operations that it meets. Returns false if the cluster has no place for it.
+/// Begins a fault, and counts the operations that it meets. Returns false if the cluster has no
+/// place for it.
 fn strike(world: &mut World<'_>, fault: Fault, old_copy: &mut Option<OldCopy>) -> bool {
     // The calls of a host end with it.
     let met = world.overlaps_with(fault);
@@ -305,7 +312,8 @@ fn inflict(world: &mut World<'_>, fault: Fault, at: usize) -> bool {
     true
 }
 
-/// Returns whether another host leads the first group, and no recovery can still choose the copy on this machine.
+/// Returns whether another host leads the first group, and no recovery can still choose the copy on
+/// this machine.
 fn is_led_by_another(world: &World<'_>, at: usize) -> bool {
     let is_undecided = world.operator.has_begun_recovery && world.cluster.totals.recovered == 0;
     !is_undecided

@@ -1,4 +1,5 @@
-//! The last parts of a random run: a permanent fault, and the loss of hosts or data. Each begins with a cluster that has healed.
+//! The last parts of a random run: a permanent fault, and the loss of hosts or data. Each begins
+//! with a cluster that has healed.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +48,8 @@ pub(super) fn cause_one(world: &mut World<'_>) -> bool {
     }
 }
 
-/// Breaks one machine for good. The cluster first has to work around this without help. Then the operator replaces or repairs the host.
+/// Breaks one machine for good. The cluster first has to work around this without help. Then the
+/// operator replaces or repairs the host.
 pub(super) fn suffer_permanent_fault(world: &mut World<'_>, fault: Fault) {
     let groups = all_groups(world);
     let hit = world.faults.aim(&world.cluster, fault, &groups);
@@ -157,7 +159,8 @@ pub(super) fn follow_procedure(world: &mut World<'_>) {
     }
 }
 
-/// Chooses at least half of the voters, and some learners, without which the operator can recover the cluster.
+/// Chooses at least half of the voters, and some learners, without which the operator can recover
+/// the cluster.
 pub(super) fn draw_majority(world: &mut World<'_>) -> Option<BTreeSet<usize>> {
     let (operator, dice) = (&world.operator, &mut world.dice);
     let mut draw = || {
@@ -276,7 +279,8 @@ fn lose_cluster(world: &mut World<'_>) -> bool {
     true
 }
 
-/// Loses the directories of at least half of the replicas of a placed group, but not of the first group.
+/// Loses the directories of at least half of the replicas of a placed group, but not of the first
+/// group.
 fn lose_replicas(world: &mut World<'_>) -> bool {
     let known: Vec<u64> = world.operator.placed.known.keys().copied().collect();
     let Some(&group) = known
@@ -311,7 +315,8 @@ fn lose_replicas(world: &mut World<'_>) -> bool {
     true
 }
 
-/// The hosts come back with empty directories after some time, and the operator takes their replicas for lost.
+/// The hosts come back with empty directories after some time, and the operator takes their
+/// replicas for lost.
 pub(super) fn lose_directories(world: &mut World<'_>, lost: &[usize]) {
     for &at in lost {
         world
@@ -323,7 +328,8 @@ pub(super) fn lose_directories(world: &mut World<'_>, lost: &[usize]) {
     world.clients.forget_keys();
 }
 
-/// Gives one host a program with other results in the first group. The host has to report this, and the operator follows the remedy.
+/// Gives one host a program with other results in the first group. The host has to report this, and
+/// the operator follows the remedy.
 fn diverge(world: &mut World<'_>) -> bool {
     world.pass(SECOND);
     let is_compared = world.cluster.config.is_compared && !world.cluster.config.has_old_release;
@@ -374,7 +380,8 @@ pub(super) fn wait_for_correction(world: &mut World<'_>) {
     }
 }
 
-/// Gives all hosts a program whose timers stay due. Each host has to report this, and calls have to continue. Nothing can heal afterwards.
+/// Gives all hosts a program whose timers stay due. Each host has to report this, and calls have to
+/// continue. Nothing can heal afterwards.
 pub(crate) fn stick_timers(world: &mut World<'_>) -> bool {
     let members = world.operator.members.clone();
     let Some(&at) = members

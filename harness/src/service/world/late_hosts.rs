@@ -1,4 +1,5 @@
-//! The parts of a random run in which hosts learn late of a decision, while their clients call. Each begins with a cluster that has healed.
+//! The parts of a random run in which hosts learn late of a decision, while their clients call.
+//! Each begins with a cluster that has healed.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +46,8 @@ fn adopt_beside_late_host(world: &mut World<'_>) {
     if world.operator.groups.is_empty() {
         world.operate(|operator, console| operator.create_group(console, false));
     }
-    // A new process counts its calls from the beginning, so those of different callers get the same numbers.
+    // A new process counts its calls from the beginning, so those of different callers get the same
+    // numbers.
     world
         .operator
         .members
@@ -72,8 +74,9 @@ fn adopt_beside_late_host(world: &mut World<'_>) {
     load(world, SECOND);
 }
 
-/// Stops a host until the planner has replaced its replicas. Returns a majority without which one of these is the last copy of its group,
-/// if there is one. The host then returns, and catches up slowly.
+/// Stops a host until the planner has replaced its replicas. Returns a majority without which one
+/// of these is the last copy of its group, if there is one. The host then returns, and catches up
+/// slowly.
 pub(super) fn outdate_last_copy(world: &mut World<'_>) -> Option<BTreeSet<usize>> {
     let replicas = running_replicas(&world.cluster, None);
     let (late, replica) = replicas.get(world.dice.position(replicas.len()))?.clone();

@@ -1,11 +1,13 @@
-//! The part of a random run in which the network paths of one machine work only in part. It begins with a cluster that has healed.
+//! The part of a random run in which the network paths of one machine work only in part. It begins
+//! with a cluster that has healed.
 
 use super::random::{is_stable, load, run_fault_phase};
 use super::{World, disasters};
 use crate::service::cluster::SECOND;
 use crate::service::faults::Fault;
 
-/// Gives one machine a wrong MTU or a blocked port: for good, or for a time that ends anywhere in the tests of the hosts.
+/// Gives one machine a wrong MTU or a blocked port: for good, or for a time that ends anywhere in
+/// the tests of the hosts.
 pub(super) fn break_path(world: &mut World<'_>) {
     let fault = [Fault::WrongMtu, Fault::BlockedPort][world.dice.position(2)];
     // Damage that shows only at the next start would be a second lasting fault.

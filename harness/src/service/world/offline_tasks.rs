@@ -1,4 +1,5 @@
-//! The programs that prepare a directory while its host is stopped. The rest of the world continues meanwhile.
+//! The programs that prepare a directory while its host is stopped. The rest of the world continues
+//! meanwhile.
 
 use std::collections::BTreeSet;
 use std::time::Instant;

@@ -38,7 +38,8 @@ impl World<'_> {
         self.operations().iter().any(|it| it.0 == operation)
     }
 
-    /// An operation without a known group concerns all groups, also those that are still to be restored.
+    /// An operation without a known group concerns all groups, also those that are still to be
+    /// restored.
     fn concerned(&self, group: u64) -> Vec<(Home, Sort)> {
         let (operator, placed) = (&self.operator, &self.operator.placed.known);
         let describe = |&id: &u64| {

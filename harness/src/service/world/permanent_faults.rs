@@ -1,4 +1,5 @@
-//! The part of a random run in which several faults are permanent. It begins with a cluster that has healed.
+//! The part of a random run in which several faults are permanent. It begins with a cluster that
+//! has healed.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,8 @@ use crate::service::checks;
 use crate::service::cluster::SECOND;
 use crate::service::faults::{Fault, Hit};
 
-/// Begins one fault after the other, often before the cluster has worked around the last one. No operator helps.
+/// Begins one fault after the other, often before the cluster has worked around the last one. No
+/// operator helps.
 pub(super) fn suffer_permanent_faults(world: &mut World<'_>, faults: &[Fault]) {
     for (number, &fault) in (1..).zip(faults) {
         if let Some(hit) = aim(world, fault) {
@@ -25,7 +27,8 @@ pub(super) fn suffer_permanent_faults(world: &mut World<'_>, faults: &[Fault]) {
     world.heal();
 }
 
-/// Chooses a place for a further fault, at which the first group and the catalog keep their majority.
+/// Chooses a place for a further fault, at which the first group and the catalog keep their
+/// majority.
 fn aim(world: &mut World<'_>, fault: Fault) -> Option<Hit> {
     let (groups, has_copies) = (all_groups(world), world.view().has_copies());
     let (operator, faults) = (&world.operator, &mut world.faults);

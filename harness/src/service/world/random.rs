@@ -3,19 +3,23 @@
 //! 1. The cluster forms, often without faults, and gets its learners and its first groups.
 //! 2. In the fault phase, clients call, faults come and go, and the operator works on its tasks.
 //! 3. The operator completes an upgrade or goes back. The faults end, and everything has to heal.
-//! 4. In some runs, machines then get up to three permanent faults, around which the cluster has to work.
-//!    Hosts can also learn late of an adoption or a deletion.
-//! 5. Most runs end with a disaster: hosts or data are lost. The operator follows the manual, and everything has to heal again.
-//! 6. The other runs can end with hosts that only seem to work: they have a wrong MTU, or return after the recovery of their groups.
+//! 4. In some runs, machines then get up to three permanent faults, around which the cluster has to
+//!    work. Hosts can also learn late of an adoption or a deletion.
+//! 5. Most runs end with a disaster: hosts or data are lost. The operator follows the manual, and
+//!    everything has to heal again.
+//! 6. The other runs can end with hosts that only seem to work: they have a wrong MTU, or return
+//!    after the recovery of their groups.
 //! 7. The readiness of each member is compared with the results of its calls.
 //! 8. The hosts have to forget the problems of their connections.
 //!
-//! This module uses the truth about the cluster to decide what happens next. It lets a loss or a risky task begin only while the
-//! cluster can bear it, so that each run can heal.
+//! This module uses the truth about the cluster to decide what happens next. It lets a loss or a
+//! risky task begin only while the cluster can bear it, so that each run can heal.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{World, network_paths, disasters, late_hosts, permanent_faults, readiness, returning_hosts};
+use super::{
+    World, disasters, late_hosts, network_paths, permanent_faults, readiness, returning_hosts,
+};
 use crate::service::checks;
 use crate::service::cluster::{MILLISECOND, SECOND, Time};
 use crate::service::code::Upgrade;
@@ -104,7 +108,8 @@ fn begin(world: &mut World<'_>) {
     {
         return;
     }
-    // The cluster forms without faults, and gets some data. Losses and changes of the members are then possible at once.
+    // The cluster forms without faults, and gets some data. Losses and changes of the members are
+    // then possible at once.
     let groups = world.dice.below(if world.plan.is_placed() { 2 } else { 3 });
     (0..groups)
         .for_each(|_| world.operate(|operator, console| operator.create_group(console, false)));
@@ -261,7 +266,8 @@ fn give_tasks(world: &mut World<'_>) {
             }
             Task::ChangeMembers | Task::ChangeRole | Task::RemoveTwo => {}
             Task::ReplaceDirectories if !can_bear_loss(world) => {}
-            // A copy begins with a single replica. A recovery needs the hosts that a fault keeps from working.
+            // A copy begins with a single replica. A recovery needs the hosts that a fault keeps
+            // from working.
             Task::Copy | Task::RecoverWithoutNeed if !is_stable(world) => {}
             _ => world.operate(|operator, console| operator.begin(console, task)),
         }
@@ -323,7 +329,8 @@ fn lose_something(world: &mut World<'_>) {
     world.settle();
 }
 
-/// Causes one loss after the other, each with other faults. In a fault phase, the cluster is seldom whole for long enough.
+/// Causes one loss after the other, each with other faults. In a fault phase, the cluster is seldom
+/// whole for long enough.
 fn lose_in_turn(world: &mut World<'_>) {
     for _ in 0..if world.plan.is_placed() { 1 } else { 3 } {
         world.pass(SECOND);
@@ -357,15 +364,16 @@ fn lose_in_turn(world: &mut World<'_>) {
     }
 }
 
-/// Lets all hosts go back, or lets the mixed cluster heal, where the software allows this. Then upgrades all hosts.
+/// Lets all hosts go back, or lets the mixed cluster heal, where the software allows this. Then
+/// upgrades all hosts.
 fn complete_rollout(world: &mut World<'_>) {
     let config = &world.cluster.config;
     let needs_new =
         world.plan.is_placed() && (config.has_old_release || config.without_kinds.is_some());
-    if let Rollout::Trial(held, may_go_back) = world.operator.rollout {
+    if let Rollout::Trial(old_host, may_go_back) = world.operator.rollout {
         if config.upgrade != Upgrade::Undeclared && !needs_new {
             if may_go_back && world.dice.chance(400) {
-                world.operator.rollout = Rollout::Back(held);
+                world.operator.rollout = Rollout::Back(old_host);
                 run_fault_phase(world, SECOND);
             }
             world.heal();
@@ -405,8 +413,8 @@ fn verify(world: &mut World<'_>) {
         return;
     };
     for attempt in 0..4 {
-        // A replica that has just restored a snapshot can miss a comparison. The group also heals while two followers have yet to
-        // replace a dead connection.
+        // A replica that has just restored a snapshot can miss a comparison. The group also heals
+        // while two followers have yet to replace a dead connection.
         world.pass(if attempt == 3 { 5 * SECOND } else { 0 });
         if world
             .try_to_verify(at, group)

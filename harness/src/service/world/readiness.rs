@@ -1,6 +1,8 @@
-//! The last part of a random run: the readiness of each member has to agree with what calls through it experience.
+//! The last part of a random run: the readiness of each member has to agree with what calls through
+//! it experience.
 //!
-//! A probe and a call can see different moments. So the faults last, and only a disagreement that stays is a failure.
+//! A probe and a call can see different moments. So the faults last, and only a disagreement that
+//! stays is a failure.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +31,8 @@ struct Experience {
 type Experiences = BTreeMap<usize, Experience>;
 type PlacedGroups = BTreeMap<u64, (String, Sort)>;
 
-/// Compares in a cluster that has healed. In some runs, compares again with lasting faults, which can cost majorities.
+/// Compares in a cluster that has healed. In some runs, compares again with lasting faults, which
+/// can cost majorities.
 pub(super) fn probe(world: &mut World<'_>) {
     compare_readiness(world);
     let lasting =
@@ -58,7 +61,8 @@ pub(super) fn probe(world: &mut World<'_>) {
     world.heal();
 }
 
-/// Returns the placed groups. The operator does not know a group whose creation has ended with its host, but the hosts count it.
+/// Returns the placed groups. The operator does not know a group whose creation has ended with its
+/// host, but the hosts count it.
 fn placed_groups(world: &World<'_>) -> PlacedGroups {
     let placed = &world.operator.placed;
     let lasting = placed
@@ -190,7 +194,8 @@ fn disagreement(
     }
 }
 
-/// Returns whether the operator may restart a host with this fault again and again, which ends its probes.
+/// Returns whether the operator may restart a host with this fault again and again, which ends its
+/// probes.
 const fn ends_processes(hit: &Hit) -> bool {
     matches!(
         hit.fault,
@@ -198,7 +203,8 @@ const fn ends_processes(hit: &Hit) -> bool {
     )
 }
 
-/// Returns whether a fault can make a host unready although it can still read. That of one placed replica beside others cannot.
+/// Returns whether a fault can make a host unready although it can still read. That of one placed
+/// replica beside others cannot.
 fn disables(world: &World<'_>, hit: &Hit, at: usize) -> bool {
     let has_other = |id| {
         running_replicas(&world.cluster, None)

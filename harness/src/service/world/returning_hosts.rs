@@ -1,12 +1,13 @@
-//! The parts of a random run in which a recovery takes hosts for lost that later return. Each begins with a cluster that has healed.
+//! The parts of a random run in which a recovery takes hosts for lost that later return. Each
+//! begins with a cluster that has healed.
 
 use std::collections::BTreeSet;
 
 use almadia_host::{Notice, ReplicaError};
 
+use super::World;
 use super::late_hosts::delay;
 use super::random::{all_groups, is_stable, load};
-use super::World;
 use crate::service::checks::{CallId, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
 use crate::service::code::{Defect, FailureMode, Hook};
@@ -14,7 +15,8 @@ use crate::service::faults::Fault;
 use crate::service::history::Point;
 use crate::service::operator::Task;
 
-/// Separates some machines from all others, until the faults end. They still reach each other and their clients.
+/// Separates some machines from all others, until the faults end. They still reach each other and
+/// their clients.
 pub(crate) fn cut_off(world: &mut World<'_>, lost: &BTreeSet<usize>) {
     let names = Vec::from_iter(lost.iter().copied().map(name));
     world
@@ -38,7 +40,8 @@ pub(crate) fn cut_off(world: &mut World<'_>, lost: &BTreeSet<usize>) {
     world.checks.calls.left_behind.clone_from(lost);
 }
 
-/// Chooses the hosts with the majority of a placed group. Takes their votes in the catalog if it needs them.
+/// Chooses the hosts with the majority of a placed group. Takes their votes in the catalog if it
+/// needs them.
 fn choose_majority(world: &mut World<'_>) -> Option<BTreeSet<usize>> {
     let hosts_of = |&id: &u64| {
         Vec::from_iter(
@@ -68,7 +71,8 @@ fn choose_majority(world: &mut World<'_>) -> Option<BTreeSet<usize>> {
     Some(lost)
 }
 
-/// The operator takes hosts for lost that are only cut off, and recovers their groups one by one. Clients use both sides all the time.
+/// The operator takes hosts for lost that are only cut off, and recovers their groups one by one.
+/// Clients use both sides all the time.
 pub(super) fn return_after_recovery(world: &mut World<'_>) {
     let is_possible = world.operator.has_task(Task::RecoverGroup) && is_stable(world);
     let Some(lost) = is_possible.then(|| choose_majority(world)).flatten() else {
@@ -102,7 +106,8 @@ fn give_up(world: &mut World<'_>, lost: &BTreeSet<usize>) {
     world.operator.placed.lost.clear();
 }
 
-/// The operator lists running hosts that cannot open their replicas. They heal while the survivors are still busy with their logs.
+/// The operator lists running hosts that cannot open their replicas. They heal while the survivors
+/// are still busy with their logs.
 pub(super) fn heal_after_recovery(world: &mut World<'_>) {
     let is_possible = world.operator.has_task(Task::RecoverGroup) && is_stable(world);
     let Some(lost) = is_possible.then(|| choose_majority(world)).flatten() else {
@@ -165,7 +170,8 @@ fn states_set_aside(world: &mut World<'_>, id: u64) -> Vec<Point> {
     states
 }
 
-/// Checks that each write that was acknowledged since [`cut_off`] is in its group, or in a file that a host reports.
+/// Checks that each write that was acknowledged since [`cut_off`] is in its group, or in a file
+/// that a host reports.
 pub(crate) fn check_set_aside(world: &mut World<'_>) {
     world.pass(SECOND);
     let writes = std::mem::take(&mut world.checks.calls.endangered);

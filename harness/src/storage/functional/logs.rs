@@ -46,8 +46,8 @@ pub(super) fn large_entry<S: Subject>(script: &mut Script<'_, S>) -> Done {
     script.append(vec![plain(1, 1), with_data(1, 2, large), plain(1, 3)])
 }
 
-/// Writes entries of very different sizes, to test the size limits of `Storage::entries`. `compare.rs`
-/// chooses the limits.
+/// Writes entries of very different sizes, to test the size limits of `Storage::entries`.
+/// `compare.rs` chooses the limits.
 pub(super) fn max_bytes<S: Subject>(script: &mut Script<'_, S>) -> Done {
     let sizes = [1000, 0, 1, 24, 25, 100, 0, 0, 500];
     let entries = sizes.iter().zip(1..);
@@ -89,8 +89,8 @@ pub(super) fn membership_changes<S: Subject>(script: &mut Script<'_, S>) -> Done
     script.append(entries.collect())
 }
 
-/// Replaces uncommitted entries, as later leaders do. There may be fewer new entries than old ones, the
-/// same number, or more.
+/// Replaces uncommitted entries, as later leaders do. There may be fewer new entries than old ones,
+/// the same number, or more.
 pub(super) fn conflicting_suffix<S: Subject>(script: &mut Script<'_, S>) -> Done {
     script.append_at(&[(1, 1), (1, 2), (1, 3), (1, 4), (1, 5)])?;
     script.hard_state(1, None, 2)?;
@@ -121,8 +121,8 @@ pub(super) fn same_entries_again<S: Subject>(script: &mut Script<'_, S>) -> Done
     script.append_at(&[(1, 4)])
 }
 
-/// Changes the term, the vote and the commit index. Between these changes, also writes entries without a
-/// hard state. Such a write must not change the stored hard state.
+/// Changes the term, the vote and the commit index. Between these changes, also writes entries
+/// without a hard state. Such a write must not change the stored hard state.
 pub(super) fn hard_state<S: Subject>(script: &mut Script<'_, S>) -> Done {
     script.hard_state(1, Some(1), 0)?;
     script.reopen()?;
@@ -146,8 +146,8 @@ pub(super) fn hard_state_alone<S: Subject>(script: &mut Script<'_, S>) -> Done {
     Ok(())
 }
 
-/// Writes commit indexes without an fsync. They may be lost when the process ends, unless a later write
-/// had an fsync.
+/// Writes commit indexes without an fsync. They may be lost when the process ends, unless a later
+/// write had an fsync.
 pub(super) fn commit_without_fsync<S: Subject>(script: &mut Script<'_, S>) -> Done {
     script.append_at(&[(1, 1), (1, 2), (1, 3), (1, 4)])?;
     script.hard_state(1, None, 1)?;
@@ -167,8 +167,8 @@ pub(super) fn nothing_to_write<S: Subject>(script: &mut Script<'_, S>) -> Done {
     script.write(Write::default())
 }
 
-/// Makes several writes before the first one is acknowledged, as an asynchronous disk does. Later writes
-/// replace entries of earlier writes.
+/// Makes several writes before the first one is acknowledged, as an asynchronous disk does. Later
+/// writes replace entries of earlier writes.
 pub(super) fn writes_at_once<S: Subject>(script: &mut Script<'_, S>) -> Done {
     let state = |term, commit| HardState {
         current_term: Term(term),

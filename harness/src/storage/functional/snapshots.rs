@@ -8,7 +8,8 @@ use super::super::model::Action;
 use super::super::{Subject, plan};
 use super::{Done, Script, plain, snapshot};
 
-/// Writes entries 1 to 3 in term 1, and entries 4 to 6 in term 2. Then makes commit index 5 durable.
+/// Writes entries 1 to 3 in term 1, and entries 4 to 6 in term 2. Then makes commit index 5
+/// durable.
 fn log<S: Subject>(script: &mut Script<'_, S>) -> Done {
     script.append_at(&[(1, 1), (1, 2), (1, 3), (2, 4), (2, 5), (2, 6)])?;
     script.commit(5)
@@ -24,8 +25,8 @@ pub(super) fn saved<S: Subject>(script: &mut Script<'_, S>) -> Done {
     script.append_at(&[(3, 7)])
 }
 
-/// Saves and installs snapshots with all kinds of memberships. Each membership must be preserved, also
-/// after a restart.
+/// Saves and installs snapshots with all kinds of memberships. Each membership must be preserved,
+/// also after a restart.
 pub(super) fn membership<S: Subject>(script: &mut Script<'_, S>) -> Done {
     script.append((1..=9).map(|index| plain(1, index)).collect())?;
     script.commit(8)?;
@@ -77,8 +78,8 @@ pub(super) fn data<S: Subject>(script: &mut Script<'_, S>) -> Done {
     Ok(())
 }
 
-/// Compacts the log several times. The store must still return the term of the last compacted entry. All
-/// entries that were not compacted must remain.
+/// Compacts the log several times. The store must still return the term of the last compacted
+/// entry. All entries that were not compacted must remain.
 pub(super) fn compaction<S: Subject>(script: &mut Script<'_, S>) -> Done {
     log(script)?;
     script.save(2, 5)?;
@@ -114,8 +115,8 @@ pub(super) fn compaction_again<S: Subject>(script: &mut Script<'_, S>) -> Done {
     script.compact(1)
 }
 
-/// Requests to compact entries that no snapshot contains. Some of the requested indexes are in the log, and
-/// others are after it.
+/// Requests to compact entries that no snapshot contains. Some of the requested indexes are in the
+/// log, and others are after it.
 pub(super) fn compaction_beyond<S: Subject>(script: &mut Script<'_, S>) -> Done {
     log(script)?;
     script.compact_too_far(3)?;
@@ -137,8 +138,8 @@ pub(super) fn install_in_empty_log<S: Subject>(script: &mut Script<'_, S>) -> Do
     script.compact(11)
 }
 
-/// Installs snapshots that end after the last entry of the log. One of the writes also contains entries
-/// that follow the snapshot.
+/// Installs snapshots that end after the last entry of the log. One of the writes also contains
+/// entries that follow the snapshot.
 pub(super) fn install_over_shorter_log<S: Subject>(script: &mut Script<'_, S>) -> Done {
     log(script)?;
     script.save(1, 3)?;
@@ -152,8 +153,8 @@ pub(super) fn install_over_shorter_log<S: Subject>(script: &mut Script<'_, S>) -
     script.write(write)
 }
 
-/// Installs snapshots whose last entry has an index within the log. The log has a different entry at this
-/// index. The whole log must be removed, including the entries after this index.
+/// Installs snapshots whose last entry has an index within the log. The log has a different entry
+/// at this index. The whole log must be removed, including the entries after this index.
 pub(super) fn install_over_longer_log<S: Subject>(script: &mut Script<'_, S>) -> Done {
     log(script)?;
     script.append((7..40).map(|index| plain(4, index)).collect())?;
@@ -164,9 +165,9 @@ pub(super) fn install_over_longer_log<S: Subject>(script: &mut Script<'_, S>) ->
     script.install(snapshot(7, 11))
 }
 
-/// Installs a snapshot that ends at the last entry of the log. Then installs the same snapshot two more
-/// times: once before a restart, and once after it. If a follower has requested a snapshot, it can receive
-/// one that contains only entries which it already has.
+/// Installs a snapshot that ends at the last entry of the log. Then installs the same snapshot two
+/// more times: once before a restart, and once after it. If a follower has requested a snapshot, it
+/// can receive one that contains only entries which it already has.
 pub(super) fn install_again<S: Subject>(script: &mut Script<'_, S>) -> Done {
     log(script)?;
     script.commit(6)?;
@@ -177,7 +178,8 @@ pub(super) fn install_again<S: Subject>(script: &mut Script<'_, S>) -> Done {
     script.append_at(&[(5, 7)])
 }
 
-/// Tests the store of a new node. The store contains no cluster membership until a snapshot is installed.
+/// Tests the store of a new node. The store contains no cluster membership until a snapshot is
+/// installed.
 pub(super) fn joining<S: Subject>(script: &mut Script<'_, S>) -> Done {
     script.hard_state(4, Some(2), 0)?;
     script.reopen()?;

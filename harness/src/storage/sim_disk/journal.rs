@@ -1,7 +1,9 @@
-//! The durable files of a simulated disk, and the effect of a crash on operations that are not durable yet.
+//! The durable files of a simulated disk, and the effect of a crash on operations that are not
+//! durable yet.
 //!
-//! Owns the model of the disk. Names and contents of files are synced separately. Changes of names keep their
-//! order, but changes of contents do not. Must not depend on the store or its open files.
+//! Owns the model of the disk. Names and contents of files are synced separately. Changes of names
+//! keep their order, but changes of contents do not. Must not depend on the store or its open
+//! files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -95,8 +97,8 @@ impl Operation {
     }
 }
 
-/// The files of a disk. Each file has a number, which stays the same when the file is renamed. `names`
-/// contains the number of each file, and `contents` contains the content for each number.
+/// The files of a disk. Each file has a number, which stays the same when the file is renamed.
+/// `names` contains the number of each file, and `contents` contains the content for each number.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Files {
     names: BTreeMap<PathBuf, u64>,
@@ -208,7 +210,8 @@ impl Journal {
 /// The effect of a crash on unsynced operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// Only the process ends. All unsynced operations remain visible, but they are still not synced.
+    /// Only the process ends. All unsynced operations remain visible, but they are still not
+    /// synced.
     Seen,
     /// All unsynced operations are lost.
     Lost,
@@ -220,9 +223,9 @@ enum Fate {
     LastNameLost,
     /// The last unsynced write is cut to this number of bytes. All other operations remain.
     LastCut(u64),
-    /// The last unsynced write has its full size, but only this number of its first bytes is correct. The
-    /// other bytes are zero, because the disk has stored the new size, but not all data. All other operations
-    /// remain.
+    /// The last unsynced write has its full size, but only this number of its first bytes is
+    /// correct. The other bytes are zero, because the disk has stored the new size, but not all
+    /// data. All other operations remain.
     LastTorn(u64),
     /// All changes of names remain. Of the unsynced changes of contents, only the last one remains.
     LastOnly,
@@ -381,9 +384,9 @@ fn changed(
     operations
 }
 
-/// Returns a random part of the unsynced operations. The result contains each change of a file's content with
-/// a probability of one half. Changes of file names become durable in order. So the result contains the first
-/// N of these changes, where N is random.
+/// Returns a random part of the unsynced operations. The result contains each change of a file's
+/// content with a probability of one half. Changes of file names become durable in order. So the
+/// result contains the first N of these changes, where N is random.
 fn any_part(unsynced: &[Operation], seed: u64) -> Vec<Operation> {
     let mut dice = Dice::new(seed);
     let names = unsynced.iter().filter(|it| it.is_of_names()).count();

@@ -75,7 +75,8 @@ impl HostProcess {
         self.try_ask(request).unwrap()
     }
 
-    /// Returns the most memory that the process has used since the last call, and the memory that it uses now, in KiB.
+    /// Returns the most memory that the process has used since the last call, and the memory that
+    /// it uses now, in KiB.
     pub(super) fn memory(&self) -> (u64, u64) {
         let id = self.child.as_ref().unwrap().id();
         let used = ["VmHWM:", "VmRSS:"].map(|it| memory_bytes(id, it).unwrap() >> 10);
@@ -134,7 +135,8 @@ impl Cluster {
         self.directory.path().join(name)
     }
 
-    /// Waits until a host reports all hosts and all replicas, and nothing moves. Returns the report.
+    /// Waits until a host reports all hosts and all replicas, and nothing moves. Returns the
+    /// report.
     #[track_caller]
     pub(super) fn wait_until_complete(&self, at: usize) -> Value {
         let host = &self.hosts[at];

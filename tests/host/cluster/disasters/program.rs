@@ -101,7 +101,8 @@ pub(super) enum Request {
     Create(usize),
     Call(Vec<usize>, Change),
     Balances(Vec<usize>),
-    /// Keeps writing to this number of accounts. The first ones form a chain, which gets one write after the other.
+    /// Keeps writing to this number of accounts. The first ones form a chain, which gets one write
+    /// after the other.
     Load(usize),
     LongestWait,
     /// Keeps writing to these accounts from 64 threads.

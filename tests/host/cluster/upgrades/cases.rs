@@ -1,4 +1,5 @@
-//! Combines each change with the other circumstances of an upgrade. `ALMADIA_UPGRADE_SEEDS=N` runs the seeds below N.
+//! Combines each change with the other circumstances of an upgrade. `ALMADIA_UPGRADE_SEEDS=N` runs
+//! the seeds below N.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -210,7 +211,8 @@ impl Case {
         rest.chars().all(|it| "[], ".contains(it))
     }
 
-    /// The correct program with a declared version repairs every mistake, and has all values on all replicas.
+    /// The correct program with a declared version repairs every mistake, and has all values on all
+    /// replicas.
     fn finish(&mut self) {
         if !self.plan.is_smooth() {
             (0..3).for_each(|at| self.install::<New, 2>(at));
@@ -248,7 +250,8 @@ fn run(seed: u64) {
     let plan = Plan::draw(seed);
     println!("seed {seed}: {plan:?}");
     let (order, compacts, rollback) = (plan.order, plan.compacts, plan.rollback);
-    // The operator reads the notice, and does not upgrade the last host. Otherwise the values would be set aside.
+    // The operator reads the notice, and does not upgrade the last host. Otherwise the values would
+    // be set aside.
     let is_stopped = plan.change == Change::ForgottenAlias && plan.is_declared;
     let mut case = Case {
         plan,

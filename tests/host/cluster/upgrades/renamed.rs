@@ -7,8 +7,8 @@ use almadia_harness::service::{simulate_placed_upgrade, simulate_upgrade};
 use almadia_host::{Context, Placeable, Service};
 use serde::{Deserialize, Serialize};
 
-/// Defines a program whose commands, replies, questions and state contain one field and one variant with these names. A command
-/// with them needs the version `$needs`.
+/// Defines a program whose commands, replies, questions and state contain one field and one variant
+/// with these names. A command with them needs the version `$needs`.
 macro_rules! program {
     ($module:ident: $version:literal, $needs:literal, $(#[$field_alias:meta])? $field:ident, $(#[$variant_alias:meta])? $variant:ident) => {
         mod $module {

@@ -45,8 +45,8 @@ pub(crate) fn draw(path: &str, curves: &[Curves]) -> Result<(), Box<dyn Error>> 
     Ok(())
 }
 
-/// The costs that are drawn, from one power of ten to another: the same in all panels, so that steep is steep
-/// in every one.
+/// The costs that are drawn, from one power of ten to another: the same in all panels, so that
+/// steep is steep in every one.
 fn height(curves: &[Curves]) -> Range<f64> {
     let points = curves.iter().flat_map(|(_, points)| points);
     let costs = points.flat_map(|point| [point.almadia, point.raft_rs]);

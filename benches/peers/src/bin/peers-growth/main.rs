@@ -1,8 +1,8 @@
-//! How the cost of an entry grows, almadia's beside raft-rs's: `cargo xtask figure`, at the root of the
-//! workspace, or this program by itself.
+//! How the cost of an entry grows, almadia's beside raft-rs's: `cargo xtask figure`, at the root of
+//! the workspace, or this program by itself.
 //!
-//! Prints a table. `--csv FILE` writes it down, `--svg FILE` draws it. Names of quantities, or beginnings of
-//! them, may be given.
+//! Prints a table. `--csv FILE` writes it down, `--svg FILE` draws it. Names of quantities, or
+//! beginnings of them, may be given.
 
 mod figure;
 

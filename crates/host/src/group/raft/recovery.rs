@@ -21,7 +21,7 @@ impl<F: Files> Group<F> {
 
     /// Returns whether the Raft node still has the members from before the last recovery.
     pub(crate) fn is_frozen_by_recovery(&self) -> bool {
-        planted!(HeldCampaigns => return false);
+        planted!(FrozenCampaigns => return false);
         self.members_term.0 < self.recovery_term()
     }
 

@@ -86,8 +86,8 @@ impl Verifications {
                     }
                     Ok(Err(error)) => Relay::Answer(rpc_id, Err(error.to_string())),
                     Ok(Ok(mut it)) => {
-                        // The result lists only the other replicas. The leader comes first in `same`,
-                        // or in `unknown` if its own checksum has failed.
+                        // The result lists only the other replicas. The leader comes first in
+                        // `same`, or in `unknown` if its own checksum has failed.
                         let own = group.name(group.replica());
                         let names = if own.iter().any(|own| it.failures.contains_key(own)) {
                             &mut it.unknown

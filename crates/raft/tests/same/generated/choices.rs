@@ -3,8 +3,8 @@
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 
-/// A few commands of this size exceed the limits of the `almadia` node. To send them would take hundreds of times longer than a whole
-/// run, so such a program has only one node.
+/// A few commands of this size exceed the limits of the `almadia` node. To send them would take
+/// hundreds of times longer than a whole run, so such a program has only one node.
 pub(crate) const HUGE_BYTES: usize = 9 << 20;
 
 /// A source of random numbers that a seed determines.
@@ -181,7 +181,8 @@ pub(crate) struct Choices {
     /// Whether the program calls `become_leader` in place of `campaign`.
     pub(crate) forces_leader: bool,
     pub(crate) compacts: bool,
-    /// Whether a compaction forgets the term of the last removed entry, and keeps the last applied one.
+    /// Whether a compaction forgets the term of the last removed entry, and keeps the last applied
+    /// one.
     pub(crate) forgets_term: bool,
     pub(crate) changes: Changes,
     pub(crate) founders: u64,
@@ -196,13 +197,16 @@ pub(crate) struct Choices {
     /// Whether the program stores `LightReady::commit_index`.
     pub(crate) stores_light_commit: bool,
     pub(crate) reading: Reading,
-    /// Whether a restart applies the committed entries directly from the storage, and compacts it before the first `Ready`.
+    /// Whether a restart applies the committed entries directly from the storage, and compacts it
+    /// before the first `Ready`.
     pub(crate) catches_up_at_start: bool,
-    /// Whether a snapshot replaces the entries that wait for the thread that applies them. Otherwise it waits for them.
+    /// Whether a snapshot replaces the entries that wait for the thread that applies them.
+    /// Otherwise it waits for them.
     pub(crate) drops_unapplied: bool,
     /// Whether the program asks for the members by applying an empty change.
     pub(crate) applies_nothing: bool,
-    /// Whether the run has crashes from which raft 0.7 cannot start, and the program repairs nothing before a start.
+    /// Whether the run has crashes from which raft 0.7 cannot start, and the program repairs
+    /// nothing before a start.
     pub(crate) is_unrepaired: bool,
 }
 
@@ -273,7 +277,8 @@ impl Choices {
             choices.weather = Weather::Stormy;
         }
         choices.settings = Settings::draw(dice, choices.weather);
-        // Otherwise raft 0.7 may never learn that a membership change is applied, because no further `Ready` comes.
+        // Otherwise raft 0.7 may never learn that a membership change is applied, because no
+        // further `Ready` comes.
         choices.reports_applied |= choices.sending == Sending::Drained
             || choices.settings.max_committed_size_per_ready <= 100
             || choices.weather == Weather::Stormy && choices.settings.check_quorum;
@@ -305,8 +310,8 @@ impl Choices {
         self.applies_nothing = dice.chance(20);
     }
 
-    /// Returns whether each node always ends up with the true members. Otherwise the program breaks a rule of Raft with both
-    /// crates, and luck decides whether an election does harm.
+    /// Returns whether each node always ends up with the true members. Otherwise the program breaks
+    /// a rule of Raft with both crates, and luck decides whether an election does harm.
     pub(crate) fn knows_members(self) -> bool {
         let joins_well = match self.joiner {
             Joiner::Empty => matches!(

@@ -30,10 +30,12 @@ const MARK: u8 = b'!';
 struct Program {
     choices: Choices,
     node: RawNode<Disk>,
-    /// The members with which the program starts if it has stored none, and those that it then applies itself.
+    /// The members with which the program starts if it has stored none, and those that it then
+    /// applies itself.
     first: ConfState,
     to_apply: Vec<u64>,
-    /// The highest index that any run has applied. Until it is reached again, the members can be wrong.
+    /// The highest index that any run has applied. Until it is reached again, the members can be
+    /// wrong.
     reached: u64,
     applied: Vec<(u64, u64)>,
     reads: Vec<(u8, u64)>,
@@ -41,7 +43,8 @@ struct Program {
     forwarded: BTreeSet<u8>,
     /// Entries for the thread that applies them.
     unapplied: Vec<Entry>,
-    /// The last `Ready` that the thread of the disk has, the messages that wait for it, and the log that a crash would leave.
+    /// The last `Ready` that the thread of the disk has, the messages that wait for it, and the log
+    /// that a crash would leave.
     unpersisted: Option<(u64, Vec<Message>, Log)>,
     crash: Option<Crash>,
     /// The term and the sender of each granted vote.
@@ -282,7 +285,8 @@ impl Program {
         }
     }
 
-    /// Lets a leader look at the request for a read. Returns whether it has answered the request itself.
+    /// Lets a leader look at the request for a read. Returns whether it has answered the request
+    /// itself.
     fn intercepts(&mut self, request: &mut Message) -> bool {
         let raft = &mut self.node.raft;
         if request.get_msg_type() != MessageType::MsgReadIndex || raft.state != StateRole::Leader {
@@ -316,8 +320,9 @@ impl Program {
         assert_eq!(self.node.store().fetches.get(), fetches);
     }
 
-    /// Returns whether this new leader has two changes beyond its commit index, but no majority in the members between them.
-    /// The members after the second change can then have a leader of their own.
+    /// Returns whether this new leader has two changes beyond its commit index, but no majority in
+    /// the members between them. The members after the second change can then have a leader of
+    /// their own.
     fn lacks_votes(&self) -> bool {
         let (raft, disk) = (&self.node.raft, self.node.store());
         let settled = raft.raft_log.committed.max(disk.machine.applied);
@@ -536,7 +541,8 @@ impl Process for Program {
                     .get_mut(id)
                     .into_iter()
                     .for_each(Progress::become_probe);
-                // This crate creates the probe in the next call, so `msgs` does not show it earlier.
+                // This crate creates the probe in the next call, so `msgs` does not show it
+                // earlier.
                 if self.choices.sending == Sending::Counted {
                     raft.ping();
                 }
@@ -636,7 +642,8 @@ impl Process for Program {
         let mut messages = Vec::new();
         self.hear_from_threads(&mut messages);
         let raft = &mut self.node.raft;
-        // A single voter of raft 0.7 leads before its vote is stored, so it must not crash between the two.
+        // A single voter of raft 0.7 leads before its vote is stored, so it must not crash between
+        // the two.
         if self.choices.sending == Sending::Drained
             && raft.state == StateRole::Leader
             && raft.store().log.hard_state.term == raft.term

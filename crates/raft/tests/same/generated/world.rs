@@ -105,12 +105,14 @@ pub(super) enum Failure {
     TheirPanic(#[expect(dead_code, reason = "it helps to debug")] String),
     /// A leader and a voter of raft 0.7 ignore each other forever.
     TheirStall,
-    /// The group stands still, because a loss of power has undone the commit of a change. Both crates have this fault.
+    /// The group stands still, because a loss of power has undone the commit of a change. Both
+    /// crates have this fault.
     LostChange,
     Other(String),
 }
 
-/// The commands that all members have applied, the members that each of them knows, and the observations of the operator.
+/// The commands that all members have applied, the members that each of them knows, and the
+/// observations of the operator.
 pub(super) type End = (Vec<u8>, BTreeMap<u64, Members>, Vec<String>);
 
 struct World {
@@ -123,7 +125,8 @@ struct World {
     called: Option<u64>,
     nodes: BTreeMap<u64, Box<dyn Process>>,
     mails: Vec<Mail>,
-    /// The random numbers for faults. Operations have their own, so they are the same in all runs of a seed.
+    /// The random numbers for faults. Operations have their own, so they are the same in all runs
+    /// of a seed.
     dice: Dice,
     has_faults: bool,
     isolated: u64,
@@ -146,7 +149,8 @@ pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Fa
     })
 }
 
-/// A single voter with a compacted log adds a second one, and loses its power before that one has any data.
+/// A single voter with a compacted log adds a second one, and loses its power before that one has
+/// any data.
 pub(super) fn lose_addition(choices: Choices, crates: Crates) -> Result<End, Failure> {
     run_steps(0, choices, crates, |world| {
         world.start(1, &[1], true);
@@ -236,7 +240,8 @@ impl World {
             let numbers = [125, 720, 100].map(|end| dice.below(end));
             self.operate(command, numbers);
             match self.choices.weather {
-                // Without other nodes, it does not depend on the crate what has happened after a round.
+                // Without other nodes, it does not depend on the crate what has happened after a
+                // round.
                 Weather::Calm if self.is_alone() && self.choices.is_exact() => self.round(),
                 Weather::Calm => self.come_to_rest(),
                 Weather::Lossy | Weather::Stormy => (0..numbers[2] % 16).for_each(|_| self.round()),
@@ -354,7 +359,8 @@ impl World {
         }
     }
 
-    /// Proposes a change that all nodes reject, that is empty, or that repeats the addition of a voter.
+    /// Proposes a change that all nodes reject, that is empty, or that repeats the addition of a
+    /// voter.
     fn change_nothing(&mut self, leader: u64, id: u64, variant: usize) {
         let mut change = Change::default();
         match variant % 3 {
@@ -431,7 +437,8 @@ impl World {
         }
     }
 
-    /// Returns the nodes that are not members any more. They still vote, but the operator keeps them from campaigning.
+    /// Returns the nodes that are not members any more. They still vote, but the operator keeps
+    /// them from campaigning.
     fn removed(&self) -> BTreeSet<u64> {
         let latest = self.nodes.values().max_by_key(|it| it.view().applied);
         let members = latest.map(|it| it.members().all()).unwrap_or_default();
@@ -452,7 +459,8 @@ impl World {
                 let view = self.nodes[id].view();
                 view.applied == last && view.leader == leader
             };
-            // If its program applies entries after `advance`, a leader of raft 0.7 can miss the end of a joint change.
+            // If its program applies entries after `advance`, a leader of raft 0.7 can miss the end
+            // of a joint change.
             let may_stay_joint = self.is_theirs(leader)
                 && self.theirs != u64::MAX
                 && self.choices.weather != Weather::Calm;
@@ -470,7 +478,8 @@ impl World {
             }
             self.round();
             quiet = if self.is_at_rest() { quiet + 1 } else { 0 };
-            // Programs with threads need some rounds for a step. Without `advance_apply`, raft 0.7 needs the `Ready` of a heartbeat.
+            // Programs with threads need some rounds for a step. Without `advance_apply`, raft 0.7
+            // needs the `Ready` of a heartbeat.
             let is_idle = self.nodes.values().all(|it| !it.view().is_busy);
             if quiet > 4 || quiet > 1 && is_idle && self.choices.reports_applied {
                 return;
@@ -555,7 +564,8 @@ impl World {
         self.choices.is_unrepaired
             && match self.leader().map(|id| &self.nodes[&id]) {
                 None => self.nodes.values().any(|it| it.view().has_lost_change),
-                // The new voter needs a snapshot with its addition, which the leader cannot commit again without it.
+                // The new voter needs a snapshot with its addition, which the leader cannot commit
+                // again without it.
                 Some(leader) => {
                     leader.view().has_lost_change
                         && self.choices.stores_members
@@ -569,7 +579,8 @@ impl World {
             }
     }
 
-    /// Returns whether the leader needs a voter of raft 0.7 that has a later term, and does not know the leader as a member.
+    /// Returns whether the leader needs a voter of raft 0.7 that has a later term, and does not
+    /// know the leader as a member.
     ///
     /// Without `check_quorum` and `pre_vote`, that voter answers no message of an earlier term.
     fn has_their_stall(&self) -> bool {
@@ -590,7 +601,8 @@ impl World {
             && leader.is_some_and(is_stalled)
     }
 
-    /// A node of raft 0.7 restarts its clock whenever it refuses a vote in a new term. With a long timeout, it then never campaigns.
+    /// A node of raft 0.7 restarts its clock whenever it refuses a vote in a new term. With a long
+    /// timeout, it then never campaigns.
     fn wake_slow_nodes(&mut self) {
         let settings = self.choices.settings;
         let is_slow = !settings.pre_vote && settings.delay_ticks >= settings.election_tick;

@@ -1,4 +1,5 @@
-//! Run loops for raft 0.7 that act on the values that their node shows. `almadia-raft-master` runs these tests too.
+//! Run loops for raft 0.7 that act on the values that their node shows. `almadia-raft-master` runs
+//! these tests too.
 
 mod elections;
 mod group;
@@ -20,7 +21,8 @@ fn send_snapshot_to_3(group: &mut Group) {
     group.tick(3);
 }
 
-/// Node 3 applies in the background. A snapshot replaces two waiting changes, which the operator repeats later.
+/// Node 3 applies in the background. A snapshot replaces two waiting changes, which the operator
+/// repeats later.
 fn repeat_changes_after_a_snapshot(reports_at_once: bool) {
     let mut group = Group::new(3);
     group.at(3).queue = Some(vec![]);
@@ -180,7 +182,8 @@ fn wait_for_snapshot(group: &mut Group, id: u64) -> Snapshot {
     panic!("no snapshot arrives");
 }
 
-/// Node 4 has joined with an empty storage, and so lacks the first members. Its operator repairs this with a snapshot.
+/// Node 4 has joined with an empty storage, and so lacks the first members. Its operator repairs
+/// this with a snapshot.
 fn request_members(later_commands: &str) {
     let mut group = Group::new(3);
     group.start(4, Disk::default());
@@ -236,7 +239,8 @@ fn a_snapshot_that_is_repeated_after_a_crash_sets_the_members() {
 
 // --- A state machine that is ahead of an outdated log ---
 
-/// Nodes 1 and 2 have entries that were never committed. The others have committed `abc` at these indexes.
+/// Nodes 1 and 2 have entries that were never committed. The others have committed `abc` at these
+/// indexes.
 fn with_outdated_entries(count: u64) -> Group {
     let mut group = Group::new(count);
     group.apart = (1..=count / 2).collect();
@@ -247,7 +251,8 @@ fn with_outdated_entries(count: u64) -> Group {
     group
 }
 
-/// Node 1 crashes after it has restored its state machine from a snapshot. Returns nothing if it then refuses to start.
+/// Node 1 crashes after it has restored its state machine from a snapshot. Returns nothing if it
+/// then refuses to start.
 fn crash_in_a_snapshot(count: u64, replaces_log: bool) -> Option<Group> {
     let mut group = with_outdated_entries(count);
     group.at(3).compact();
@@ -302,7 +307,8 @@ fn a_node_that_starts_after_a_crash_in_a_snapshot_catches_up() {
 
 // --- The commit index after a complete pass of a synchronous loop ---
 
-/// The program stores the results of each pass atomically. So its commit index is also its applied index.
+/// The program stores the results of each pass atomically. So its commit index is also its applied
+/// index.
 fn restart_at_the_commit_index(group: &mut Group) {
     let disk = group.at(1).disk().clone();
     group.start(
@@ -391,7 +397,8 @@ fn a_complete_pass_leaves_no_commit_index_before_the_snapshot() {
 
 // --- Proposals that depend on the shown values ---
 
-/// The program checks each request against the current voters, as it must never remove the last one.
+/// The program checks each request against the current voters, as it must never remove the last
+/// one.
 fn remove_both_voters(is_slow: bool) {
     let mut group = Group::new(2);
     for id in [2, 1] {
@@ -497,7 +504,8 @@ fn a_transfer_after_a_change_succeeds_if_the_successor_still_writes() {
 
 // --- Reads ---
 
-/// The program on the leader parses each context, and answers from a lease of its own. The contexts are unique.
+/// The program on the leader parses each context, and answers from a lease of its own. The contexts
+/// are unique.
 fn answer_from_a_lease(moves_entries: bool) {
     let mut group = Group::new(3);
     group.at(2).raw.read_index(b"key 7, read 1".to_vec());

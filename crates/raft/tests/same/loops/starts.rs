@@ -1,4 +1,5 @@
-//! Starts after a crash between two writes of a program for raft 0.7. A refusal to start is right too.
+//! Starts after a crash between two writes of a program for raft 0.7. A refusal to start is right
+//! too.
 use super::group::*;
 use ConfChangeType::{AddNode, RemoveNode};
 use raft::prelude::*;
@@ -11,7 +12,8 @@ fn restart(group: &mut Group, id: u64, disk: Disk) -> bool {
     true
 }
 
-/// The program stores the hard state first, and crashes before it has replaced outdated entries. raft 0.7.0 fails here.
+/// The program stores the hard state first, and crashes before it has replaced outdated entries.
+/// raft 0.7.0 fails here.
 #[test]
 fn a_hard_state_without_its_entries_commits_no_outdated_ones() {
     let mut group = Group::new(3);
@@ -64,7 +66,8 @@ fn append(from: u64, term: u64, previous: (u64, u64), terms: &[u64], commit: u64
     }
 }
 
-/// Node 5 applies what a `Ready` returns, and crashes before it stores term 3. Then an append of term 2 arrives.
+/// Node 5 applies what a `Ready` returns, and crashes before it stores term 3. Then an append of
+/// term 2 arrives.
 fn late_append(program_raises_commit: bool) {
     let mut group = Group::new(5);
     let node = group.at(5);
@@ -100,8 +103,8 @@ fn a_late_append_is_no_error_if_the_program_raises_its_commit_index_to_its_appli
     late_append(true);
 }
 
-/// Node 1 has outdated entries, and crashes after it has restored its state machine from a snapshot with two more voters.
-/// The leader still has its log, and sends that.
+/// Node 1 has outdated entries, and crashes after it has restored its state machine from a snapshot
+/// with two more voters. The leader still has its log, and sends that.
 fn members_after_a_crash_in_a_snapshot(stores_members: bool) {
     let mut group = Group::new(3);
     group.apart = vec![1];
@@ -148,8 +151,8 @@ fn a_crash_in_a_snapshot_skips_no_changes() {
     members_after_a_crash_in_a_snapshot(false);
 }
 
-/// The leader of two voters applies its own removal, and crashes before it stores or sends the commit index. Both nodes run again.
-/// raft 0.7.0 panics here, before the crash.
+/// The leader of two voters applies its own removal, and crashes before it stores or sends the
+/// commit index. Both nodes run again. raft 0.7.0 panics here, before the crash.
 #[test]
 fn a_group_has_a_leader_after_an_applied_removal_has_lost_its_commit_index() {
     let mut group = Group::new(2);

@@ -1,5 +1,6 @@
-//! The disk and the state machine of a node in an interaction script. In etcd/raft, separate storage
-//! threads can write to the disk and apply entries. This module also simulates these threads.
+//! The disk and the state machine of a node in an interaction script. In etcd/raft, separate
+//! storage threads can write to the disk and apply entries. This module also simulates these
+//! threads.
 //!
 //! Owns the order in which data is written, entries are applied, and both are reported to the node.
 //! Must not depend on how the node's output is collected: `output.rs` does this.
@@ -15,8 +16,8 @@ use crate::script::interaction::mail::{AppendWork, Appended, ApplyWork, Mail};
 use crate::script::interaction::output::{Output, Seen};
 
 impl Node {
-    /// Writes the node's output to the disk, and applies the committed entries. Used if the node has no
-    /// separate storage threads.
+    /// Writes the node's output to the disk, and applies the committed entries. Used if the node
+    /// has no separate storage threads.
     pub(super) fn write_and_apply(&mut self, output: &mut Output) -> Result<(), String> {
         self.write(output.hard_state, &output.entries, output.snapshot.as_ref())?;
         if self.withholds_entries(output) {
@@ -29,15 +30,16 @@ impl Node {
         self.apply(&output.committed)
     }
 
-    /// Returns whether committed entries may wait for the write of this output (Deviations D12 and D13).
+    /// Returns whether committed entries may wait for the write of this output (Deviations D12 and
+    /// D13).
     fn withholds_entries(&self, output: &Output) -> bool {
         let returned = output.applies_to.unwrap_or(self.raft.last_applied());
         output.needs_sync() && returned < self.raft.commit_index()
     }
 
     /// Reports to the node that its output is written and applied. Reports each `Ready` separately,
-    /// because a leader of etcd/raft also acknowledges each of its appends separately. Each report can
-    /// increase the commit index, and then the leader sends new messages.
+    /// because a leader of etcd/raft also acknowledges each of its appends separately. Each report
+    /// can increase the commit index, and then the leader sends new messages.
     pub(super) fn advance(&mut self, output: &Output) -> Result<(), String> {
         for &number in &output.numbers {
             self.persisted(number)?;
@@ -138,8 +140,8 @@ impl Node {
 
     // --- The threads ---
 
-    /// Records the last entry in a `Ready` as `unreported`. The append thread must later report that
-    /// this entry is durable.
+    /// Records the last entry in a `Ready` as `unreported`. The append thread must later report
+    /// that this entry is durable.
     pub(super) fn note_writes(&mut self, ready: &Ready) {
         if ready.snapshot.is_some() {
             self.unreported = None;
@@ -148,8 +150,8 @@ impl Node {
         self.unreported = last.or(self.unreported);
     }
 
-    /// Passes the writes and the committed entries of the output to the storage threads. Appends the
-    /// node's messages to `sent`. Returns the text that the script shows.
+    /// Passes the writes and the committed entries of the output to the storage threads. Appends
+    /// the node's messages to `sent`. Returns the text that the script shows.
     pub(super) fn order_work(
         &mut self,
         output: Output,

@@ -1,7 +1,7 @@
 //! The input of a node in an interaction script: commands, ticks and messages.
 //!
-//! Owns the reaction to rejected calls, with the error texts of etcd/raft's scripts. Must not depend on
-//! the disk or on the other nodes.
+//! Owns the reaction to rejected calls, with the error texts of etcd/raft's scripts. Must not
+//! depend on the disk or on the other nodes.
 
 use almadia::{
     Body, Bytes, CampaignError, MembershipChange, Message, NodeId, Payload, Proposal, ProposeError,
@@ -76,8 +76,8 @@ impl Node {
         }
         let form = describe::form_of(change.is_v1);
         let changes: Vec<_> = change.steps.iter().copied().flatten().collect();
-        // Almadia does not store steps without an effect on Raft. If there are such steps, the context
-        // contains the text to show.
+        // Almadia does not store steps without an effect on Raft. If there are such steps, the
+        // context contains the text to show.
         let is_whole = changes.len() == change.steps.len();
         let words = if is_whole {
             Bytes::new()
@@ -114,9 +114,9 @@ impl Node {
         self.not_proposed(from, vec![proposal], &error)
     }
 
-    /// Handles a proposal that the node has rejected. A follower forwards the proposal to its leader. A
-    /// leader proposes an empty entry in place of a rejected membership change. In etcd/raft, the nodes
-    /// do this themselves, but almadia leaves it to the embedder.
+    /// Handles a proposal that the node has rejected. A follower forwards the proposal to its
+    /// leader. A leader proposes an empty entry in place of a rejected membership change. In
+    /// etcd/raft, the nodes do this themselves, but almadia leaves it to the embedder.
     fn not_proposed(
         &mut self,
         from: NodeId,
@@ -151,15 +151,15 @@ impl Node {
         });
     }
 
-    /// Delivers a message to the node. If the message comes from a storage thread, reports to the node
-    /// that the work is done.
+    /// Delivers a message to the node. If the message comes from a storage thread, reports to the
+    /// node that the work is done.
     pub(in crate::script::interaction) fn receive(&mut self, mail: Mail) -> Result<(), String> {
         match mail {
             Mail::Message(message) => self.step(message),
             Mail::Own(answer) => self.persisted(answer.number),
             Mail::Appended(appended) => {
-                // A later term can have overwritten the reported entries. So a report from an earlier
-                // term is not valid for the entries that are in the log now.
+                // A later term can have overwritten the reported entries. So a report from an
+                // earlier term is not valid for the entries that are in the log now.
                 if appended.term >= self.raft.current_term() {
                     self.reported(appended.last);
                 }

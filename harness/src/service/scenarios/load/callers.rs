@@ -1,4 +1,5 @@
-//! A cluster with finite resources, and callers that write at a fixed rate, whatever happens to their earlier writes.
+//! A cluster with finite resources, and callers that write at a fixed rate, whatever happens to
+//! their earlier writes.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,6 +1,7 @@
 //! The decisions that a program takes from the values that its node shows.
 //!
-//! The context of a proposal records these values, so each node can check them when it applies the entry.
+//! The context of a proposal records these values, so each node can check them when it applies the
+//! entry.
 
 #[allow(
     unused_imports,
@@ -95,8 +96,9 @@ impl Program {
         }
     }
 
-    /// A synchronous run loop without a limit has applied all committed entries after each pass. `shown` is the commit index after
-    /// `advance`, because a change that is applied later can raise it.
+    /// A synchronous run loop without a limit has applied all committed entries after each pass.
+    /// `shown` is the commit index after `advance`, because a change that is applied later can
+    /// raise it.
     pub(super) fn check_commit_index(&self, shown: u64) {
         let disk = self.node.store();
         if self.choices.settings.max_committed_size_per_ready == u64::MAX {

@@ -17,7 +17,8 @@ enum Part {
 }
 
 impl Program {
-    /// Stores only some parts of this `Ready` and restarts, if a crash is due. Returns whether it was.
+    /// Stores only some parts of this `Ready` and restarts, if a crash is due. Returns whether it
+    /// was.
     pub(super) fn crashes_in(&mut self, ready: &Ready) -> bool {
         use Part::{Entries, HardState, Snapshot, State};
 
@@ -63,7 +64,8 @@ impl Program {
         true
     }
 
-    /// Starts after a loss of power. If the node refuses this, the operator follows the remedy in the error.
+    /// Starts after a loss of power. If the node refuses this, the operator follows the remedy in
+    /// the error.
     pub(super) fn start_again(&mut self, unfinished: Option<&Snapshot>) {
         let mut disk = self.node.store().clone();
         if let Some((.., durable)) = self.unpersisted.take() {

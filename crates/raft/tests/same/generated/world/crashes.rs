@@ -15,7 +15,8 @@ pub(crate) struct Crash {
 }
 
 impl World {
-    /// The crates divide their writes differently. So a crash loses different messages, which calm weather does not allow.
+    /// The crates divide their writes differently. So a crash loses different messages, which calm
+    /// weather does not allow.
     pub(super) fn may_crash(&self, id: u64, leader: u64) -> bool {
         self.choices.storing != Storing::Atomic
             && match self.choices.weather {
@@ -35,7 +36,8 @@ impl World {
         {
             return self.node(id).plan_crash(Some(Crash { writes, changes: 0 }));
         }
-        // The node misses two changes, crashes while it catches up, and campaigns. Other faults would usually prevent this.
+        // The node misses two changes, crashes while it catches up, and campaigns. Other faults
+        // would usually prevent this.
         self.choices.weather = Weather::Calm;
         (self.has_faults, self.isolated) = (false, id);
         self.node(leader).propose(command);

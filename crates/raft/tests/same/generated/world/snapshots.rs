@@ -1,4 +1,5 @@
-//! Snapshots that arrive while a node has unapplied changes or outdated entries. Random faults rarely cause this.
+//! Snapshots that arrive while a node has unapplied changes or outdated entries. Random faults
+//! rarely cause this.
 
 use super::steering::ROUND_TRIP;
 use super::{Crash, Election, Steering, World};
@@ -36,7 +37,8 @@ impl World {
         self.pass(2 * ROUND_TRIP);
     }
 
-    /// The thread of `id` applies nothing, while equal changes arrive before and after a snapshot. The first ones are rejected.
+    /// The thread of `id` applies nothing, while equal changes arrive before and after a snapshot.
+    /// The first ones are rejected.
     fn overtake_changes(&mut self, command: u8, leader: u64, id: u64, variant: usize) {
         let voters = self.nodes[&leader].members().voters.into_iter();
         let other: Vec<u64> = voters
@@ -63,7 +65,8 @@ impl World {
         self.node(id).steer(Steering::Stall(false));
     }
 
-    /// The leader has entries that its successor `id` replaces by a snapshot. It crashes while it stores that snapshot.
+    /// The leader has entries that its successor `id` replaces by a snapshot. It crashes while it
+    /// stores that snapshot.
     fn replace_entries(&mut self, command: u8, leader: u64, id: u64, variant: usize) {
         self.isolated = leader;
         (0..4).for_each(|_| _ = self.node(leader).propose(command));

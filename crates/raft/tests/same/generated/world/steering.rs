@@ -1,7 +1,7 @@
 //! The operations in which an operator overrides the nodes, or acts on their public fields.
 //!
-//! In calm weather, each operation follows a script, and notes what the operator observes. These notes must not depend on the
-//! crate. In other weather, the calls come at any moment.
+//! In calm weather, each operation follows a script, and notes what the operator observes. These
+//! notes must not depend on the crate. In other weather, the calls come at any moment.
 
 use super::World;
 use crate::Change;
@@ -51,11 +51,13 @@ impl Steering {
     }
 }
 
-/// The number of rounds in which a message and its answer arrive, with any run loop. It is below all election timeouts.
+/// The number of rounds in which a message and its answer arrive, with any run loop. It is below
+/// all election timeouts.
 pub(super) const ROUND_TRIP: usize = 9;
 
 impl World {
-    /// Carries out the operation that these random numbers select. `id` is a member, and `kind` is below 25.
+    /// Carries out the operation that these random numbers select. `id` is a member, and `kind` is
+    /// below 25.
     pub(super) fn steer(&mut self, command: u8, leader: u64, id: u64, [kind, variant]: [usize; 2]) {
         let election = [
             Election::Forced,
@@ -104,7 +106,8 @@ impl World {
         self.notes.push(note);
     }
 
-    /// Returns the voters, if all members know the same members, and there is a majority without any one of them.
+    /// Returns the voters, if all members know the same members, and there is a majority without
+    /// any one of them.
     pub(super) fn robust_voters(&self, leader: u64) -> Option<Vec<u64>> {
         let members = self.nodes[&leader].members();
         let is_known = members
@@ -146,7 +149,8 @@ impl World {
         }
     }
 
-    /// The successor `id` has just failed. The operator cancels the transfer, redirects it, or waits.
+    /// The successor `id` has just failed. The operator cancels the transfer, redirects it, or
+    /// waits.
     fn transfer_in_vain(&mut self, command: u8, leader: u64, id: u64, variant: usize) {
         let voters = self
             .robust_voters(leader)
@@ -181,7 +185,8 @@ impl World {
         self.isolated = 0;
     }
 
-    /// The operator removes a member that does not answer, or makes the leader probe it when it has returned.
+    /// The operator removes a member that does not answer, or makes the leader probe it when it has
+    /// returned.
     fn watch(&mut self, command: u8, leader: u64, id: u64, variant: usize) {
         // With `check_quorum`, a healthy member is inactive from time to time.
         if self.choices.settings.check_quorum || self.robust_voters(leader).is_none() {
