@@ -177,7 +177,7 @@ impl Connections {
         }
     }
 
-    /// Forgets the socket addresses behind an address.
+    /// Forgets what DNS has returned for an address.
     pub(super) fn forget(&mut self, address: &str) {
         self.names.forget(address);
     }

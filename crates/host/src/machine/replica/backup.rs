@@ -105,7 +105,8 @@ impl<M: Machine> Replica<M> {
             .map(u64::from_le_bytes)
             .ok_or(ReplicaError::UnknownSnapshot)?;
         if size > 0 {
-            // The entries may continue a split, so this keeps the whole state.
+            // Unlike the restore of a plain snapshot, this keeps all that the host has stored
+            // beside the state machine, because the entries may continue a split.
             let mut state = ReplicatedState::default();
             let mut snapshot = (&mut *from).take(size);
             state.read(&mut snapshot)?;

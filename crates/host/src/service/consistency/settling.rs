@@ -52,7 +52,8 @@ impl Checks {
         }
     }
 
-    /// Returns whether the regular reports still wait for the short comparison.
+    /// Returns whether the regular digest reports are still delayed. A group that falls asleep
+    /// first tries to confirm equal results more cheaply, with one digest from each follower.
     pub(crate) fn is_settling(&self, tick: Tick) -> bool {
         tick < self.settling.until
     }
