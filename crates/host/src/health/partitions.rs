@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn probes_find_the_host_that_reaches_both_ends() {
         let is_partitioned = |first, second| first == 1 && second != 4;
-        let arrives = |from, to, _| !is_partitioned(from, to) && !is_cut(to, from);
+        let arrives = |from, to, _| !is_partitioned(from, to) && !is_partitioned(to, from);
         assert_eq!(run(100, arrives), [true; 4]);
     }
 
