@@ -44,8 +44,8 @@ pub struct Config {
     /// With a delay, the node usually leaves the election to the other nodes. It still votes for
     /// them after [`election_timeout_ticks`](Self::election_timeout_ticks).
     pub(crate) campaign_delay_ticks: u32,
-    /// Whether a leader continues to lead after it has asked its successor to take over (Thesis
-    /// 3.10). Default: false, so the leader steps down at once.
+    /// Whether a leader continues to lead after it has asked its successor to take over
+    /// (Thesis 3.10). Default: false, so the leader steps down at once.
     ///
     /// If the successor has just failed, the group then keeps its leader. The leader accepts
     /// proposals again after an election timeout, or after
@@ -76,13 +76,13 @@ pub struct Config {
     pub(crate) pre_vote: bool,
     /// Whether a leader without a quorum steps down. Default: true.
     ///
-    /// The leader steps down when it has not heard from a quorum for an election timeout (Thesis
-    /// 6.2). This setting also makes a node ignore candidates while it has a live leader (Thesis
-    /// 4.2.3).
+    /// The leader steps down when it has not heard from a quorum for an election timeout
+    /// (Thesis 6.2). This setting also makes a node ignore candidates while it has a live leader
+    /// (Thesis 4.2.3).
     pub(crate) check_quorum: bool,
     /// Whether a leader can use a lease, so that
-    /// [`RawNode::lease_read`](crate::RawNode::lease_read) needs no messages to the peers (Thesis
-    /// 6.4.1). Default: false. Requires `check_quorum`.
+    /// [`RawNode::lease_read`](crate::RawNode::lease_read) needs no messages to the peers
+    /// (Thesis 6.4.1). Default: false. Requires `check_quorum`.
     ///
     /// After a node with this setting has heard from a leader, it grants no votes until an election
     /// timeout has passed. So no other leader can be elected during this time. A restarted node

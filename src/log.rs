@@ -258,9 +258,9 @@ impl<S: Storage> Log<S> {
         }
     }
 
-    /// Appends a proposal to the log of a leader, which never overwrites an entry (Leader
-    /// Append-Only). Allocates memory before it calls `proposal`, so the new entry is built in
-    /// place and not copied.
+    /// Appends a proposal to the log of a leader, which never overwrites an entry
+    /// (Leader Append-Only). Allocates memory before it calls `proposal`, so the new entry is built
+    /// in place and not copied.
     pub(crate) fn append_proposal(
         &mut self,
         term: Term,

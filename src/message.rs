@@ -149,8 +149,8 @@ pub enum AppendEntriesResponse {
         /// The index of an entry that the snapshot must contain. The snapshot can also end later.
         request_index: LogIndex,
     },
-    /// The receiver rejects the message, because the receiver is already in a later term (Raft
-    /// 5.1). [`Message::term`] contains the later term.
+    /// The receiver rejects the message, because the receiver is already in a later term
+    /// (Raft 5.1). [`Message::term`] contains the later term.
     TermOutdated,
 }
 

@@ -93,8 +93,8 @@ enum Next {
     StepDown,
     /// Start an election, because the election timeout has passed.
     Campaign,
-    /// Start an election at once, because the leader has chosen this node as its successor (Thesis
-    /// 3.10).
+    /// Start an election at once, because the leader has chosen this node as its successor
+    /// (Thesis 3.10).
     TakeOver,
     /// Start the election, because this node has won the pre-vote.
     StandForElection,
@@ -412,9 +412,9 @@ impl<S: Storage> Raft<S> {
         result.map_err(|error| CampaignError::Halted(Halted { error }))
     }
 
-    /// Starts an election at once, because the leader has chosen this node as its successor (Thesis
-    /// 3.10). No pre-votes are necessary. Ignores the lease of the old leader, because that leader
-    /// has already ended its lease.
+    /// Starts an election at once, because the leader has chosen this node as its successor
+    /// (Thesis 3.10). No pre-votes are necessary. Ignores the lease of the old leader, because that
+    /// leader has already ended its lease.
     ///
     /// If this node must first apply a membership change or restore a snapshot, it campaigns
     /// afterwards.

@@ -148,8 +148,8 @@ pub struct Ready {
     pub number: u64,
     /// Messages to send immediately, in this order.
     pub messages: Vec<Message>,
-    /// A snapshot from the leader. Replaces the stored log and, when this write is durable, the
-    /// state of the state machine.
+    /// A snapshot from the leader. Replaces the stored log and the state of the state machine.
+    /// Restore that state only when this write is durable.
     pub snapshot: Option<Box<Snapshot>>,
     /// Entries to write to the log, as runs of consecutive entries. They replace the existing
     /// entries from the first new index on.

@@ -143,8 +143,8 @@ impl fmt::Display for LogIndex {
     }
 }
 
-/// The term and index of an entry. Together they identify one entry forever (Log Matching, Raft
-/// 5.3).
+/// The term and index of an entry. Together they identify one entry forever (Log Matching,
+/// Raft 5.3).
 ///
 /// Do not change the order of the fields: the derived `Ord` must compare `term` before `index`.
 /// Then the log whose last entry has the greater id is the more up-to-date one (Raft 5.4.1).

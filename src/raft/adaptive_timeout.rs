@@ -1,5 +1,5 @@
-//! Longer timeouts for groups whose disks are slower than an election timeout (Raft 5.6, Deviation
-//! D14).
+//! Longer timeouts for groups whose disks are slower than an election timeout (Raft 5.6,
+//! Deviation D14).
 //!
 //! Owns the evidence of slow disks, and the additional time that follows from it. There are three
 //! kinds of evidence: repeated slow writes of the own vote, an answer that arrives after the node

@@ -62,8 +62,8 @@ impl<S: Storage> Raft<S> {
         }
         self.core.log.commit_to(commit.index);
         let stands = matches!(self.role, Role::Candidate(_) | Role::PreCandidate(_));
-        // A node must not campaign before it has applied the latest committed membership (Thesis
-        // 4.1).
+        // A node must not campaign before it has applied the latest committed membership
+        // (Thesis 4.1).
         if stands && self.core.log.has_unapplied_change()? {
             self.become_follower(self.core.current_term, None);
         }

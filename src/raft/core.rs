@@ -345,8 +345,8 @@ impl<S: Storage> Core<S> {
             self.durability.truncated_to(kept);
             self.emit(&Event::LogTruncated { kept });
         }
-        // Entries after `last_new` may differ from the leader's, so they are not committed (Figure
-        // 2).
+        // Entries after `last_new` may differ from the leader's, so they are not committed
+        // (Figure 2).
         self.log.commit_to(leader_commit.min(last_new.index));
         self.accept(leader, last_new.index);
         Ok(())

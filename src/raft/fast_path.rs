@@ -70,8 +70,8 @@ impl<S: Storage> Raft<S> {
 }
 
 impl<S: Storage> Core<S> {
-    /// Appends entries from the known leader if they begin directly after the end of the log (Raft
-    /// 5.3).
+    /// Appends entries from the known leader if they begin directly after the end of the log
+    /// (Raft 5.3).
     fn continue_log(
         &mut self,
         leader: NodeId,

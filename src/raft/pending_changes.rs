@@ -1,5 +1,5 @@
-//! Elections of a node whose log has several membership changes beyond its commit index (Deviation
-//! D15).
+//! Elections of a node whose log has several membership changes beyond its commit index
+//! (Deviation D15).
 //!
 //! A leader proposes a change only after the previous one is committed (Thesis 4.1), and a node
 //! stores entries together with their commit index. So a log usually has at most one such change,

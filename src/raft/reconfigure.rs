@@ -19,8 +19,8 @@ use crate::storage::{Storage, StorageError};
 use crate::types::{LogIndex, NodeId};
 
 impl<S: Storage> Core<S> {
-    /// Returns whether this node has no membership, and only a snapshot can supply it (Deviation
-    /// D10).
+    /// Returns whether this node has no membership, and only a snapshot can supply it
+    /// (Deviation D10).
     #[inline]
     pub(super) fn awaits_membership(&self) -> bool {
         self.membership.is_empty() && !self.config.membership_from_log

@@ -63,8 +63,8 @@ impl<S: Storage> Core<S> {
     }
 
     /// Returns whether this node would vote for a candidate, if it has not voted in the candidate's
-    /// term. The candidate's log must be at least as up-to-date as the log of this node (Raft
-    /// 5.4.1).
+    /// term. The candidate's log must be at least as up-to-date as the log of this node
+    /// (Raft 5.4.1).
     ///
     /// Two more rules can delay a vote, but not for a successor that the leader has chosen
     /// (Deviation D7):
@@ -129,9 +129,9 @@ impl<S: Storage> Core<S> {
         self.query_commit_if_stuck()
     }
 
-    /// Asks every other voter for its vote, once the new term and the log are durable (Deviation
-    /// D1). Otherwise a crash could undo the term. The node could then campaign in it again, with
-    /// another log or membership, and count the votes for its first campaign.
+    /// Asks every other voter for its vote, once the new term and the log are durable
+    /// (Deviation D1). Otherwise a crash could undo the term. The node could then campaign in it
+    /// again, with another log or membership, and count the votes for its first campaign.
     pub(crate) fn broadcast_request_vote(
         &mut self,
         leadership_transfer: bool,

@@ -10,6 +10,7 @@ use crate::event_log::EventLog;
 use crate::log::Options;
 use crate::membership::Features;
 use crate::snapshots::{LARGE_BYTES, SYNC_BYTES};
+use crate::status::published::KeySettings;
 use crate::tuning::MAX_TIMEOUT_FACTOR;
 use crate::tuning::{ELECTION_TICKS, MAX_DEFAULT_FREE_BYTES};
 
@@ -109,13 +110,6 @@ impl Divergence {
     pub(crate) fn chosen(setting: Option<Self>, is_service: bool) -> Self {
         setting.unwrap_or(if is_service { Self::Stop } else { Self::Report })
     }
-}
-
-/// How long each group keeps idempotency keys, and how much memory they may use.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct KeySettings {
-    pub(crate) lifetime: Duration,
-    pub(crate) max_bytes: u64,
 }
 
 /// The settings that [`HostBuilder`](crate::HostBuilder) collects.

@@ -2,9 +2,9 @@
 //!
 //! Owns the translation of three differences. Those nodes sent vote requests before their vote was
 //! durable (Deviation D1). They also returned committed entries without waiting for a write
-//! (Deviations D12 and D13). And they waited for their whole timeout after a split vote (Deviation
-//! D16). A translated result must still have the recorded hash. All other differences remain
-//! divergences. Must use only the public API of a node.
+//! (Deviations D12 and D13). And they waited for their whole timeout after a split vote
+//! (Deviation D16). A translated result must still have the recorded hash. All other differences
+//! remain divergences. Must use only the public API of a node.
 
 use std::fmt;
 use std::mem::{swap, take};

@@ -1,5 +1,5 @@
-//! The rules for elections that fail: longer waits (Deviation D14), and the commit query (Deviation
-//! D13).
+//! The rules for elections that fail: longer waits (Deviation D14), and the commit query
+//! (Deviation D13).
 //!
 //! Owns a model of both, which predicts each tick and each message. It reads only the inputs and
 //! the state of raft-rs, and must not depend on what almadia has done. The compared node has no

@@ -12,7 +12,7 @@ use crate::error::{CallError, OpenError, WriteError};
 use crate::machine::Machine;
 use crate::runtime::block_on;
 use crate::service::{Key, Served, Service, decode_reply, encode_call};
-use crate::settings::KeySettings;
+use crate::status::published::KeySettings;
 
 /// The handle of a [`Service`]. In addition to [`call`](Replicated::call), it has all methods of
 /// [`Replicated`], except for `write`.

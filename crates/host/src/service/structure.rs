@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Write;
 use std::ops::Range;
 
-use super::value::{MapEntry, Shape, Value, Values, hash_of, whole};
+use super::value::{KeyValue, Shape, Value, Values, hash_of, whole};
 
 /// Further differences are left out. This many occur only if the keys of a map are data.
 const MAX_DIFFERENCES: usize = 256;
@@ -231,7 +231,7 @@ impl<'a> DifferenceWalk<'a> {
     fn note_name(
         &mut self,
         change: DifferenceKind,
-        MapEntry { key, value }: MapEntry<'a>,
+        KeyValue { key, value }: KeyValue<'a>,
         struct_hash: u64,
     ) -> Option<&mut Difference> {
         let at = self.note(change, value, struct_hash)?;
@@ -250,7 +250,7 @@ impl<'a> DifferenceWalk<'a> {
         if self.texts.contains(&value) {
             // The text is its own name, and its hash keeps it apart from the other texts in the
             // same field.
-            self.note_name(change, MapEntry { key: value, value }, hash_of(value.bytes));
+            self.note_name(change, KeyValue { key: value, value }, hash_of(value.bytes));
         } else {
             self.note(change, value, 0);
         }
@@ -279,7 +279,7 @@ impl<'a> DifferenceWalk<'a> {
     }
 
     /// Compares the values of two entries with equal keys.
-    fn compare_entries(&mut self, old: MapEntry<'a>, new: MapEntry<'a>) {
+    fn compare_entries(&mut self, old: KeyValue<'a>, new: KeyValue<'a>) {
         self.inside(PathStep::Key(old.key), |walk| {
             walk.compare(old.value, new.value)
         });
@@ -316,7 +316,7 @@ impl<'a> DifferenceWalk<'a> {
         for (old, new) in by_key.pairs {
             self.compare_entries(old, new);
         }
-        let is_field = |entry: &MapEntry<'a>| entry.key.name().is_some();
+        let is_field = |entry: &KeyValue<'a>| entry.key.name().is_some();
         let (lost_fields, old_complex) = by_key.only_old.into_iter().partition(is_field);
         let (gained_fields, new_complex) = by_key.only_new.into_iter().partition(is_field);
         self.compare_complex_keys(old_complex, new_complex);
@@ -325,8 +325,8 @@ impl<'a> DifferenceWalk<'a> {
 
     /// Compares entries whose keys are not texts. Such a key can lose fields itself, so the entries
     /// are paired like the items of a list.
-    fn compare_complex_keys(&mut self, old: Vec<MapEntry<'a>>, new: Vec<MapEntry<'a>>) {
-        let compare = |walk: &mut Self, old: MapEntry<'a>, new: Option<MapEntry<'a>>| {
+    fn compare_complex_keys(&mut self, old: Vec<KeyValue<'a>>, new: Vec<KeyValue<'a>>) {
+        let compare = |walk: &mut Self, old: KeyValue<'a>, new: Option<KeyValue<'a>>| {
             walk.inside(PathStep::Key(old.key), |walk| match new {
                 Some(new) => {
                     walk.compare(old.key, new.key);
@@ -342,8 +342,8 @@ impl<'a> DifferenceWalk<'a> {
     /// if they have the same value.
     fn note_fields(
         &mut self,
-        lost: Vec<MapEntry<'a>>,
-        gained: Vec<MapEntry<'a>>,
+        lost: Vec<KeyValue<'a>>,
+        gained: Vec<KeyValue<'a>>,
         struct_hash: u64,
     ) {
         let Pairing {

@@ -18,7 +18,7 @@ pub(super) struct Value<'a> {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct MapEntry<'a> {
+pub(super) struct KeyValue<'a> {
     pub(super) key: Value<'a>,
     pub(super) value: Value<'a>,
 }
@@ -231,7 +231,7 @@ impl<'a> Value<'a> {
             Shape::List(list) => (5, list.map(of).fold(0, u64::wrapping_add)),
             Shape::Map(map) => {
                 let entries = map.entries().filter(|entry| counts(entry.key));
-                let hashes = entries.map(|MapEntry { key, value }| mix(mix(of(key)) ^ of(value)));
+                let hashes = entries.map(|KeyValue { key, value }| mix(mix(of(key)) ^ of(value)));
                 (6, hashes.fold(0, u64::wrapping_add))
             }
         };
@@ -265,7 +265,7 @@ impl<'a> Value<'a> {
         if let Shape::List(list) = self.shape() {
             list.for_each(|it| it.walk(visit));
         } else if let Shape::Map(map) = self.shape() {
-            for MapEntry { key, value } in map.entries() {
+            for KeyValue { key, value } in map.entries() {
                 visit(key, true);
                 value.walk(visit);
             }
@@ -279,7 +279,7 @@ impl<'a> Value<'a> {
             out.push(marker.to_u8());
             out.extend(number.to_be_bytes());
         };
-        let is_shown = |entry: &MapEntry<'_>| !entry.key.name().is_some_and(is_hidden);
+        let is_shown = |entry: &KeyValue<'_>| !entry.key.name().is_some_and(is_hidden);
         match self.shape() {
             Shape::Float(it) if it.is_nan() => begin(Marker::F32, ANY_NUMBER.to_bits()),
             Shape::List(list) => {
@@ -288,7 +288,7 @@ impl<'a> Value<'a> {
             }
             Shape::Map(map) => {
                 begin(Marker::Map32, map.entries().filter(is_shown).count() as u32);
-                for MapEntry { key, value } in map.entries().filter(is_shown) {
+                for KeyValue { key, value } in map.entries().filter(is_shown) {
                     key.rewrite(is_hidden, out);
                     value.rewrite(is_hidden, out);
                 }
@@ -305,11 +305,11 @@ impl<'a> Value<'a> {
 
 impl<'a> Values<'a> {
     /// Returns the keys and the values of a map as pairs.
-    pub(super) fn entries(mut self) -> impl Iterator<Item = MapEntry<'a>> + Clone {
+    pub(super) fn entries(mut self) -> impl Iterator<Item = KeyValue<'a>> + Clone {
         std::iter::from_fn(move || {
             let key = self.next()?;
             let value = self.next()?;
-            Some(MapEntry { key, value })
+            Some(KeyValue { key, value })
         })
     }
 }

@@ -20,7 +20,6 @@ use crate::clock::WallClock;
 use crate::event_log::EventLog;
 use crate::log::GroupId;
 use crate::membership::{HostId, Members, ReplicaId};
-use crate::settings::KeySettings;
 use crate::small::SortedMap;
 use crate::status::notice::Notice;
 use crate::status::problem::Problem;
@@ -62,6 +61,13 @@ impl Leader {
             Self::Unknown(_) | Self::NotAsked(_) => None,
         }
     }
+}
+
+/// How long each group keeps idempotency keys, and how much memory they may use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeySettings {
+    pub(crate) lifetime: Duration,
+    pub(crate) max_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -502,8 +502,8 @@ impl Run<'_> {
             *incarnation += 1;
         }
         if self.preset.bounds.ticks == 0 {
-            // A node can campaign at any moment here. Its plan for an early campaign (Deviation
-            // D16) would only multiply the states.
+            // A node can campaign at any moment here. Its plan for an early campaign
+            // (Deviation D16) would only multiply the states.
             let config = self.expect("start", builder.clone().build())?;
             let timeout = config.election_timeout_ticks();
             builder = builder.max_election_timeout_ticks(timeout.saturating_add(1));
