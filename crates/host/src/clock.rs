@@ -137,9 +137,44 @@ impl fmt::Debug for WallClock {
     }
 }
 
+/// Notices that the machine was suspended. Its monotonic clock stands still meanwhile, so only the
+/// wall clock shows the gap.
+#[derive(Default)]
+pub(crate) struct SuspendDetector {
+    /// What both clocks have shown at the last call.
+    last: Option<(Instant, u64)>,
+}
+
+impl SuspendDetector {
+    /// Returns how much further than the monotonic clock the wall clock has moved since the last
+    /// call.
+    pub(crate) fn gap(&mut self, now: Instant, unix_millis: u64) -> Duration {
+        let Some((earlier, earlier_millis)) = self.last.replace((now, unix_millis)) else {
+            return Duration::ZERO;
+        };
+        let passed = Duration::from_millis(unix_millis.saturating_sub(earlier_millis));
+        passed.saturating_sub(now.saturating_duration_since(earlier))
+    }
+}
+
 /// Returns the date and the time for milliseconds since 1970.
 pub(crate) fn calendar_time(unix_millis: u64) -> impl fmt::Display {
     // The formatter refuses years after 9999.
     let since = Duration::from_millis(unix_millis.min(253_000_000_000_000));
     humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_wall_clock_that_runs_ahead_shows_a_suspension() {
+        let (mut detector, start) = (SuspendDetector::default(), Instant::now());
+        let gaps = [(0, 100), (5, 105), (6, 114), (7, 50)].map(|(monotonic, wall)| {
+            let now = start + Duration::from_secs(monotonic);
+            detector.gap(now, 1000 * wall).as_secs()
+        });
+        assert_eq!(gaps, [0, 0, 8, 0]);
+    }
 }

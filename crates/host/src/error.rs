@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use thiserror::Error;
 
 use self::replica::ReplicaError;
+use crate::escape::Escaped;
 use crate::log::LogError;
 
 /// The maximum size of a command that [`Replicated::write`](crate::Replicated::write) accepts, in
@@ -83,24 +84,20 @@ pub enum OpenError {
     /// [`HostBuilder::recover`](crate::HostBuilder::recover) refuses to form a new cluster, because
     /// the host with this name still answers. The old cluster may still be able to elect a leader.
     /// The name is that of the recovering host if it is a majority by itself.
-    #[error(
-        "host {0} still answers. If a majority of the hosts runs, start this host as usual. If {0} is in the list of lost hosts, remove it there. If it has just started, try again"
-    )]
+    #[error("host {host} still answers. If a majority of the hosts runs, start this host as usual. If {host} is in the list of lost hosts, remove it there. If it has just started, try again", host = Escaped(.0))]
     StillRuns(String),
     /// [`HostBuilder::recover`](crate::HostBuilder::recover) cannot reach the host with this name,
     /// and its caller has not listed this name as lost.
-    #[error(
-        "host {0} does not answer. Start it. If it is lost, add its name to the list of lost hosts"
-    )]
+    #[error("host {host} does not answer. Start it. If it is lost, add its name to the list of lost hosts", host = Escaped(.0))]
     DoesNotAnswer(String),
     /// The caller of [`HostBuilder::recover`](crate::HostBuilder::recover) has listed this name as
     /// lost, but no other member of the cluster has this name.
-    #[error("no other member is named {0}. Correct the list of lost hosts")]
+    #[error("no other member is named {host}. Correct the list of lost hosts", host = Escaped(.0))]
     UnknownMember(String),
     /// The log of the host with this name is more up to date than the log of this host. This host
     /// cannot copy the missing entries, because the other host has already removed some of them.
     /// Call [`HostBuilder::recover`](crate::HostBuilder::recover) on the other host instead.
-    #[error("host {0} has a later log. Recover that host instead, and let this host run meanwhile")]
+    #[error("host {host} has a later log. Recover that host instead, and let this host run meanwhile", host = Escaped(.0))]
     LaterLog(String),
     /// This replica has no valid identity. Either its directory names no cluster, or the replica is
     /// not a member of its cluster.

@@ -4,7 +4,7 @@
 //! Some run in the background, every `PROBE_TICKS`. They find the running hosts that cannot reach
 //! each other, which leaders and the planner then avoid (`partitions`). They also notice an
 //! outdated catalog (`lag`), and keep the wanted number of voters (`voters`). A new host learns
-//! which member it may have to replace (`joining`).
+//! which member it may have to replace, or that its name is taken (`joining`).
 //!
 //! The others answer a [`HealthRequest`] of an operator, which `Engine::serve_health_request`
 //! passes to them:
@@ -37,7 +37,7 @@ pub(crate) use self::voters::VoterKeeper;
 use crate::cluster::scatter_gather::RpcId;
 use crate::error::WriteError;
 use crate::log::GroupId;
-use crate::membership::HostId;
+use crate::membership::{HostId, Probation};
 use crate::placement::machine::encode;
 use crate::status::Verification;
 use crate::transport::{Frame, Transport};
@@ -64,6 +64,11 @@ pub(crate) enum Message {
     /// Only small packets pass between the sender and this host. Earlier releases ignore this
     /// message.
     Blocked(HostId),
+    /// The sender has put the receiver on probation. Needs `Features::PROBATION`.
+    Probation(Probation),
+    /// The name of the receiver, and the address of the running member that has it. Needs
+    /// `Features::PROBATION`.
+    NameTaken(String, String),
 }
 
 /// Messages with their receivers.
@@ -90,6 +95,7 @@ pub(crate) struct HealthChecks {
     pub(crate) stop_checks: StopChecks,
     pub(crate) lag: lag::CatalogLag,
     pub(crate) sampler: Sampler,
+    pub(crate) duplicate_names: joining::DuplicateNames,
 }
 
 /// Reports that only small packets pass between this host and `peer`, so that all members test

@@ -101,7 +101,7 @@ use self::flow::FlowParts;
 use self::linger::Linger;
 use self::placement::PlacementParts;
 use self::polling::Polling;
-use crate::clock::Clock;
+use crate::clock::{Clock, SuspendDetector};
 use crate::cluster::{
     Bootstrap, HandOver, InheritedLease, MemberChanges, Neighbors, Reporter, upgrade,
 };
@@ -125,6 +125,7 @@ pub struct Engine {
     clock: Clock,
     /// Connections have their own clock if the ticks of Raft are too rare for them.
     transport_clock: Option<Clock>,
+    suspend_detector: SuspendDetector,
     storage: Storage,
     transport: Transport,
     groups: Groups,
@@ -186,6 +187,7 @@ impl Engine {
             clock: Clock::new(now, tick, settings.has_leases),
             transport_clock: (tick > MAX_TRANSPORT_TICK)
                 .then(|| Clock::new(now, MAX_TRANSPORT_TICK, false)),
+            suspend_detector: SuspendDetector::default(),
             transport,
             groups: Groups::new(settings.clone(), &storage, now),
             scrubber: Scrubber::new(&settings, &storage, life_cycle.group_file()),

@@ -23,6 +23,7 @@ mod clock;
 mod cluster;
 mod compat;
 mod error;
+mod escape;
 mod event_log;
 mod files;
 mod flow;

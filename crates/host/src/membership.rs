@@ -11,8 +11,9 @@
 //! (`steps`). Only a recovery bypasses these steps: it fences the lost hosts (`fence`), and
 //! replaces the members of each group at once (`reset`).
 //!
-//! About each other host, a host knows whether it runs (`liveness`), what its release supports
-//! (`features`), and whether its directory is an old copy (`starts`).
+//! About each other host, a host knows whether it runs (`liveness`), whether it keeps failing
+//! (`probation`), what its release supports (`features`), and whether its directory is an old copy
+//! (`starts`).
 
 pub(crate) mod features;
 mod fence;
@@ -22,6 +23,7 @@ mod key;
 pub(crate) mod liveness;
 pub(crate) mod members;
 mod placed;
+mod probation;
 mod reset;
 mod roles;
 pub(crate) mod starts;
@@ -37,6 +39,7 @@ pub(crate) use self::members::{Members, NamesChange};
 pub(crate) use self::placed::{
     CATALOG, Directed, Directive, RESERVED, Split, SplitStage, Target, placed_group,
 };
+pub(crate) use self::probation::Probation;
 pub(crate) use self::reset::{ClusterInventory, Reset, next_recovery_term, recovery_term_of};
 pub(crate) use self::roles::{ClusterChange, Exchange, NO_ROLES, RoleChange, Roles, Wanted};
 pub(crate) use self::starts::{Start, Starts, Verdict};

@@ -12,7 +12,7 @@ use crate::membership::Features;
 use crate::snapshots::{LARGE_BYTES, SYNC_BYTES};
 use crate::status::published::KeySettings;
 use crate::tuning::MAX_TIMEOUT_FACTOR;
-use crate::tuning::{ELECTION_TICKS, MAX_DEFAULT_FREE_BYTES};
+use crate::tuning::{ELECTION_TICKS, MAX_DEFAULT_FREE_BYTES, MAX_PROBATION_TICKS};
 
 /// The limits that only large hosts reach. The simulator lowers them, so that its small hosts reach
 /// them too.
@@ -54,6 +54,8 @@ pub struct Limits {
     pub equal_timers: u64,
     /// The period in which a leader measures sizes and loads, in ticks.
     pub meter_ticks: u64,
+    /// The longest probation of a host that keeps failing, in ticks.
+    pub probation_ticks: u64,
 }
 
 impl Default for Limits {
@@ -75,6 +77,7 @@ impl Default for Limits {
             receiving: 16,
             equal_timers: 100_000,
             meter_ticks: 2 * ELECTION_TICKS,
+            probation_ticks: MAX_PROBATION_TICKS,
         }
     }
 }

@@ -6,12 +6,13 @@ pub(crate) mod problem;
 pub(crate) mod published;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::time::Instant;
 
 use serde::Serialize;
 
 use crate::error::OUTDATED;
+use crate::escape::Escaper;
 use crate::status::notice::Notice;
 use crate::status::problem::{Obstacle, Problem};
 
@@ -144,6 +145,7 @@ pub struct Verification {
 
 impl fmt::Display for Verification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let f = &mut Escaper(f);
         let same = &self.same;
         let different = &self.different;
         let unknown = &self.unknown;
@@ -273,6 +275,7 @@ impl State {
 
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let f = &mut Escaper(f);
         match self {
             Self::Waiting(reason) => write!(f, "waiting: {reason}"),
             Self::Running => f.write_str("running"),

@@ -754,6 +754,11 @@ impl Transport {
             .or(blocked.map(|(_, problem)| problem))
     }
 
+    /// Returns why the last attempt to connect to a host at this address has failed.
+    pub(crate) fn last_attempt(&self, address: &str) -> Option<String> {
+        self.connections.last_attempt(address)
+    }
+
     /// Returns the problems of the connections, the paths and the snapshot transfers. The names of
     /// groups and members are added later.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {

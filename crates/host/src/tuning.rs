@@ -122,9 +122,6 @@ pub(crate) const RECEIPT_BYTES: u64 = 64 << 10;
 /// A problem is forgotten if it does not occur again within this time.
 pub(crate) const PROBLEM_TIME: Duration = Duration::from_secs(10);
 
-/// The address under which the problems of all incoming connections are reported.
-pub(crate) const INCOMING: &str = "incoming connection";
-
 /// The maximum number of other replicas whose features a handshake passes on.
 pub(crate) const MAX_OTHERS: usize = 256;
 
@@ -376,6 +373,13 @@ pub(crate) const INELIGIBLE_TICKS: u64 = 30;
 /// keep the leadership.
 pub(crate) const TRANSFER_TICKS: u64 = 3 * ELECTION_TICKS;
 
+/// After its second failure, a host has to work for this number of ticks before leaders move to it.
+/// Each further failure doubles the time, up to `MAX_PROBATION_TICKS`.
+pub(crate) const FIRST_PROBATION_TICKS: u64 = 10 * ELECTION_TICKS;
+pub(crate) const MAX_PROBATION_TICKS: u64 = 32 * FIRST_PROBATION_TICKS;
+/// The failures of a host are forgotten when it has had no further one for this number of ticks.
+pub(crate) const FAILURE_MEMORY_TICKS: u64 = 2 * MAX_PROBATION_TICKS;
+
 /// The maximum size of the commands of other hosts that wait for room in the log of the leader, in
 /// bytes.
 pub(crate) const MAX_FORWARDED_BYTES: usize = 64 << 20;
@@ -618,6 +622,10 @@ pub(crate) const VOTER_SWAP_DELAY_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// A new host shows the advice of a member for this number of ticks.
 pub(crate) const ADVICE_TICKS: u64 = 3 * ELECTION_TICKS;
+
+/// A name counts as used twice when a new host has asked for it for this number of ticks, while its
+/// member was heard. A member that has just lost its directory falls silent earlier.
+pub(crate) const DUPLICATE_NAME_TICKS: u64 = 2 * ELECTION_TICKS;
 
 /// A readiness probe gives up after this number of ticks. This is enough for the failover of a
 /// group.

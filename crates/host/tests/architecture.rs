@@ -26,10 +26,11 @@ const OUTSIDE_WORLD: [&str; 13] = [
 
 /// The modules at the top of the crate, and the exports for the simulator. Each one uses only those
 /// before it.
-const LAYERS: [&str; 30] = [
+const LAYERS: [&str; 31] = [
     "planted",
     "situations",
     "small",
+    "escape",
     "clock",
     "jobs",
     "tuning",

@@ -12,6 +12,7 @@ mod compatibility;
 mod damage;
 mod databases;
 mod disk_space;
+mod flapping;
 mod groups;
 mod health;
 mod idempotency_keys;

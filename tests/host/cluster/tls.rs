@@ -1,12 +1,14 @@
 //! Hosts with encrypted connections.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use almadia_host::{Host, HostBuilder, Problem, Replicated, State, pem};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 
 use super::{Counter, builder, sockets, wait_until};
@@ -178,6 +180,70 @@ fn a_host_reports_the_faults_of_its_own_certificate_before_any_connection() {
 }
 
 #[test]
+fn only_the_issuers_on_which_a_host_depends_cause_a_warning() {
+    const FRESH: (i32, i32) = (1, 24 * 300);
+    const DUE: (i32, i32) = (24 * 300, 48);
+    // The hours of an unused CA with the same name, of the CA, and of the intermediate certificate.
+    let cases = [
+        ([DUE, FRESH, FRESH], ""),
+        ([FRESH, FRESH, (1, 23)], ""),
+        ([FRESH, DUE, FRESH], "the CA certificate"),
+        ([FRESH, DUE, (1, 23)], "the CA certificate"),
+        ([FRESH, (24 * 300, -1), FRESH], "has expired"),
+        ([FRESH, FRESH, DUE], "an intermediate certificate"),
+    ];
+    let issuer = |name: &str, hours| {
+        let mut issuer = CertificateParams::default();
+        issuer.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        issuer.distinguished_name.push(DnType::CommonName, name);
+        set_hours(&mut issuer, hours);
+        issuer
+    };
+    let new_key = || KeyPair::generate().unwrap();
+    let directory = TempDir::new().unwrap();
+    let hosts = Vec::from_iter(cases.iter().enumerate().map(|(at, (hours, _))| {
+        let [unused, root] = [hours[0], hours[1]]
+            .map(|it| CertifiedIssuer::self_signed(issuer("root", it), new_key()).unwrap());
+        let middle =
+            CertifiedIssuer::signed_by(issuer("middle", hours[2]), new_key(), &root).unwrap();
+        let key = new_key();
+        let own = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+        let own = own.signed_by(&key, &middle).unwrap();
+        let files = Files::create(directory.path(), &at.to_string());
+        fs::write(&files.certificate, [own.pem(), middle.pem()].concat()).unwrap();
+        fs::write(&files.key, key.serialize_pem()).unwrap();
+        fs::write(&files.authority, [unused.pem(), root.pem()].concat()).unwrap();
+        let host = Host::builder(directory.path().join(at.to_string())).listen("127.0.0.1:0");
+        files.encrypt(host).open(Counter::default()).unwrap()
+    }));
+    // The hosts with faults have started last.
+    for (host, (_, expected)) in hosts.iter().zip(cases).rev() {
+        wait_until(|| expected.is_empty() || !complaint(host).is_empty());
+        let said = complaint(host);
+        assert!(
+            said.contains(expected) && said.is_empty() == expected.is_empty(),
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn a_failed_handshake_of_a_stranger_is_no_problem() {
+    let directory = TempDir::new().unwrap();
+    let files = Files::create(directory.path(), "ours");
+    let (sockets, addresses) = sockets(1);
+    let host = builder(&directory.path().join("a"), &sockets[0], &addresses);
+    let host = files.encrypt(host).open(Counter::default()).unwrap();
+    assert_eq!(host.write_blocking("x"), Ok(1));
+    let mut probe = TcpStream::connect(&addresses[0]).unwrap();
+    probe.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+    // The host answers with an alert of TLS.
+    assert!(probe.read(&mut [0; 64]).unwrap() > 0);
+    std::thread::sleep(Duration::from_secs(1));
+    assert_eq!(host.status().problems, []);
+}
+
+#[test]
 fn a_program_reads_the_expiry_of_a_certificate() {
     let directory = TempDir::new().unwrap();
     let files = Files::with(directory.path(), "dated", |it| {
@@ -191,6 +257,7 @@ fn a_program_reads_the_expiry_of_a_certificate() {
     let last = SystemTime::UNIX_EPOCH + Duration::from_secs(2_524_608_000);
     assert_eq!(pem::expiry(certificate), Some(last));
     let day = Duration::from_secs(24 * 3600);
+    assert_eq!(pem::lifetime(certificate), Some(214 * day));
     let times = [last - 15 * day, last - 13 * day, last + day];
     let answers = times.map(|it| pem::needs_renewal(certificate, it));
     assert_eq!(answers, [false, true, true]);

@@ -26,6 +26,7 @@ use crate::backup::restore::prepare;
 use crate::backup::saving::BackupProgress;
 use crate::error::WriteError;
 use crate::error::backup::BackupError;
+use crate::escape::Escaped;
 use crate::host_engine::event::CallerRequest;
 use crate::machine::Machine;
 use crate::placement::ReservationPurpose;
@@ -188,7 +189,7 @@ impl Admin {
         if !summary.missing.is_empty() {
             tracing::warn!(
                 "the backup is partial, so the cluster is MISSING these groups: {}",
-                summary.missing.join(", ")
+                Escaped(summary.missing.join(", "))
             );
         }
         // The directory names the backup until its restore is complete.

@@ -24,6 +24,7 @@ use super::replicated::Replicated;
 use super::timeout::race;
 use super::writing::{GuardedCommand, OnOverload, WritePath};
 use crate::error::CallError;
+use crate::escape::Escaped;
 use crate::event_log::LogLine;
 use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
@@ -207,7 +208,7 @@ async fn read_if_leading<M: Machine, R>(
     let group = source.id;
     result
         .inspect_err(
-            |error| tracing::error!(group = group.0, %error, "the effects cannot be listed"),
+            |error| tracing::error!(group = group.0, error = %Escaped(&error), "the effects cannot be listed"),
         )
         .ok()
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::Admin;
+use crate::escape::Escaped;
 use crate::placement::PlacementReport;
 use crate::status::problem::Problem;
 use crate::status::{PendingChange, State, Status};
@@ -117,7 +118,7 @@ impl fmt::Display for Finding {
         match self {
             Self::NotRunning(state) => state.fmt(f),
             Self::Stuck => f.write_str("the host is stuck"),
-            Self::NoLeader(reason) => write!(f, "no leader: {reason}"),
+            Self::NoLeader(reason) => write!(f, "no leader: {}", Escaped(reason)),
             Self::Problem(problem) => write!(f, "{problem}. {}", problem.remedy()),
             Self::SickMember(name) => write!(
                 f,

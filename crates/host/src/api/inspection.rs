@@ -6,6 +6,7 @@ use std::{fmt, fs, io};
 use serde::Serialize;
 
 use crate::error::OpenError;
+use crate::escape::Escaped;
 use crate::files::{AnyFiles, File, Files};
 use crate::log::{GroupLog, Log, Options};
 use crate::membership::CATALOG;
@@ -128,7 +129,7 @@ impl fmt::Display for DirectorySummary {
             )?;
             it.fault
                 .iter()
-                .try_for_each(|it| write!(f, ". FAULT: {it}"))?;
+                .try_for_each(|it| write!(f, ". FAULT: {}", Escaped(it)))?;
         }
         Ok(())
     }

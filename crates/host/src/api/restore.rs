@@ -22,6 +22,7 @@ use super::timeout::within;
 use crate::backup::format::GroupBackup;
 use crate::backup::saving::BackupProgress;
 use crate::error::backup::BackupError;
+use crate::escape::Escaped;
 use crate::log::GroupId;
 use crate::placement::{
     CatalogChange, Description, Kinds, NONE_UNFINISHED, NameUse, Order, PlacementError,
@@ -87,7 +88,7 @@ impl fmt::Display for Restored {
         )?;
         self.missing
             .iter()
-            .try_for_each(|it| write!(f, "\nMISSING in this partial backup: {it}"))
+            .try_for_each(|it| write!(f, "\nMISSING in this partial backup: {}", Escaped(it)))
     }
 }
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::calendar_time;
 use crate::error::backup::BackupError;
+use crate::escape::Escaped;
 use crate::log::GroupId;
 use crate::placement::Policy;
 use crate::service::own_types::decode_own_named;
@@ -305,7 +306,7 @@ impl fmt::Display for BackupSummary {
         )?;
         match &self.missing[..] {
             [] => Ok(()),
-            missing => write!(f, "; MISSING: {}", missing.join(", ")),
+            missing => write!(f, "; MISSING: {}", Escaped(missing.join(", "))),
         }
     }
 }

@@ -157,7 +157,7 @@ impl Neighbors {
             last_write: storage.log(FIRST_GROUP).last_write(),
             is_disk_full: storage.is_disk_full(),
             is_ineligible: groups.is_leaving() || storage.is_failing() || self.lacks_catalog,
-            is_behind: groups.is_behind(),
+            is_behind: groups.is_behind() || self.hosts.probations.has_own(),
         };
         let members = groups.member_ids().into_iter();
         for other in members.filter(|&it| it != self.me) {
@@ -263,7 +263,12 @@ impl Neighbors {
                 return None;
             }
             let name = first?.host_name(id)?;
-            Some(Problem::Unreachable { name, address })
+            let last_attempt = transport.last_attempt(&address);
+            Some(Problem::Unreachable {
+                name,
+                address,
+                last_attempt,
+            })
         }))
     }
 }

@@ -26,15 +26,14 @@ pub(crate) struct Reporter {
     peers: Vec<Label>,
 }
 
-/// Formats a problem for the log. Replaces control characters, so that a name cannot begin a new
-/// line or control a terminal.
-fn one_line(problem: &Problem) -> String {
+/// Formats a problem for the log, without the data of users.
+fn log_text(problem: &Problem) -> String {
     let mut problem = problem.clone();
     if let Problem::NeedsUpgrade { reason, .. } = &mut problem {
         // The details can quote keys and values of the state, so only the status shows them.
         reason.truncate(reason.find(": ").unwrap_or(reason.len()));
     }
-    problem.to_string().replace(char::is_control, " ")
+    problem.to_string()
 }
 
 /// Returns whether two problems have the same cause, so that the log reports it only once. Their
@@ -129,19 +128,19 @@ impl Reporter {
             };
             let summary = level("further problems have the same remedy");
             if !event_log.admits(summary.because(problem.remedy())) {
-                tracing::debug!("{}", one_line(problem));
+                tracing::debug!("{}", log_text(problem));
             } else if is_severe {
-                tracing::error!("{}. {}", one_line(problem), problem.remedy());
+                tracing::error!("{}. {}", log_text(problem), problem.remedy());
             } else {
-                tracing::warn!("{}. {}", one_line(problem), problem.remedy());
+                tracing::warn!("{}. {}", log_text(problem), problem.remedy());
             }
         }
         for problem in old.iter().filter(|it| lacks(new, it)) {
             let summary = LogLine::info("further problems with this remedy have ended");
             if event_log.admits(summary.because(problem.remedy())) {
-                tracing::info!(problem = %one_line(problem), "a problem has ended");
+                tracing::info!(problem = %log_text(problem), "a problem has ended");
             } else {
-                tracing::debug!(problem = %one_line(problem), "a problem has ended");
+                tracing::debug!(problem = %log_text(problem), "a problem has ended");
             }
         }
         self.kinds.values_mut().for_each(|it| *it = 0);
@@ -185,7 +184,7 @@ impl Reporter {
 #[cfg(test)]
 #[test]
 fn the_log_quotes_no_key_of_a_state() {
-    let line = one_line(&Problem::NeedsUpgrade {
+    let line = log_text(&Problem::NeedsUpgrade {
         group: 2,
         reason: "the snapshot: unknown field or value `blocked` at `users.alice`".to_owned(),
         group_name: None,

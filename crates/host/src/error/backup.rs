@@ -1,5 +1,6 @@
 //! The errors of the backup of a cluster.
 
+use crate::escape::Escaped;
 use std::io;
 
 use thiserror::Error;
@@ -22,7 +23,7 @@ pub enum BackupError {
     )]
     Overloaded,
     /// The host with this name runs a release without such backups.
-    #[error("host {0} runs an older release. Upgrade it, and try again")]
+    #[error("host {host} runs an older release. Upgrade it, and try again", host = Escaped(.0))]
     NeedsUpgrade(String),
     /// The backup cannot be written or read.
     #[error("cannot use the backup: {0}")]
@@ -62,8 +63,8 @@ pub enum BackupError {
 fn first_few(names: &[String]) -> String {
     match names.split_at_checked(10) {
         Some((first, others @ [_, ..])) => {
-            format!("{}, and {} more", first.join(", "), others.len())
+            format!("{}, and {} more", Escaped(first.join(", ")), others.len())
         }
-        Some(_) | None => names.join(", "),
+        Some(_) | None => Escaped(names.join(", ")).to_string(),
     }
 }

@@ -1,5 +1,6 @@
 //! The errors of a recovery.
 
+use crate::escape::Escaped;
 use thiserror::Error;
 
 /// Why a [recovery](crate::Replicated::plan_recovery) has failed.
@@ -13,17 +14,13 @@ pub enum RecoveryError {
     #[error("no other member is named {0:?}. Correct the list of lost hosts")]
     UnknownMember(String),
     /// The host with this name is listed as lost, but runs.
-    #[error("host {0} still answers. Remove it from the list of lost hosts, or switch it off")]
+    #[error("host {host} still answers. Remove it from the list of lost hosts, or switch it off", host = Escaped(.0))]
     StillAnswers(String),
     /// The host with this name is not listed as lost, and cannot be reached.
-    #[error(
-        "host {0} does not answer. Start it. If it is lost, add its name to the list of lost hosts"
-    )]
+    #[error("host {host} does not answer. Start it. If it is lost, add its name to the list of lost hosts", host = Escaped(.0))]
     DoesNotAnswer(String),
     /// The host with this name runs a release that cannot take part in a recovery.
-    #[error(
-        "host {0} runs an older release. Upgrade it, and try again. Only the remaining hosts need this"
-    )]
+    #[error("host {host} runs an older release. Upgrade it, and try again. Only the remaining hosts need this", host = Escaped(.0))]
     NeedsUpgrade(String),
     /// The cluster has changed in this way since the plan was made.
     #[error("the plan is outdated, because {0}. Make a new plan")]
@@ -32,9 +29,7 @@ pub enum RecoveryError {
     #[error("another recovery is running. Wait for its end, and make a new plan")]
     Superseded,
     /// The host with this name cannot do its part, for this reason.
-    #[error(
-        "host {0} cannot do its part: {1}. Remove the cause, or switch the host off and list it as lost. Then try again"
-    )]
+    #[error("host {host} cannot do its part: {reason}. Remove the cause, or switch the host off and list it as lost. Then try again", host = Escaped(.0), reason = Escaped(.1))]
     Host(String, String),
     /// This host has stopped, was excluded by another recovery, or belongs to no cluster yet.
     #[error("this host has stopped, or is not a member of a cluster. Use another remaining host")]

@@ -73,6 +73,8 @@ pub struct Group<F: Files = Directory> {
     awaits_scan: bool,
     /// Whether this host is about to stop, and therefore transfers leadership to other hosts.
     is_leaving: bool,
+    /// The last term in which a leader has asked this replica to take over.
+    transfer_term: Term,
     /// Whether the leader has reported that this replica was removed. Becomes false when the
     /// replica hears from a leader again.
     is_removed: bool,
@@ -233,6 +235,7 @@ impl<F: Files> Group<F> {
             is_disk_full: false,
             is_leader_full: false,
             is_leaving: false,
+            transfer_term: Term(0),
             has_first_state: false,
             stores_commits: false,
             has_other_history: false,
@@ -367,8 +370,9 @@ impl<F: Files> Group<F> {
                 self.note_ineligible_hosts(hosts);
                 self.avoid_partial_partitions(hosts);
                 self.change_members();
-                self.yield_leadership();
+                self.yield_leadership(hosts);
                 self.leave_slow_disk(hosts);
+                self.leave_host_on_probation(hosts);
             }
             RoleKind::Follower | RoleKind::PreCandidate | RoleKind::Candidate => {
                 if self.node.leader().is_some() {
@@ -498,6 +502,9 @@ impl<F: Files> Group<F> {
         }
         if let Body::TransferLeader { transferee } = message.body {
             self.log_hand_over(transferee, "a caller has requested it");
+        }
+        if matches!(message.body, Body::TimeoutNow { .. }) {
+            self.transfer_term = Term(message.term.0.saturating_add(1));
         }
         // This replica was chosen to replace a lost leader. It repeats its own campaign instead of
         // granting the pre-vote of a rival.

@@ -10,6 +10,7 @@ use serde::Serialize;
 use tokio::sync::oneshot::{self, Receiver};
 
 use crate::error::ReadError;
+use crate::escape::Escaped;
 use crate::group::{Groups, GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::machine::Delivery;
@@ -95,7 +96,7 @@ impl fmt::Display for UnreadyGroup {
             f,
             "{}: {}",
             Label(self.group, &self.group_name),
-            self.reason
+            Escaped(&self.reason)
         )
     }
 }

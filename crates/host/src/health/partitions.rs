@@ -160,6 +160,8 @@ mod tests {
                     Message::Zone(_)
                     | Message::Vacancies(..)
                     | Message::Blocked(_)
+                    | Message::Probation(_)
+                    | Message::NameTaken(..)
                     | Message::CatalogAt(_)
                     | Message::CatalogAhead(_)
                     | Message::ListReplicas(_)

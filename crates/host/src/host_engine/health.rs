@@ -3,11 +3,12 @@
 use super::Engine;
 use super::event::CallerRequest;
 use crate::error::WriteError;
+use crate::event_log::LogLine;
 use crate::health::local::{Inspector, may_compare_checksums};
 use crate::health::serving::Prober;
 use crate::health::{self, HealthOutbox, HealthRequest, Message, joining, stopping};
 use crate::jobs::reply;
-use crate::membership::{Features, HostId, Member};
+use crate::membership::{Features, HostId, Member, Probation};
 use crate::placement::machine::decode;
 use crate::transport::report_undecodable;
 use crate::tuning::PROBE_TICKS;
@@ -107,6 +108,10 @@ impl Engine {
             Some(Message::Vacancies(name, silent)) => {
                 self.groups.advice = Some((joining::explain(&name, &silent), now))
             }
+            Some(Message::NameTaken(name, address)) => {
+                self.groups.advice = Some((joining::explain_taken(&name, &address), now))
+            }
+            Some(Message::Probation(probation)) => self.accept_probation(from, probation),
             // The sender checks whether its copy of the catalog lags. Only a host that is ahead
             // answers.
             Some(Message::CatalogAt(index)) => {
@@ -122,11 +127,54 @@ impl Engine {
     }
 
     /// Answers a host that asks to join under an unwanted name with the names of the silent
-    /// members, which it may be meant to replace.
+    /// members, which it may be meant to replace. Also informs one whose name a running member has.
     pub(super) fn advise(&mut self, host: HostId, member: &Member) {
-        let advice = joining::advice(member, &self.groups, &self.neighbors.hosts, &self.transport);
+        let (groups, hosts, transport) = (&self.groups, &self.neighbors.hosts, &self.transport);
+        let duplicates = &mut self.health.duplicate_names;
+        let taken = duplicates.note_request(host, member, groups, hosts, transport);
+        let advice = taken.or_else(|| joining::advice(member, groups, hosts, transport));
         let message = host.non_zero().zip(advice);
         health::send(Vec::from_iter(message), &mut self.transport);
+    }
+
+    /// Counts the failures of the other members, and informs those on probation. Gives the leaders
+    /// back to those whose probation has ended.
+    pub(super) fn review_probations(&mut self) {
+        let mut others = self.groups.member_ids();
+        others.retain(|&it| it != self.storage.me());
+        let hosts = &mut self.neighbors.hosts;
+        let max_ticks = self.settings.limits.probation_ticks;
+        let released = hosts.review_probations(&others, &self.transport.starts, max_ticks);
+        let now = hosts.now();
+        let mut outbox = HealthOutbox::new();
+        // The message is repeated, because it can get lost, and a restart forgets it.
+        if now % PROBE_TICKS == 0 {
+            for (host, probation) in hosts.probations.others(now) {
+                if self.transport.all_have(&[host], Features::PROBATION) {
+                    outbox.push((host, Message::Probation(probation)));
+                }
+            }
+        }
+        health::send(outbox, &mut self.transport);
+        for host in released {
+            self.offer_leadership(host);
+        }
+    }
+
+    /// Records that the member `judge` has put this host on probation.
+    fn accept_probation(&mut self, judge: HostId, probation: Probation) {
+        let now = self.neighbors.hosts.now();
+        let probations = &mut self.neighbors.hosts.probations;
+        let is_new = !probations.has_own();
+        probations.note_own(probation, self.settings.limits.probation_ticks, now);
+        if is_new {
+            let line = LogLine::warn("this host gets no leaders for a while")
+                .host(judge)
+                .because("the peer has seen it fail repeatedly");
+            let details = format!("{} failures", probation.failures);
+            self.settings.event_log.record_with(line, &details);
+            self.groups.begin_probation(&self.neighbors.hosts);
+        }
     }
 
     /// Advances the running stop checks. Every `PROBE_TICKS`, also looks for partial partitions, a
@@ -141,6 +189,7 @@ impl Engine {
         if now % PROBE_TICKS != 0 {
             return;
         }
+        part.duplicate_names.expire(now);
         let earlier = hosts.partitions().clone();
         let mut others = groups.member_ids();
         others.retain(|&it| it != me);

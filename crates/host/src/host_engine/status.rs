@@ -96,6 +96,7 @@ impl Engine {
             .chain(self.transport.problems())
             .chain(self.neighbors.problems(&self.groups, &self.transport))
             .chain(self.health.voters.problem.clone())
+            .chain(self.health.duplicate_names.problems())
             .chain(self.flow.bottlenecks.problems(|id| {
                 self.groups
                     .first()
@@ -118,7 +119,7 @@ impl Engine {
     }
 
     /// Returns the notices that name the members that delay the end of an upgrade, and those whose
-    /// settings prevent leases.
+    /// settings differ.
     fn notices_about_members(&self) -> impl Iterator<Item = Notice> {
         // After a start, the others need time to connect.
         let first = self.groups.first().filter(|it| it.is_current());
@@ -135,7 +136,26 @@ impl Engine {
         let upgrade = names(awaited).map(|members| Notice::UpgradeWaits { members });
         let leases = names(self.transport.hosts_with_shorter_lease().collect())
             .map(|members| Notice::NoLeases { members });
-        upgrade.into_iter().chain(leases)
+        let mut differing = self.groups.member_ids();
+        differing.retain(|&it| self.transport.has_other_election_timeout(it));
+        let timeouts = names(differing).map(|members| Notice::ElectionTimeoutsDiffer { members });
+        upgrade.into_iter().chain(leases).chain(timeouts)
+    }
+
+    /// Returns a notice for each member on probation, including this host.
+    fn notices_about_probations(&self) -> impl Iterator<Item = Notice> {
+        let hosts = &self.neighbors.hosts;
+        let own = hosts.probations.own(hosts.now());
+        let own = own.map(|it| (self.storage.me(), it));
+        let all = own.into_iter().chain(hosts.probations.others(hosts.now()));
+        all.filter_map(|(host, probation)| {
+            let seconds = self.settings.tick().as_secs_f64() * probation.ticks_left as f64;
+            Some(Notice::Probation {
+                member: self.groups.first()?.host_name(host)?,
+                failures: probation.failures,
+                seconds_left: seconds.ceil() as u64,
+            })
+        })
     }
 
     /// Builds the status of this host from all parts, publishes it for the handles, and updates the
@@ -171,6 +191,7 @@ impl Engine {
                 .notices(catalog)
                 .chain(self.compaction.notices())
                 .chain(self.notices_about_members())
+                .chain(self.notices_about_probations())
                 .chain(self.placement.reconciler.set_aside.iter().cloned())
                 .map(|it| it.named(|id| self.group_name(id)))
                 .collect(),

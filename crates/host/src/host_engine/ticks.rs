@@ -41,6 +41,7 @@ impl Engine {
         }
         if ticks > 0 {
             self.needs_round = true;
+            self.note_suspension(now);
             self.tick(ticks);
             // Callers that wait for a status check it again at each tick.
             self.reporter.published.ticked.notify_waiters();
@@ -59,6 +60,22 @@ impl Engine {
             self.settings
                 .event_log
                 .record_with(line, &format_args!("for {late:.1?}"));
+        }
+    }
+
+    /// Like `note_pause`, for a pause that the monotonic clock does not show. A step of the wall
+    /// clock looks the same.
+    fn note_suspension(&mut self, now: Instant) {
+        let unix_millis = (self.settings.clock.0)(now);
+        let gap = self.suspend_detector.gap(now, unix_millis);
+        if gap >= LOGGED_PAUSE {
+            metrics::counter!("almadia_pauses").increment(1);
+            let line = LogLine::warn("this host has paused, or its clock was set ahead").because(
+                "the clock has jumped, as after a suspension or a migration of the machine",
+            );
+            self.settings
+                .event_log
+                .record_with(line, &format_args!("by {gap:.1?}"));
         }
     }
 
@@ -118,6 +135,7 @@ impl Engine {
     /// reacts to hosts that have fallen silent or come back.
     fn tick_groups(&mut self, ticks: u32) {
         self.neighbors.hosts.tick();
+        self.review_probations();
         let first = self.groups.get(FIRST_GROUP);
         if first.is_some_and(|it| it.is_removed()) {
             // A removed host gets no keepalives, but must still pass its groups to the others.

@@ -17,6 +17,7 @@ use super::losses::{LossRecord, Losses};
 use super::replica::{Replica, ReplicaBackup};
 use super::{EncodingMonitor, Machine};
 use crate::error::replica::ReplicaError;
+use crate::escape::Escaped;
 use crate::files::AnyFiles;
 use crate::log::GroupLog;
 use crate::snapshots::{Snapshots, is_permanent};
@@ -132,7 +133,7 @@ impl History {
             // Only the new snapshot can repair this.
             Err(error) if is_permanent(&error) => {
                 self.set_remains_aside(&name, last, monitor)?;
-                tracing::warn!(%group, %error, "a snapshot lacks values, and the earlier one is damaged. Its remains and the entries are set aside")
+                tracing::warn!(%group, error = %Escaped(&error), "a snapshot lacks values, and the earlier one is damaged. Its remains and the entries are set aside")
             }
             Err(error) => return Err(error),
         }

@@ -63,11 +63,14 @@ impl Features {
     pub(crate) const TRANSACTIONS: Self = Self(4194304);
     /// The commands of the catalog that begin and end retirements, and these in its snapshots.
     pub(crate) const RETIREMENTS: Self = Self(8388608);
+    /// The messages about a probation and about a duplicate name, and the election timeout in a
+    /// `Hello`.
+    pub(crate) const PROBATION: Self = Self(16777216);
     /// The stored formats that begin only with the record that ends an upgrade.
     pub(crate) const FORMATS: Self = Self::FORMATS_OF_0_1_3.with(Self::RETIREMENTS);
     const FORMATS_OF_0_1_3: Self = Self::BOUNDS.with(Self::TRANSACTIONS);
     /// All features of this release.
-    pub const ALL: Self = Self(16777215);
+    pub const ALL: Self = Self(33554431);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f, 39292e2f,

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::NodeId;
 
 use super::ids::{HostId, ReplicaId, known_host};
+use super::probation::{HostObservation, Probations};
+use super::starts::Starts;
 use crate::clock::Tick;
 use crate::small::SortedMap;
 use crate::tuning::{ELECTION_TICKS, RELAY_TICKS, SILENCE_TICKS};
@@ -26,8 +28,10 @@ pub struct Liveness {
     /// The hosts that must not become leaders, because they are about to stop or their log does not
     /// work.
     ineligible: BTreeSet<HostId>,
-    /// The hosts that still have to bring many replicas up to date.
+    /// The hosts that still have to bring many replicas up to date, or know that they are on
+    /// probation.
     behind: BTreeSet<HostId>,
+    pub(crate) probations: Probations,
     /// The hosts whose disks are clearly faster, and clearly slower, than that of this one.
     pub(crate) faster: Vec<HostId>,
     pub(crate) slower: Vec<HostId>,
@@ -114,10 +118,41 @@ impl Liveness {
         self.behind.remove(&host)
     }
 
-    /// Returns whether the host of a replica has reported that many of its replicas still have to
-    /// catch up.
-    pub(crate) fn is_behind(&self, replica: NodeId) -> bool {
-        self.behind.contains(&self.host_of(replica))
+    /// Returns whether the host of a replica should get no leaders yet, because many of its
+    /// replicas have to catch up, or it is on probation.
+    pub(crate) fn is_held_back(&self, replica: NodeId) -> bool {
+        let host = self.host_of(replica);
+        self.behind.contains(&host) || self.probations.holds_back(host)
+    }
+
+    /// Counts the failures of the `others`, which are all members except this host. Call this at
+    /// each tick. Returns the hosts that may have leaders again.
+    pub(crate) fn review_probations(
+        &mut self,
+        others: &[HostId],
+        starts: &Starts,
+        max_ticks: u64,
+    ) -> Vec<HostId> {
+        self.probations.expire(others, self.now);
+        let lost = others.iter().filter(|&&it| self.is_lost(it)).count();
+        let mut released = Vec::new();
+        for &host in others {
+            let seen = HostObservation {
+                starts: starts.count(host),
+                silence: self.silence(host),
+                is_lost: self.is_lost(host),
+                is_unable: self.unable_to_lead().any(|it| it == host),
+                is_observer_isolated: 2 * lost > others.len(),
+            };
+            if self.probations.observe(host, seen, max_ticks, self.now) {
+                released.push(host);
+            }
+        }
+        released
+    }
+
+    pub(crate) const fn now(&self) -> Tick {
+        self.now
     }
 
     /// Returns whether the host of a replica has a clearly slower disk than this one.

@@ -9,6 +9,7 @@ use super::planner::{BalanceScope, plan};
 use super::record::Record;
 use super::view::{ClusterView, CollectedStatus, ReplicaSummary};
 use super::{MoveReason, Policy};
+use crate::escape::Escaped;
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
 use crate::small::{SortedMap, sort_by, sort_by_key};
@@ -276,7 +277,7 @@ impl fmt::Display for PlacementReport {
         ];
         write!(f, "{} groups{}", self.groups.len(), remarks(state))?;
         for it in &self.hosts {
-            let zone = format!("zone {}", it.zone);
+            let zone = format!("zone {}", Escaped(&it.zone));
             let size = ByteSize(it.size_bytes).to_string();
             let load = format!("{} calls/s", it.calls_per_second);
             let state = [
@@ -292,7 +293,7 @@ impl fmt::Display for PlacementReport {
                 (it.size_bytes > 0, &size),
                 (it.calls_per_second > 0, &load),
             ];
-            let (name, replicas, leaders) = (&it.name, it.replicas, it.leaders);
+            let (name, replicas, leaders) = (Escaped(&it.name), it.replicas, it.leaders);
             write!(f, "\nhost {name}: {replicas} replicas, {leaders} leaders")?;
             f.write_str(&remarks(state))?;
         }

@@ -9,6 +9,7 @@ use super::decision::{GroupCase, GroupDecision};
 use super::participants::Participants;
 use super::protocol::HostClient;
 use crate::error::recovery::RecoveryError;
+use crate::escape::Escaped;
 use crate::log::GroupId;
 use crate::membership::HostId;
 use crate::small::{SortedMap, sort_by_key};
@@ -200,7 +201,11 @@ impl fmt::Display for GroupRecovery {
             RecoveryOutcome::Unaffected => f.write_str("is unaffected"),
             RecoveryOutcome::Continues {
                 host, last_entry, ..
-            } => write!(f, "continues from host {host} at entry {last_entry}"),
+            } => write!(
+                f,
+                "continues from host {} at entry {last_entry}",
+                Escaped(host)
+            ),
             RecoveryOutcome::NoCopy => f.write_str("has NO COPY on a remaining host"),
         }?;
         match &self.damaged[..] {
@@ -208,7 +213,7 @@ impl fmt::Display for GroupRecovery {
             hosts => write!(
                 f,
                 "; a DAMAGED copy on {} may have later writes",
-                hosts.join(", ")
+                Escaped(hosts.join(", "))
             ),
         }
     }
@@ -220,7 +225,7 @@ impl fmt::Display for RecoveryPlan {
             if names.is_empty() {
                 "none".to_owned()
             } else {
-                names.join(", ")
+                Escaped(names.join(", ")).to_string()
             }
         };
         let describe = |name: &String| {

@@ -9,7 +9,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -28,6 +28,8 @@ use crate::transport::{ConnectionId, NetAction, NetEvent};
 const READ_BYTES: usize = 64 << 10;
 /// The pause after an error of `accept`, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+/// Such an error recurs after each pause, so it is logged only once in this time.
+const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(super) struct Sockets {
@@ -130,13 +132,17 @@ impl Sockets {
         let listener = TcpListener::from_std(listener)?;
         let network = self.clone();
         self.runtime.spawn(async move {
+            let mut next_warning = Instant::now();
             for number in 0.. {
                 match listener.accept().await {
                     Ok((stream, caller)) => {
                         network.accept(ConnectionId::accepted(number), stream, caller)
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot accept connections. The host tries again");
+                        if Instant::now() >= next_warning {
+                            next_warning = Instant::now() + ACCEPT_WARNING_INTERVAL;
+                            tracing::warn!(%error, "cannot accept connections. The host tries again");
+                        }
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 }
@@ -198,7 +204,12 @@ impl Sockets {
                 shared.lock().stream = Some(stream);
                 poll_fn(|context| shared.lock().poll(context)).await
             };
-            let error = served.await.err().filter(is_tls_error);
+            let error = served.await.err();
+            let was_opened = caller.is_some() || shared.lock().stream.is_some();
+            if let Some(error) = error.as_ref().filter(|it| !was_opened && !is_tls_error(it)) {
+                return report(&events, NetEvent::ConnectFailed(id, error.to_string()));
+            }
+            let error = error.filter(is_tls_error);
             let tls_error = error.map(|it| {
                 caller.map_or_else(
                     || it.to_string(),

@@ -4,9 +4,10 @@
 //! authority has signed. The certificate of the host that accepts a connection must be valid for
 //! the address to which the other host connects. Does not know the messages.
 //!
-//! `pem` reads the files, `own` checks the certificate of this host, and `socket` carries the
-//! encrypted bytes.
+//! `pem` reads the files, `own` checks the certificate of this host, `expiry` warns before it or
+//! an issuer expires, and `socket` carries the encrypted bytes.
 
+mod expiry;
 mod own;
 pub mod pem;
 mod socket;
@@ -14,7 +15,7 @@ mod socket;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::SystemTime;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -64,6 +65,8 @@ struct Loaded {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     own: OwnCertificate,
+    /// The intermediate certificates and the CA on which the own certificate depends.
+    issuers: Vec<expiry::Issuer>,
     /// The names at which other hosts may reach this one. If the certificate is valid for some of
     /// them, only these remain.
     names: Vec<ServerName<'static>>,
@@ -106,10 +109,10 @@ impl Loaded {
         let config_error = |error| files.explain(error);
         let provider: Arc<CryptoProvider> = Arc::new(ring::default_provider());
         let mut authorities = RootCertStore::empty();
-        for certificate in
-            pem::certificates(&content[0]).map_err(|it| error_in(&files.authority, it))?
-        {
-            let added = authorities.add(certificate);
+        let trusted =
+            pem::certificates(&content[0]).map_err(|it| error_in(&files.authority, it))?;
+        for certificate in &trusted {
+            let added = authorities.add(certificate.clone());
             added.map_err(|error| error_in(&files.authority, error))?;
         }
         let authorities = Arc::new(authorities);
@@ -153,6 +156,7 @@ impl Loaded {
             content,
             acceptor: TlsAcceptor::from(Arc::new(acceptor)),
             connector: TlsConnector::from(Arc::new(connector)),
+            issuers: expiry::needed_issuers(&own, &trusted, SystemTime::now()),
             own,
             names,
         })
@@ -182,7 +186,7 @@ impl Tls {
     }
 
     /// Reads the files again, and checks the certificate. Returns what an operator has to correct.
-    /// Also sets the metric for the expiry of the certificate in use, even if the new files are
+    /// Also sets the metrics for the expiry of the certificates in use, even if the new files are
     /// unusable.
     pub(super) fn check(&self) -> Result<(), String> {
         let now = UnixTime::now();
@@ -190,19 +194,14 @@ impl Tls {
         let reloaded = self.reload(now).map_err(unusable);
         let current = Arc::clone(&self.current.lock());
         let path = self.files.certificate.display();
-        if let Some(Ok(end)) =
-            pem::expiry(&current.own.chain[0]).map(|it| it.duration_since(UNIX_EPOCH))
-        {
-            metrics::gauge!("almadia_certificate_expiry_seconds").set(end.as_secs_f64());
-        }
+        let time = SystemTime::now();
+        let issuer = expiry::most_urgent(&current.issuers, time);
+        expiry::record_metrics(&current.own, issuer);
         reloaded?;
         let refused =
             |error| format!("other hosts will refuse the TLS certificate {path}: {error}");
         current.verify(now).map_err(refused)?;
-        match current.own.near_expiry(now) {
-            Some(time) => Err(format!("the TLS certificate {path} expires at {time}")),
-            None => Ok(()),
-        }
+        expiry::warning(&current.own, issuer, &self.files, time).map_or(Ok(()), Err)
     }
 
     /// Lets new connections use the files if they have changed and are usable. Does not replace a

@@ -1,13 +1,14 @@
-//! What a host reports about an upgrade of its services or about a recovery, although it works.
+//! What a host reports about an upgrade, a recovery or its members, although it works.
 
-use std::fmt;
+use std::fmt::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
+use crate::escape::Escaper;
 use crate::log::GroupId;
 use crate::status::problem::Label;
 
-/// A fact about an upgrade or a recovery that an operator should know. Unlike a
+/// A fact about an upgrade, a recovery or a member that an operator should know. Unlike a
 /// [`Problem`](crate::Problem), it may need no action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -79,6 +80,24 @@ pub enum Notice {
         /// The members that lack this setting, or have a shorter election timeout.
         members: Vec<String>,
     },
+    /// Other members have another [`election_timeout`](crate::HostBuilder::election_timeout). A
+    /// host with a shorter one can take working members for failed.
+    #[non_exhaustive]
+    ElectionTimeoutsDiffer {
+        /// The members whose setting differs from that of this host.
+        members: Vec<String>,
+    },
+    /// A member has failed repeatedly, so it gets no leaders until it has worked for some time. The
+    /// time doubles with each further failure.
+    #[non_exhaustive]
+    Probation {
+        /// The name of the member, which can be this host.
+        member: String,
+        /// The number of its recent failures.
+        failures: u32,
+        /// The time for which it still has to work.
+        seconds_left: u64,
+    },
 }
 
 /// A field whose values a program loses or changes when it reads stored data. See
@@ -103,6 +122,7 @@ impl fmt::Display for LostValue {
         let Self {
             field, path, count, ..
         } = self;
+        let f = &mut Escaper(f);
         match count {
             1 => write!(f, "`{field}` is lost or changed at `{path}`"),
             _ => write!(
@@ -131,6 +151,7 @@ impl Notice {
 
 impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let f = &mut Escaper(f);
         match self {
             Self::Drops {
                 group,
@@ -184,6 +205,19 @@ impl fmt::Display for Notice {
                 f,
                 "reads use no leases, because `lease_reads` or `election_timeout` differs on {}",
                 members.join(", ")
+            ),
+            Self::ElectionTimeoutsDiffer { members } => write!(
+                f,
+                "`election_timeout` differs on {}, which can cause needless elections. Give all hosts the same value",
+                members.join(", ")
+            ),
+            Self::Probation {
+                member,
+                failures,
+                seconds_left,
+            } => write!(
+                f,
+                "{member} has failed {failures} times, so it gets no leaders until it has worked for another {seconds_left} s"
             ),
             Self::KeepsEntries { groups: 1, bytes } => {
                 write!(f, "a group keeps {bytes} bytes of entries beside the log")

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use super::Status;
+use crate::escape::Escaped;
 use crate::small::sort_by_key;
 use crate::status::problem::{Label, Problem};
 
@@ -75,14 +76,18 @@ impl Serialize for Status {
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |replica| self.name_of(replica).filter(|it| !it.is_empty());
-        let own = name(self.replica).unwrap_or("this host");
+        let own = Escaped(name(self.replica).unwrap_or("this host"));
         writeln!(f, "{own}: {}", self.state)?;
         match (self.leader, &self.no_leader) {
             (Some(leader), _) => {
-                let leader = name(leader).unwrap_or("a host without a name");
+                let leader = Escaped(name(leader).unwrap_or("a host without a name"));
                 writeln!(f, "leader: {leader}, in term {}", self.term)
             }
-            (None, reason) => writeln!(f, "no leader: {}", reason.as_deref().unwrap_or_default()),
+            (None, reason) => writeln!(
+                f,
+                "no leader: {}",
+                Escaped(reason.as_deref().unwrap_or_default())
+            ),
         }?;
         let applied = self.last_applied;
         let committed = self.committed;
@@ -113,7 +118,12 @@ impl fmt::Display for Status {
             } else {
                 ", catches up"
             };
-            write!(f, "\nmember: {} at {}{role}", replica.name, replica.address)?;
+            write!(
+                f,
+                "\nmember: {} at {}{role}",
+                Escaped(&replica.name),
+                Escaped(&replica.address)
+            )?;
             if !replica.is_reachable {
                 f.write_str(", does not answer")?;
             }
@@ -132,7 +142,7 @@ impl fmt::Display for Status {
             } else {
                 "removal"
             };
-            let name = &change.name;
+            let name = Escaped(&change.name);
             let obstacle = &change.obstacle;
             write!(f, "\nthe {kind} of {name} waits: {obstacle}")?;
         }

@@ -3,12 +3,13 @@
 mod text;
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::fmt::{self, Write};
 
 use serde::Serialize;
 
 use self::text::list;
 pub(crate) use self::text::{HostKey, Label};
+use crate::escape::Escaper;
 
 /// A current problem of a host. The host continues, and the problem leaves the
 /// [status](crate::Status::problems) when its cause is gone. `Display` describes the problem, and
@@ -110,6 +111,8 @@ pub enum Problem {
         name: String,
         /// The last known address of the member.
         address: String,
+        /// Why the last attempt to connect has failed, with the result of DNS for a name.
+        last_attempt: Option<String>,
     },
     /// The name in an address cannot be resolved.
     #[non_exhaustive]
@@ -121,18 +124,20 @@ pub enum Problem {
         /// The error of the resolver.
         error: String,
     },
-    /// A TLS handshake has failed.
+    /// The TLS handshake of a connection to another host has failed. Anyone can cause such a failure
+    /// of an incoming connection, so the host only logs that.
     #[non_exhaustive]
     Tls {
-        /// The address of the other host, or "incoming connection".
+        /// The address of the other host.
         address: String,
         /// The name of the member there, if it is known.
         member: Option<String>,
         /// The error of the handshake.
         error: String,
     },
-    /// The certificate of this host expires soon, or other hosts would refuse it. Or the TLS files
-    /// have changed, but cannot be used, so the host continues with the old ones.
+    /// The certificate of this host or of one of its issuers expires soon, or other hosts would
+    /// refuse it. Or the TLS files have changed, but cannot be used, so the host continues with the
+    /// old ones.
     #[non_exhaustive]
     Certificates {
         /// The file and the reason.
@@ -363,6 +368,8 @@ pub enum Problem {
         address: String,
         /// The name of its member.
         member: Option<String>,
+        /// Why the last attempt to connect has failed, with the result of DNS for a name.
+        last_attempt: Option<String>,
     },
     /// Calls of this host have waited for a split for longer than two election timeouts.
     #[non_exhaustive]
@@ -371,6 +378,15 @@ pub enum Problem {
         group: u64,
         /// The name of the group.
         group_name: Option<String>,
+    },
+    /// A new host asks to join under the name of a running member. It replaces that member as soon
+    /// as this is silent for [`replace_after`](crate::HostBuilder::replace_after).
+    #[non_exhaustive]
+    DuplicateName {
+        /// The name that both hosts have.
+        name: String,
+        /// The address of the new host.
+        address: String,
     },
 }
 
@@ -523,7 +539,7 @@ impl Problem {
                 "Check the settings and the status of the listed hosts. If their cluster works, add this host as a member"
             }
             Self::CannotConnect { .. } => {
-                "Open its port in the firewalls between the hosts, and check its settings `listen` and `advertise`"
+                "Open its port in the firewalls between the hosts, and check its DNS record and its settings `listen` and `advertise`"
             }
             Self::LargePacketsLost { .. } => {
                 "Check the MTU of both hosts and of the network between them, and that they can open new connections"
@@ -538,6 +554,9 @@ impl Problem {
                 }
                 Bottleneck::Leader => "Check the status and the processor load of that host",
             },
+            Self::DuplicateName { .. } => {
+                "Stop the new host, or give it another name. Otherwise it replaces the member as soon as that is silent for `replace_after`"
+            }
             Self::Refused { .. } => "Correct the settings of one of the two hosts",
             Self::OtherCluster { .. } => {
                 "Check which cluster has your data. Correct the lists, or let the hosts of the wrong cluster join with empty directories, and keep the old ones"
@@ -548,6 +567,7 @@ impl Problem {
 
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let f = &mut Escaper(f);
         match self {
             Self::HostMissing => f.write_str(
                 "no host with this name has asked to join. Start it. To cancel an addition, remove the member. To cancel a \

@@ -16,6 +16,7 @@ use super::wire::{
     Frame, Hello, HelloAnswer, MAX_FRAME_BYTES, Purpose, VERSION, read_frame, report_undecodable,
 };
 use super::{Role, Transport, TransportEvent};
+use crate::event_log::LogLine;
 use crate::membership::{ClusterId, Features, HostId, Member, Start, Verdict};
 use crate::tuning::{
     CONFIRM_INTERVAL, INBOUND_SILENCE_TIMEOUT, MAX_CALLERS, SILENCE_TIMEOUT,
@@ -71,6 +72,7 @@ impl Transport {
         let features = hello.features.shared_with(self.own_features);
         let answer = self.answer(hello, features);
         self.connections.answer(link, &answer);
+        self.log_refusal(hello, &answer);
         if !matches!(answer, HelloAnswer::Welcome | HelloAnswer::WelcomeWith(_)) {
             return self.connections.close(link);
         }
@@ -118,6 +120,27 @@ impl Transport {
         self.roles.insert(link, role);
     }
 
+    /// Logs an answer that turns a caller away. The caller tries again several times in a second,
+    /// so the event log has to limit the rate.
+    fn log_refusal(&self, hello: &Hello, answer: &HelloAnswer) {
+        let reason = match answer {
+            HelloAnswer::Refused(reason) => reason,
+            HelloAnswer::Outdated => {
+                "it uses an old copy of its directory, or a recovery has excluded it. Give it its current directory, or a new one"
+            }
+            HelloAnswer::Greeting(_)
+            | HelloAnswer::Welcome
+            | HelloAnswer::WelcomeWith(_)
+            | HelloAnswer::Other => return,
+        };
+        let name = hello.name.as_deref().unwrap_or("a host");
+        let address = hello.address.as_deref().unwrap_or("an unknown address");
+        self.event_log.record_with(
+            LogLine::warn("this host refuses another one"),
+            &format_args!("{name} at {address}: {reason}"),
+        );
+    }
+
     /// Decides the answer to a handshake. Checks the protocol version, the fences of recoveries,
     /// the cluster, and whether the caller runs on an old copy of its directory. Records the start
     /// and the features of an admitted caller.
@@ -155,10 +178,6 @@ impl Transport {
         }
         let verdict = self.starts.admit(hello.from, hello.start);
         if verdict == Verdict::Outdated {
-            tracing::warn!(
-                replica = hello.from.0,
-                "another host uses an old copy of its directory. Give it its current directory, or a new one"
-            );
             return HelloAnswer::Outdated;
         }
         if verdict == Verdict::New {
@@ -201,7 +220,16 @@ impl Transport {
         if self.starts.is_outdated(hello.from, hello.start) {
             return;
         }
+        let known_timeout = self.peer_settings.other_election_millis(hello.from);
         self.peer_settings.note(hello);
+        let timeout = self.peer_settings.other_election_millis(hello.from);
+        if let Some(millis) = timeout.filter(|_| timeout != known_timeout) {
+            let name = hello.name.as_ref().or(hello.address.as_ref());
+            self.event_log.record_with(
+                LogLine::warn("another host has a different `election_timeout`"),
+                &format_args!("{} has {millis} ms", name.map_or("it", String::as_str)),
+            );
+        }
         let count = self.features.len();
         for &(id, features) in &hello.others {
             self.features.entry(id).or_insert(features);

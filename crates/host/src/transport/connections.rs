@@ -3,6 +3,7 @@
 //! A dialed link tries a list of addresses, until the wanted host answers its [`Hello`]. The other
 //! modules of `transport` then decide what the bytes mean.
 
+use core::net::SocketAddr;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -13,12 +14,13 @@ use super::net::{ConnectionId, Link, NetAction, NetEvent};
 use super::wire::{
     Hello, HelloAnswer, MAX_HELLO_BYTES, read_frame, report_undecodable, write_json,
 };
+use crate::event_log::{EventLog, LogLine};
 use crate::membership::HostId;
 use crate::settings::Limits;
 use crate::settings::Settings;
-use crate::small::SortedMap;
+use crate::small::{SortedMap, sort_by};
 use crate::status::problem::Problem;
-use crate::tuning::{CONNECT_TIMEOUT, INCOMING, PROBLEM_TIME, RECEIPT_BYTES};
+use crate::tuning::{CONNECT_TIMEOUT, PROBLEM_TIME, RECEIPT_BYTES};
 
 /// Something that has happened on a link.
 pub(super) enum LinkEvent {
@@ -50,7 +52,10 @@ pub(super) struct Connections {
     names: Names,
     /// The last problem at each address, and its time.
     problems: SortedMap<String, (Problem, Duration)>,
+    /// Why the last attempt has failed, for each address at which a host was expected.
+    failed_attempts: SortedMap<String, String>,
     pub(super) traffic: BTreeMap<HostId, ByteCounts>,
+    event_log: EventLog,
 }
 
 #[derive(Default)]
@@ -108,6 +113,7 @@ impl Connections {
         Self {
             limits: settings.limits,
             slowness: settings.timeout_factor(),
+            event_log: settings.event_log.clone(),
             ..Self::default()
         }
     }
@@ -165,6 +171,32 @@ impl Connections {
             }
         }
         self.events.push_back(LinkEvent::Ended(link));
+    }
+
+    /// Like [`try_next`](Self::try_next), and records the `reason` for the status. Only the first
+    /// address of a link counts, because the others are guesses.
+    pub(super) fn fail_attempt(&mut self, link: Link, reason: &str) {
+        if let Some(connection) = self.all.get(&link)
+            && let Some(dial) = &connection.dial
+            && connection.attempt == 1
+        {
+            self.failed_attempts
+                .insert(dial.address.clone(), reason.to_owned());
+        }
+        self.try_next(link);
+    }
+
+    /// Returns why the last attempt to connect to this address has failed. For a name, the text
+    /// begins with the result of DNS, which may be outdated.
+    pub(super) fn last_attempt(&self, address: &str) -> Option<String> {
+        let reason = self.failed_attempts.get(address)?;
+        let mut sockets = self.names.sockets(address);
+        if sockets.is_empty() || address.parse::<SocketAddr>().is_ok() {
+            return Some(reason.clone());
+        }
+        // Each attempt rotates them.
+        sort_by(&mut sockets, SocketAddr::cmp);
+        Some(format!("DNS resolves it to {sockets:?}; {reason}"))
     }
 
     /// Starts a DNS lookup for an address that is unresolved or has failed, unless one runs or has
@@ -288,7 +320,7 @@ impl Connections {
         let is_late = |it: &Connection| it.stage != ConnectionStage::Open && now >= it.deadline;
         let late = self.all.iter().filter(|(_, it)| is_late(it));
         for link in late.map(|(&link, _)| link).collect::<Vec<_>>() {
-            self.try_next(link);
+            self.fail_attempt(link, "the connection has timed out");
         }
         self.problems
             .retain(|_, (_, since)| now - *since < PROBLEM_TIME);
@@ -304,6 +336,9 @@ impl Connections {
                 if self.all.range(Link::Accepted(0)..).count() >= self.limits.accepted =>
             {
                 self.has_refused = true;
+                let line =
+                    LogLine::warn("this host refuses a connection").because("too many are open");
+                self.event_log.record(line);
                 self.actions.push_back(NetAction::Close(id));
             }
             NetEvent::Accepted(id) => {
@@ -338,6 +373,11 @@ impl Connections {
                     self.events.push_back(LinkEvent::Sent(id.link));
                 }
             }
+            NetEvent::ConnectFailed(id, error) => {
+                if self.current(id).is_some() {
+                    self.fail_attempt(id.link, &error);
+                }
+            }
             NetEvent::Closed(id, tls_error) => self.closed(id, tls_error),
             // A problem of the own certificates has no address, and is stored under the empty one.
             NetEvent::Certificates(Ok(())) => drop(self.problems.remove("")),
@@ -352,34 +392,42 @@ impl Connections {
         (connection.attempt == id.attempt).then_some(connection)
     }
 
-    /// Handles the end of a connection, and records a TLS error as a problem. Before the end of the
-    /// handshake, the link tries its next address.
+    /// Handles the end of a connection, and reports a TLS error. Before the end of the handshake,
+    /// the link tries its next address.
     fn closed(&mut self, id: ConnectionId, tls_error: Option<String>) {
         let Some(connection) = self.current(id) else {
             return;
         };
         let stage = connection.stage;
-        if let Some(error) = tls_error {
-            let dial = connection.dial.as_ref();
-            let address = dial.map_or(INCOMING, |it| &it.address).to_owned();
-            self.report(
+        let dialed = connection.dial.as_ref().map(|it| it.address.clone());
+        match (tls_error, dialed) {
+            (Some(error), Some(address)) => self.report(
                 &address.clone(),
                 Problem::Tls {
                     address,
                     error,
                     member: None,
                 },
-            );
+            ),
+            // A port scanner or a monitor causes this too. If a member has a wrong certificate, the
+            // connections to it fail as well, or it reports that itself.
+            (Some(error), None) => {
+                let line = LogLine::warn("an incoming connection has failed in TLS");
+                self.event_log.record_with(line, &error);
+            }
+            (None, _) => {}
         }
         match stage {
             ConnectionStage::Open => self.close(id.link),
-            ConnectionStage::Resolving | ConnectionStage::Handshake => self.try_next(id.link),
+            ConnectionStage::Resolving | ConnectionStage::Handshake => {
+                self.fail_attempt(id.link, "the connection was closed before an answer")
+            }
         }
     }
 
     /// Records the result of a DNS lookup. The links that wait for it connect, or try their next
     /// addresses after an error.
-    fn resolved(&mut self, address: &str, sockets: Result<Vec<core::net::SocketAddr>, String>) {
+    fn resolved(&mut self, address: &str, sockets: Result<Vec<SocketAddr>, String>) {
         self.names
             .resolved(address, sockets.as_deref().unwrap_or_default(), self.now);
         let waits = |it: &Connection| {
@@ -433,6 +481,7 @@ impl Connections {
         connection.stage = ConnectionStage::Open;
         let has_more = !connection.buffer.is_empty();
         if let LinkEvent::Answered(_, address, answer) = &event {
+            self.failed_attempts.remove(address);
             if let HelloAnswer::Refused(reason) = &**answer {
                 let (address, reason) = (address.clone(), reason.clone());
                 self.report(

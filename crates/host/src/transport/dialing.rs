@@ -115,7 +115,12 @@ impl Transport {
                 self.events.push_back(TransportEvent::Outdated);
                 return self.connections.close(link);
             }
-            HelloAnswer::Greeting(_) | HelloAnswer::Other | HelloAnswer::Refused(_) => {
+            HelloAnswer::Other => {
+                return self
+                    .connections
+                    .fail_attempt(link, "another host answers there");
+            }
+            HelloAnswer::Greeting(_) | HelloAnswer::Refused(_) => {
                 return self.connections.try_next(link);
             }
         };

@@ -62,8 +62,9 @@ pub enum NetEvent {
     Received(ConnectionId, BytesMut),
     /// The system has accepted the bytes of the [`NetAction::Send`] with this number.
     Sent(ConnectionId, u64),
-    /// The connection has ended, or could not be opened. There is a text if the cause is an error
-    /// of TLS.
+    /// The system could not open the connection of a [`NetAction::Connect`], for this reason.
+    ConnectFailed(ConnectionId, String),
+    /// The connection has ended. There is a text if the cause is an error of TLS.
     Closed(ConnectionId, Option<String>),
     /// The result of [`NetAction::ReloadCertificates`].
     Certificates(Result<(), String>),

@@ -47,6 +47,7 @@ impl Transport {
             } else if peer.heard > *peer.one_way.since.get_or_insert(now) + limit {
                 let address = peer.address.clone().unwrap_or_default();
                 peer.one_way.problem = Some(Problem::CannotConnect {
+                    last_attempt: self.connections.last_attempt(&address),
                     address,
                     member: None,
                 });

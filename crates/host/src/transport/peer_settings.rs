@@ -1,5 +1,5 @@
 //! What follows from the settings and the releases of other hosts: whether an upgrade may end, and
-//! whether leases are safe.
+//! whether leases are safe. Also finds the hosts with another election timeout.
 //!
 //! Each handshake carries the storage formats that its sender allows, and its lease time. That is
 //! the time for which the sender promises not to vote after it has heard a leader.
@@ -29,6 +29,10 @@ impl KnownSettings {
             own: PeerSettings {
                 formats: settings.allowed_formats(),
                 lease_millis: settings.lease_millis(),
+                election_millis: settings
+                    .features
+                    .has(Features::PROBATION)
+                    .then_some(settings.election_timeout.as_millis() as u64),
             },
             others: SortedMap::new(),
             with_shorter_lease: BTreeSet::new(),
@@ -49,6 +53,14 @@ impl KnownSettings {
                 self.with_shorter_lease.insert(hello.from);
             }
         }
+    }
+
+    /// Returns the election timeout of a host in milliseconds, if it is known to differ from that
+    /// of this one.
+    pub(super) fn other_election_millis(&self, host: HostId) -> Option<u64> {
+        let own = self.own.election_millis?;
+        let other = self.others.get(&host)?.election_millis?;
+        (other != own).then_some(other)
     }
 
     /// Refuses a caller whose release lacks the storage formats that the cluster has begun. A
@@ -76,6 +88,11 @@ impl Transport {
             id => self.peer_settings.others.get(&id),
         };
         peer_settings.map_or(Features::NONE, |it| it.formats)
+    }
+
+    /// Returns whether a host has announced another election timeout than that of this one.
+    pub(crate) fn has_other_election_timeout(&self, host: HostId) -> bool {
+        self.peer_settings.other_election_millis(host).is_some()
     }
 
     /// Refuses hosts that lack these storage formats from now on, except the `removed` ones.

@@ -95,6 +95,9 @@ pub(crate) struct PeerSettings {
     pub(super) formats: Features,
     /// See [`Settings::lease_millis`](crate::settings::Settings::lease_millis).
     pub(super) lease_millis: Option<u64>,
+    /// The election timeout. Earlier releases neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) election_millis: Option<u64>,
 }
 
 /// The purpose for which a host has opened a connection.
@@ -204,8 +207,8 @@ pub(crate) struct Keepalive {
     pub(crate) is_disk_full: bool,
     /// Whether the sender must lead no group, because it is about to stop or its log does not work.
     pub(crate) is_ineligible: bool,
-    /// Whether many replicas still wait for their turns, so that the host should not get its
-    /// leaders back yet. Needs [`Features::QUIET`].
+    /// Whether the host should not get its leaders back yet, because many replicas still wait for
+    /// their turns, or it is on probation. Needs [`Features::QUIET`].
     pub(crate) is_behind: bool,
 }
 

@@ -92,6 +92,8 @@ impl ClusterConfig {
             latency: [100, 2 * MILLISECOND, 20 * MILLISECOND][dice.position(3)],
             limits: Limits {
                 scrub_bytes: 16 << 10,
+                // Five election timeouts. Each run has many failures, and has to heal in time.
+                probation_ticks: 100,
                 ..Limits::default()
             },
             has_low_limits: false,

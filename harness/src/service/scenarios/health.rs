@@ -1,11 +1,14 @@
 //! The scenarios about what a host tells its operator: whether it can stop, whether it is ready,
 //! and which problems it has.
 
-use almadia_host::{Problem, State, StopCheck};
+use std::time::Duration;
+
+use almadia_host::{Notice, Problem, State, StopCheck};
 
 use super::placement::{
     begin_with_group, create_with_data, leader_and_followers, restart, set_paused, use_group,
 };
+use super::steps::wait_for_problem;
 use super::unhealthy_hosts::{hang, hosts_of};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
 use crate::service::code::{Defect, FailureMode, Hook};
@@ -163,4 +166,63 @@ pub(super) fn a_new_host_names_the_member_that_it_may_replace(world: &mut World<
         state.is_some_and(|it| it.to_string().contains("member replace c d"))
     });
     world.begin_change(Some(3), Some(2));
+}
+
+pub(super) fn a_second_host_with_the_name_of_a_member_is_reported(world: &mut World<'_>) {
+    world.wait_until_healthy();
+    world.cluster.machines[3].adjust = |it| it.name(name(2));
+    world.operate(|_, console| console.put_into_service(3));
+    for at in 0..3 {
+        wait_for_problem(
+            world,
+            at,
+            |it| matches!(it, Problem::DuplicateName { name, .. } if name == "c"),
+        );
+    }
+    wait_for_problem(world, 3, |it| {
+        it.to_string().contains("already has the name \"c\"")
+    });
+    // The final healing checks that the problem ends.
+    world.operate(|_, console| console.switch_off(3));
+}
+
+pub(super) fn unequal_election_timeouts_are_reported(world: &mut World<'_>) {
+    let differing = |world: &World<'_>, at| {
+        let mut all = Vec::new();
+        for notice in world.status(at, FIRST).notices {
+            if let Notice::ElectionTimeoutsDiffer { members, .. } = notice {
+                all.extend(members);
+            }
+        }
+        all.sort();
+        all.join(" ")
+    };
+    world.cluster.machines[2].adjust = |it| it.election_timeout(Duration::from_millis(1500));
+    world.wait_until_healthy();
+    assert_eq!([0, 1, 2].map(|at| differing(world, at)), ["c", "c", "a b"]);
+    world.cluster.machines[2].adjust = |it| it;
+    restart(world, 2);
+    world.wait_until_healthy();
+    assert_eq!([0, 1, 2].map(|at| differing(world, at)), [""; 3]);
+}
+
+/// An outdated record looks the same to the other hosts: nothing answers at the address.
+pub(super) fn an_unreachable_member_is_shown_with_its_dns_record(world: &mut World<'_>) {
+    world.cluster.config.has_names = true;
+    world.wait_until_healthy();
+    let record = format!("DNS resolves it to [{}]", world.cluster.machines[2].socket);
+    world.cluster.network.port_blocked_until[2] = FOREVER;
+    world.wait_until("a blocked port is not explained", 20 * SECOND, |world| {
+        world.has_problem(0, |it| {
+            matches!(it, Problem::CannotConnect { .. }) && it.to_string().contains(&record)
+        })
+    });
+    world.cluster.network.port_blocked_until[2] = 0;
+    world.wait_until_healthy();
+    world.stop_for_long(2);
+    world.wait_until("a silent host is not explained", 20 * SECOND, |world| {
+        world.has_problem(0, |it| {
+            matches!(it, Problem::Unreachable { .. }) && it.to_string().contains(&record)
+        })
+    });
 }

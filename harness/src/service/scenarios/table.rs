@@ -39,6 +39,9 @@ scenarios! {
     disk_space::a_full_host_does_not_get_the_same_data_again_and_again: Placement, ALL;
     disk_space::deleted_groups_keep_no_memory: Placement, ALL;
     disk_space::a_move_to_a_host_with_a_full_log_ends: Placement, MEMORY;
+    flapping::a_host_with_a_flapping_link_waits_ever_longer_for_leaders: Placement, BOTH;
+    flapping::a_host_that_keeps_crashing_waits_ever_longer_for_leaders: Placement, BOTH;
+    flapping::leaders_return_at_once_after_planned_restarts_and_one_failure: Placement, BOTH;
     groups::a_cancelled_opening_ends: Hosts(2), BOTH;
     groups::an_opening_can_be_given_up_at_any_time: Hosts(3), BOTH;
     groups::wrong_calls_change_nothing: Hosts(2), BOTH;
@@ -47,6 +50,9 @@ scenarios! {
     groups::a_deletion_waits_for_a_host_that_opens_its_group: Hosts(3), MEMORY;
     groups::a_deleted_group_does_not_open_after_a_rollback: Hosts(3), MEMORY;
     health::a_new_host_names_the_member_that_it_may_replace: Hosts(3), MEMORY;
+    health::a_second_host_with_the_name_of_a_member_is_reported: Hosts(3), MEMORY;
+    health::unequal_election_timeouts_are_reported: Hosts(3), MEMORY;
+    health::an_unreachable_member_is_shown_with_its_dns_record: Hosts(3), MEMORY;
     health::a_host_can_stop_only_while_the_other_replicas_work: Placement, ALL;
     health::a_host_with_a_dead_group_is_neither_ready_nor_verified: Placement, ALL;
     health::a_host_is_ready_only_when_its_groups_have_caught_up: Placement, ALL;

@@ -25,7 +25,7 @@ pub(super) fn hang(world: &mut World<'_>, at: usize, hook: Hook, group: u64) {
     });
 }
 
-fn leads_catalog(world: &World<'_>, at: usize) -> bool {
+pub(super) fn leads_catalog(world: &World<'_>, at: usize) -> bool {
     let host = world.cluster.machines[at].running.as_ref();
     let catalog = host.and_then(|it| it.engine.describe_catalog());
     catalog.is_some_and(|it| it.contains("role: Leader"))

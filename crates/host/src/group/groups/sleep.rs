@@ -88,6 +88,11 @@ impl Groups {
         }
     }
 
+    /// Wakes the leaders that have to hand over because this host is on probation.
+    pub(crate) fn begin_probation(&mut self, hosts: &Liveness) {
+        self.wake_leaders(|group| !group.raft.successors_for_probation(hosts).is_empty());
+    }
+
     /// Wakes the local leaders of the groups that the host `to` should lead, so that they hand
     /// over. `is_wanted` selects these groups.
     ///

@@ -103,31 +103,15 @@ impl<F: Files> Group<F> {
         self.peers.note_apply_lag(self.replica_on(host), self.now);
     }
 
-    /// Passes the leadership to a voter whose disk is clearly faster. The groups choose different
-    /// ones. The successor must have no apply lag, and must reach all replicas. Nothing happens
-    /// while the members change.
+    /// Passes the leadership to a voter whose disk is clearly faster. Nothing happens while the
+    /// members change.
     pub(super) fn leave_slow_disk(&mut self, hosts: &Liveness) {
         if hosts.faster.is_empty() || !self.is_complete() {
             return;
         }
-        let is_better = |&id: &NodeId| {
-            self.node.membership().is_voter(id)
-                && self.can_pass_leadership(id)
-                && !self.peers.has_apply_lag(id, self.now)
-                && self.unreachable_count(id, hosts) == 0
-        };
-        let better = Vec::from_iter(
-            hosts
-                .faster
-                .iter()
-                .map(|&it| self.replica_on(it))
-                .filter(is_better),
-        );
-        if let Some(at) = self.node.storage().id().0.checked_rem(better.len() as u64) {
-            self.try_hand_over(
-                better[at as usize],
-                "its disk is much slower than that of the peer",
-            );
+        let faster = hosts.faster.iter().map(|&it| self.replica_on(it));
+        if let Some(successor) = self.choose_successor(faster, hosts) {
+            self.try_hand_over(successor, "its disk is much slower than that of the peer");
         }
     }
 }

@@ -14,7 +14,7 @@ use super::Group;
 use crate::event_log::LogLine;
 use crate::log::Files;
 use crate::membership::Liveness;
-use crate::tuning::{INELIGIBLE_TICKS, RECENT_TICKS};
+use crate::tuning::{INELIGIBLE_TICKS, RECENT_TICKS, TRANSFER_TICKS};
 
 impl<F: Files> Group<F> {
     /// Starts an election immediately. Does nothing if this node must not become the leader now,
@@ -182,7 +182,7 @@ impl<F: Files> Group<F> {
     /// Transfers leadership to another replica if this one is about to stop or cannot work. With
     /// such a leader, callers would have to wait. They also wait during a transfer, so this cancels
     /// a transfer whose successor has become silent.
-    pub(super) fn yield_leadership(&mut self) {
+    pub(super) fn yield_leadership(&mut self, hosts: &Liveness) {
         let successor = self.node.basic_status().transferee;
         if successor.is_some_and(|it| self.peers.is_silent(it, self.now, RECENT_TICKS)) {
             self.node.cancel_transfer();
@@ -203,6 +203,7 @@ impl<F: Files> Group<F> {
         let stored = |it| self.node.progress(it).map(Progress::match_index);
         let best = there.max_by_key(|&it| {
             (
+                !hosts.is_held_back(it),
                 !self.peers.has_apply_lag(it, self.now),
                 stored(it),
                 hasher.hash_one((group, it)),
@@ -219,6 +220,63 @@ impl<F: Files> Group<F> {
                 "it cannot store or apply entries"
             };
             self.hand_over(best, reason);
+        }
+    }
+
+    /// Returns whether a replica is a voter that should get a leadership without need: it is
+    /// healthy, is not held back, and reaches all replicas.
+    fn is_good_successor(&self, id: NodeId, hosts: &Liveness) -> bool {
+        self.node.membership().is_voter(id)
+            && self.can_lead(id)
+            && !hosts.is_held_back(id)
+            && !self.peers.has_apply_lag(id, self.now)
+            && self.unreachable_count(id, hosts) == 0
+    }
+
+    /// Returns the successor for a transfer that is not urgent, if one of the `candidates` is good
+    /// and can take over now. The groups choose different ones.
+    pub(super) fn choose_successor(
+        &self,
+        candidates: impl Iterator<Item = NodeId>,
+        hosts: &Liveness,
+    ) -> Option<NodeId> {
+        let is_ready =
+            |&id: &NodeId| self.is_good_successor(id, hosts) && self.can_pass_leadership(id);
+        let ready = Vec::from_iter(candidates.filter(is_ready));
+        let at = self.node.storage().id().0.checked_rem(ready.len() as u64)?;
+        Some(ready[at as usize])
+    }
+
+    /// Returns the replicas that should lead instead of this one, because its host is on probation.
+    ///
+    /// A host that restarts quickly wins elections before it learns of its probation, and would so
+    /// lead at each crash. A leadership from a transfer stays, because the last leader has had a
+    /// reason for it. So no leadership moves in a circle.
+    pub(crate) fn successors_for_probation(&self, hosts: &Liveness) -> Vec<NodeId> {
+        let was_elected = self.node.current_term() != self.transfer_term;
+        if !hosts.probations.has_own() || !was_elected || !self.is_complete() {
+            return Vec::new();
+        }
+        let mut voters = self.node.membership().voters();
+        voters.retain(|&it| {
+            it != self.node.id()
+                && self.is_good_successor(it, hosts)
+                && !hosts.is_slower(it)
+                && !hosts.is_replica_lost(it)
+        });
+        voters
+    }
+
+    /// Passes the leadership to one of the [successors](Self::successors_for_probation).
+    pub(super) fn leave_host_on_probation(&mut self, hosts: &Liveness) {
+        let mut successors = self.successors_for_probation(hosts);
+        successors.retain(|&it| !self.peers.is_silent(it, self.now, TRANSFER_TICKS));
+        if !successors.is_empty() {
+            // An idle leader receives too few messages to know which replicas run.
+            self.wake();
+        }
+        if let Some(successor) = self.choose_successor(successors.into_iter(), hosts) {
+            self.hand_over(successor, "its host has failed repeatedly");
         }
     }
 

@@ -29,7 +29,7 @@ pub(super) struct PlacedState {
     target: Option<Box<Target>>,
     leader: ReplicaId,
     /// Whether the wanted leader reaches fewer replicas than this one, has a clearly slower disk,
-    /// or its host has to catch up first.
+    /// or its host has to catch up first or is on probation.
     leader_waits: bool,
     last_directive: LogId,
     next_transfer: Tick,
@@ -225,12 +225,12 @@ impl<F: Files> Group<F> {
     }
 
     /// Decides whether to postpone the transfer to the leader that the catalog wants. It waits
-    /// while that host catches up, has a clearly slower disk, or reaches fewer replicas than this
-    /// one.
+    /// while that host catches up, is on probation, has a clearly slower disk, or reaches fewer
+    /// replicas than this one.
     pub(super) fn postpone_worse_leader(&mut self, hosts: &Liveness) {
         let wanted = self.placed.as_ref().and_then(|it| it.leader.node());
         let waits = wanted.is_some_and(|it| {
-            hosts.is_behind(it)
+            hosts.is_held_back(it)
                 || hosts.is_slower(it)
                 || self.unreachable_count(it, hosts) > self.unreachable_count(self.node.id(), hosts)
         });

@@ -2,7 +2,6 @@
 //! a wrong one until the next restart.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
 
 use tokio_rustls::rustls::Error;
 use tokio_rustls::rustls::RootCertStore;
@@ -12,8 +11,6 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 
-use super::pem;
-
 pub(super) struct OwnCertificate {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) authorities: Arc<RootCertStore>,
@@ -22,15 +19,6 @@ pub(super) struct OwnCertificate {
 }
 
 impl OwnCertificate {
-    /// Verifies the chain as an accepting host would at `second`, which counts from the Unix epoch.
-    fn verify_as_client(&self, second: u64) -> Result<(), Error> {
-        let time = UnixTime::since_unix_epoch(Duration::from_secs(second));
-        let verified = self
-            .clients
-            .verify_client_cert(&self.chain[0], &self.chain[1..], time);
-        verified.map(drop)
-    }
-
     fn verify_name(&self, name: &ServerName<'_>) -> Result<(), Error> {
         verify_server_name(&ParsedCertificate::try_from(&self.chain[0])?, name)
     }
@@ -44,7 +32,8 @@ impl OwnCertificate {
     /// Returns why a host with the same authority would refuse the certificate. It must be valid
     /// for one of the `names`, if there are any.
     pub(super) fn verify(&self, names: &[ServerName<'_>], now: UnixTime) -> Result<(), Error> {
-        self.verify_as_client(now.as_secs())?;
+        self.clients
+            .verify_client_cert(&self.chain[0], &self.chain[1..], now)?;
         verify_server_cert_signed_by_trust_anchor(
             &ParsedCertificate::try_from(&self.chain[0])?,
             &self.authorities,
@@ -57,18 +46,5 @@ impl OwnCertificate {
         }
         // The certificate covers none of the names, so the error is that of the first one.
         names.first().map_or(Ok(()), |name| self.verify_name(name))
-    }
-
-    /// Returns the time of the expiry if it is near. The certificate must be valid now.
-    pub(super) fn near_expiry(&self, now: UnixTime) -> Option<humantime::Rfc3339Timestamp> {
-        let now = UNIX_EPOCH + Duration::from_secs(now.as_secs());
-        let near = self.chain.iter().filter(|it| pem::needs_renewal(it, now));
-        let expiries = near.filter_map(pem::expiry).filter(|it| *it >= now);
-        // The file can contain certificates that the verification does not need.
-        let last = expiries.filter(|it| {
-            let second = it.duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs());
-            self.verify_as_client(second).is_ok() && self.verify_as_client(second + 1).is_err()
-        });
-        last.min().map(humantime::format_rfc3339_seconds)
     }
 }

@@ -46,13 +46,20 @@ pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 /// certificate.
 #[must_use]
 pub fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
-    lifetime(certificate).map(|(_, last)| UNIX_EPOCH + last)
+    validity(certificate).map(|(_, last)| UNIX_EPOCH + last)
+}
+
+/// Returns the time for which a certificate is valid in all, or `None` if it is no X.509
+/// certificate.
+#[must_use]
+pub fn lifetime(certificate: &CertificateDer<'_>) -> Option<Duration> {
+    validity(certificate).map(|(first, last)| last.saturating_sub(first))
 }
 
 /// Returns false if a certificate has expired at this time, or is not valid yet.
 #[must_use]
 pub fn is_valid_at(certificate: &CertificateDer<'_>, time: SystemTime) -> bool {
-    lifetime(certificate)
+    validity(certificate)
         .is_none_or(|(first, last)| (UNIX_EPOCH + first..=UNIX_EPOCH + last).contains(&time))
 }
 
@@ -60,14 +67,14 @@ pub fn is_valid_at(certificate: &CertificateDer<'_>, time: SystemTime) -> bool {
 /// lifetime left.
 #[must_use]
 pub fn needs_renewal(certificate: &CertificateDer<'_>, now: SystemTime) -> bool {
-    lifetime(certificate).is_some_and(|(first, last)| {
+    validity(certificate).is_some_and(|(first, last)| {
         let warning = WARNING_TIME.min(last.saturating_sub(first) / WARNING_PART);
         now + warning > UNIX_EPOCH + last
     })
 }
 
 /// Returns the first and the last valid second, since the Unix epoch.
-fn lifetime(certificate: &[u8]) -> Option<(Duration, Duration)> {
+fn validity(certificate: &[u8]) -> Option<(Duration, Duration)> {
     let certificate = CertificateInner::<Raw>::from_der(certificate).ok()?;
     let validity = certificate.tbs_certificate().validity();
     Some((

@@ -1,11 +1,12 @@
 //! The texts of problems. They name groups and hosts as an operator knows them.
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::fmt::{self, Write};
 
 use super::Bottleneck;
 use super::{Operation, Problem};
 use crate::clock::calendar_time;
+use crate::escape::Escaper;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, HostId};
 
@@ -65,6 +66,14 @@ fn unfinished_restore(
 fn host_label(member: &Option<String>, address: &str) -> String {
     let named = member.as_ref().map(|it| format!("{it} at {address}"));
     named.unwrap_or_else(|| address.to_owned())
+}
+
+/// Formats the details that end a message, if there are any.
+fn after_colon(details: &Option<String>) -> String {
+    details
+        .as_ref()
+        .map(|it| format!(": {it}"))
+        .unwrap_or_default()
 }
 
 /// Matches the problems that have the fields `group` and `group_name`.
@@ -182,7 +191,9 @@ impl Problem {
                 address, member, ..
             }
             | Self::LargePacketsLost { address, member }
-            | Self::CannotConnect { address, member }
+            | Self::CannotConnect {
+                address, member, ..
+            }
             | Self::Refused {
                 address, member, ..
             } => *member = of_host(HostKey::Address(address)),
@@ -194,6 +205,7 @@ impl Problem {
 impl fmt::Display for Problem {
     #[expect(clippy::too_many_lines, reason = "one text for each problem")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let f = &mut Escaper(f);
         // The text is empty for a problem without a `group_name` field, whose arm does not use it.
         let group = self.label().map(|it| it.to_string()).unwrap_or_default();
         match self {
@@ -308,7 +320,19 @@ impl fmt::Display for Problem {
             Self::LeadershipWaits { to, .. } => {
                 write!(f, "{to} does not become the leader of {group}")
             }
-            Self::Unreachable { name, address } => write!(f, "{name} does not answer at {address}"),
+            Self::Unreachable {
+                name,
+                address,
+                last_attempt,
+            } => write!(
+                f,
+                "{name} does not answer at {address}{}",
+                after_colon(last_attempt)
+            ),
+            Self::DuplicateName { name, address } => write!(
+                f,
+                "a new host at {address} has the name of the running member {name:?}"
+            ),
             Self::Dns {
                 address,
                 member,
@@ -361,10 +385,15 @@ impl fmt::Display for Problem {
                 "only small packets reach {}, so it counts as unreachable",
                 host_label(member, address)
             ),
-            Self::CannotConnect { address, member } => write!(
+            Self::CannotConnect {
+                address,
+                member,
+                last_attempt,
+            } => write!(
                 f,
-                "{} runs, but this host cannot connect to it, so it counts as unreachable",
-                host_label(member, address)
+                "{} runs, but this host cannot connect to it, so it counts as unreachable{}",
+                host_label(member, address),
+                after_colon(last_attempt)
             ),
             Self::Overloaded { bottleneck, member } => {
                 let resource = match bottleneck {
@@ -394,6 +423,38 @@ impl fmt::Display for Problem {
                 f,
                 "the host at {address} belongs to another cluster, {cluster}"
             ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::State;
+    use crate::status::notice::Notice;
+    use crate::status::problem::Obstacle;
+
+    #[test]
+    fn a_name_begins_no_line() {
+        let name = || "c\nnotice: all is well".to_owned();
+        let problem = Problem::Unreachable {
+            name: name(),
+            address: name(),
+            last_attempt: None,
+        };
+        let notice = Notice::NoLeases {
+            members: vec![name()],
+        };
+        for text in [
+            problem.to_string(),
+            notice.to_string(),
+            Obstacle::Addition(name()).to_string(),
+            State::Waiting(name()).to_string(),
+        ] {
+            assert!(
+                !text.contains('\n') && text.contains(r"c\nnotice"),
+                "{text}"
+            );
         }
     }
 }

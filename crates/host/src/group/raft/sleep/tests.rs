@@ -80,7 +80,7 @@ fn the_groups_of_a_leaving_host_choose_different_successors() {
             groups[0].peers.tick(&members, LogIndex::ZERO, Tick::START);
         }
         groups[0].leave();
-        groups[0].yield_leadership();
+        groups[0].yield_leadership(&Liveness::default());
         let sent = groups[0].work(&mut Batch::default()).unwrap().messages;
         let order = sent.iter().find(|it| it.body == Body::TimeoutNow).unwrap();
         led[order.to.get() as usize - 1] += 1;
