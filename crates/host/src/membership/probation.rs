@@ -2,7 +2,7 @@
 //!
 //! Each failure of a leader makes the callers of its groups wait for an election. So a host that
 //! has failed repeatedly is on probation: no leader moves to it by itself until it has worked for a
-//! time that doubles with each further failure. The first failure and planned restarts cost nothing.
+//! time that doubles with each further failure. The first failure and planned restarts are free.
 //!
 //! Each host judges the others, because a host cannot see its own crashes and outages. It informs a
 //! host on probation, whose keepalives then hold back all other leaders too. A probation only

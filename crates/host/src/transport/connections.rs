@@ -174,29 +174,38 @@ impl Connections {
     }
 
     /// Like [`try_next`](Self::try_next), and records the `reason` for the status. Only the first
-    /// address of a link counts, because the others are guesses.
+    /// address of a link counts, because the others are guesses. Logs the failure unless the last
+    /// one at that address was the same.
     pub(super) fn fail_attempt(&mut self, link: Link, reason: &str) {
         if let Some(connection) = self.all.get(&link)
-            && let Some(dial) = &connection.dial
+            && let Some(Dial { address, .. }) = &connection.dial
             && connection.attempt == 1
         {
-            self.failed_attempts
-                .insert(dial.address.clone(), reason.to_owned());
+            let failure = self.describe_failure(address, reason);
+            if self.failed_attempts.get(address) != Some(&failure) {
+                let line = LogLine::info("an address cannot be reached");
+                self.event_log
+                    .record_with(line, &format_args!("{address}: {failure}"));
+                self.failed_attempts.insert(address.clone(), failure);
+            }
         }
         self.try_next(link);
     }
 
-    /// Returns why the last attempt to connect to this address has failed. For a name, the text
-    /// begins with the result of DNS, which may be outdated.
-    pub(super) fn last_attempt(&self, address: &str) -> Option<String> {
-        let reason = self.failed_attempts.get(address)?;
+    /// Adds the result of DNS to the reason for a failure at a name, because it may be outdated.
+    fn describe_failure(&self, address: &str, reason: &str) -> String {
         let mut sockets = self.names.sockets(address);
         if sockets.is_empty() || address.parse::<SocketAddr>().is_ok() {
-            return Some(reason.clone());
+            return reason.to_owned();
         }
         // Each attempt rotates them.
         sort_by(&mut sockets, SocketAddr::cmp);
-        Some(format!("DNS resolves it to {sockets:?}; {reason}"))
+        format!("DNS resolves it to {sockets:?}; {reason}")
+    }
+
+    /// Returns why the last attempt to connect to this address has failed.
+    pub(super) fn last_attempt(&self, address: &str) -> Option<String> {
+        self.failed_attempts.get(address).cloned()
     }
 
     /// Starts a DNS lookup for an address that is unresolved or has failed, unless one runs or has
@@ -481,7 +490,9 @@ impl Connections {
         connection.stage = ConnectionStage::Open;
         let has_more = !connection.buffer.is_empty();
         if let LinkEvent::Answered(_, address, answer) = &event {
-            self.failed_attempts.remove(address);
+            if !matches!(**answer, HelloAnswer::Other) {
+                self.failed_attempts.remove(address);
+            }
             if let HelloAnswer::Refused(reason) = &**answer {
                 let (address, reason) = (address.clone(), reason.clone());
                 self.report(
