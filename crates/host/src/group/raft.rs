@@ -503,7 +503,7 @@ impl<F: Files> Group<F> {
         if let Body::TransferLeader { transferee } = message.body {
             self.log_hand_over(transferee, "a caller has requested it");
         }
-        if matches!(message.body, Body::TimeoutNow { .. }) {
+        if matches!(message.body, Body::TimeoutNow) {
             self.transfer_term = Term(message.term.0.saturating_add(1));
         }
         // This replica was chosen to replace a lost leader. It repeats its own campaign instead of

@@ -21,6 +21,33 @@ impl Status {
             .or_else(other)
             .map(String::as_str)
     }
+
+    /// Writes a line for each member, in the order of their names.
+    fn write_members(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut replicas = Vec::from_iter(self.replicas.values().filter(|it| !it.name.is_empty()));
+        sort_by_key(&mut replicas, |it| &it.name);
+        for replica in replicas {
+            // `learners` names the members that are meant to have no vote. Any other non-voter is
+            // shown as catching up.
+            let role = if replica.is_voter {
+                ""
+            } else if self.learners.contains(&replica.name) {
+                ", learner"
+            } else {
+                ", catches up"
+            };
+            write!(
+                f,
+                "\nmember: {} at {}{role}",
+                Escaped(&replica.name),
+                Escaped(&replica.address)
+            )?;
+            if !replica.is_reachable {
+                f.write_str(", does not answer")?;
+            }
+        }
+        Ok(())
+    }
 }
 
 #[derive(serde::Serialize)]
@@ -106,28 +133,7 @@ impl fmt::Display for Status {
         if let Some(version) = self.held_version {
             write!(f, "\nheld version: {version}")?;
         }
-        let mut replicas = Vec::from_iter(self.replicas.values().filter(|it| !it.name.is_empty()));
-        sort_by_key(&mut replicas, |it| &it.name);
-        for replica in replicas {
-            // `learners` names the members that are meant to have no vote. Any other non-voter is
-            // shown as catching up.
-            let role = if replica.is_voter {
-                ""
-            } else if self.learners.contains(&replica.name) {
-                ", learner"
-            } else {
-                ", catches up"
-            };
-            write!(
-                f,
-                "\nmember: {} at {}{role}",
-                Escaped(&replica.name),
-                Escaped(&replica.address)
-            )?;
-            if !replica.is_reachable {
-                f.write_str(", does not answer")?;
-            }
-        }
+        self.write_members(f)?;
         for it in &self.busiest_groups {
             write!(
                 f,
