@@ -17,7 +17,7 @@ pub(crate) fn install() -> Metrics {
         // Earlier releases have given other names to these two.
         host.share_counter("almadia_log_bytes", &metrics.log_bytes);
         host.share_histogram("almadia_log_write_seconds", &metrics.log);
-        metrics.include(host.clone());
+        metrics.include(host.with_process());
     }
     metrics
 }

@@ -81,18 +81,21 @@ fn read_tls(config: &ServerConfig, current: Option<Tls>) -> Result<Option<Tls>, 
         .or(Some(Tls { chain, acceptor })))
 }
 
-/// Records the earliest expiry in the chain, and returns a warning if it is near.
+/// Records the earliest expiry in the chain, and returns a warning if a certificate is due. The
+/// time that is left does not show this, because a certificate may live for only a day.
 fn check_expiry(chain: &[CertificateDer<'_>], now: SystemTime) -> Option<String> {
     let first = chain.iter().filter_map(pem::expiry).min()?;
     let seconds = first.duration_since(UNIX_EPOCH).unwrap_or_default();
     metrics::gauge!("almadia_http_certificate_expiry_seconds").set(seconds.as_secs_f64());
+    let needs_renewal = chain.iter().any(|it| pem::needs_renewal(it, now));
+    metrics::gauge!("almadia_http_certificate_needs_renewal").set(u8::from(needs_renewal));
     let verb = if first < now {
         "has expired"
     } else {
         "expires"
     };
     let time = humantime::format_rfc3339_seconds(first);
-    (chain.iter().any(|it| pem::needs_renewal(it, now))).then(|| {
+    needs_renewal.then(|| {
         format!("a certificate in `tls_certificate` of the HTTP server {verb} at {time}. Replace its files; this needs no restart")
     })
 }

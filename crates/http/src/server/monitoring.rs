@@ -78,7 +78,10 @@ fn metrics() -> Outcome {
             "this program has its own recorder for metrics",
         )
     };
-    let text = Metrics::global().ok_or_else(other)?.to_string();
+    let text = Metrics::global()
+        .ok_or_else(other)?
+        .with_process()
+        .to_string();
     Ok(([(CONTENT_TYPE, OPEN_METRICS)], text).into_response())
 }
 
