@@ -15,6 +15,7 @@ pub mod ctl;
 mod error;
 #[cfg(any(feature = "server", feature = "client"))]
 mod files;
+mod json;
 #[cfg(feature = "metrics")]
 mod metrics;
 #[cfg(any(feature = "server", feature = "client"))]
@@ -22,6 +23,7 @@ mod protocol;
 #[cfg(feature = "server")]
 mod server;
 mod stderr;
+mod throttle;
 
 /// The version of axum that [`Api::routes`] takes.
 #[cfg(feature = "server")]
@@ -32,12 +34,16 @@ pub use axum;
 pub use self::client::{Client, ClientBuilder, RemoteGroup, RemoteWatch};
 #[cfg(any(feature = "server", feature = "client"))]
 pub use self::error::{Error, ErrorKind};
+#[doc(hidden)]
+pub use self::json::json_mistake;
 #[cfg(feature = "metrics")]
 pub use self::metrics::Metrics;
 #[cfg(feature = "server")]
 pub use self::server::{Access, Api, Attempt, Limits, Operation, ServerConfig, Settings};
 #[doc(hidden)]
 pub use self::stderr::LogWriter;
+#[doc(hidden)]
+pub use self::throttle::Throttle;
 
 /// The script that draws the groups on their hosts, for the page of the example database. This is
 /// not part of the API.

@@ -1,6 +1,7 @@
 //! The example as a process: its arguments, its variables, its messages and its stop.
 
 use std::fs::{self, File};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -150,6 +151,10 @@ async fn the_log_shows_the_start_the_state_and_each_change() {
             .filter(|it| it.starts_with("almadia_") && !it.starts_with("almadia_peer_")),
     );
     assert!(names.len() > 10);
+    // The recorder would rename a metric whose name is in use for another type.
+    for suffix in ["_counter ", "_gauge ", "_histogram "] {
+        assert!(!metrics.contains(suffix), "{metrics}");
+    }
     assert!(metrics.contains("# HELP almadia_log_bytes The bytes written"));
     assert!(metrics.contains(r#"almadia_http_requests_total{status="404"}"#));
     for name in names
@@ -175,6 +180,47 @@ async fn an_expired_certificate_is_logged() {
         folder,
     );
     program.wait_for("has expired at 2001-02-03").await;
+}
+
+#[tokio::test]
+async fn refused_callers_are_logged_once_for_each_reason() {
+    let program = Program::start("export ALMADIA_HTTP_LIMITS_CONNECTIONS=4").await;
+    for _ in 0..20 {
+        let status = program.status("a-wrong-token", "GET /admin/status", "");
+        assert_eq!(status.await, 401);
+    }
+    let _idle = [(); 8].map(|()| TcpStream::connect(&program.at.address).unwrap());
+    for _ in 0..20 {
+        let status = program.status(CALLER, "POST /groups/acme/query", "\"balance\"");
+        assert_eq!(status.await, 503);
+    }
+    program.wait_for(r#"reason="connections" count=1"#).await;
+    let log = program.log();
+    assert!(
+        log.contains(r#"reason="unauthorized" count=1 from=127.0.0.1:"#),
+        "{log}"
+    );
+    assert_eq!(log.matches("refuses requests").count(), 2, "{log}");
+    assert!(!log.contains("a-wrong-token"), "{log}");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_lack_of_files_is_logged_once() {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+    let program = Program::start("").await;
+    let pid = Pid::from_raw(program.process.id().try_into().unwrap());
+    let none = Rlimit {
+        current: Some(0),
+        ..getrlimit(Resource::Nofile)
+    };
+    prlimit(pid, Resource::Nofile, none).unwrap();
+    let _waiting = TcpStream::connect(&program.at.address).unwrap();
+    let message = "the HTTP server cannot accept a connection";
+    program.wait_for(message).await;
+    // The server tries ten times in each second.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    assert_eq!(program.log().matches(message).count(), 1);
 }
 
 #[tokio::test]

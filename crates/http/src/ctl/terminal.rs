@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Error;
 
-/// Escapes the characters that could control a terminal, or reorder a line. Names and messages come
-/// from other people.
+/// Escapes the characters that could control a terminal, or break or reorder a line. Names and
+/// messages come from other people.
 fn harmless(text: &str, is_json: bool) -> String {
     let mut out = String::new();
     for it in text.trim_end().chars() {
         let reorders = matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        match it != '\n' && it.is_control() || reorders {
+        let breaks_line = matches!(it, '\u{2028}' | '\u{2029}');
+        match it != '\n' && it.is_control() || reorders || breaks_line {
             true if is_json => _ = write!(out, "\\u{:04x}", u32::from(it)),
             true => out.extend(it.escape_unicode()),
             false => out.push(it),
@@ -79,6 +80,7 @@ mod tests {
             harmless("a\u{1b}[2J\r\u{202e}ä\nb", false),
             "a\\u{1b}[2J\\u{d}\\u{202e}ä\nb"
         );
+        assert_eq!(harmless("a\u{2028}b", false), "a\\u{2028}b");
         let json = serde_json::to_string("\u{9b}\u{1b}").unwrap();
         assert_eq!(harmless(&json, true), "\"\\u009b\\u001b\"");
     }

@@ -10,12 +10,10 @@ mod hosts;
 mod restores;
 
 use std::fmt::Display;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use almadia_host::{Machine, Placement, Replicated, WriteError};
 use axum::body::Body;
-use axum::extract::ConnectInfo;
 use axum::http::Method;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::request::Parts;
@@ -32,6 +30,7 @@ use super::config::Limits;
 use super::failure::shortened;
 use super::format::{Encoded, Format, to_json};
 use super::gate::{Gate, group_name};
+use super::refusal::client_address;
 use super::routes::{Outcome, Route, changes_nothing};
 use super::services::Services;
 use crate::error::Error;
@@ -194,8 +193,7 @@ async fn logged(
     let input = input
         .or(request.uri.query().map(str::to_owned))
         .map(shortened);
-    let from = request.extensions.get::<ConnectInfo<SocketAddr>>();
-    let from = from.map(|it| tracing::field::display(it.0));
+    let from = client_address(&request.extensions).map(tracing::field::display);
     tracing::info!(
         operation,
         group,

@@ -110,11 +110,24 @@ fn size<'a, D: Deserializer<'a>>(from: D) -> Result<usize, D::Error> {
 fn delay<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Error> {
     let text = String::deserialize(from).unwrap_or_default();
     let parsed = humantime::parse_duration(text.trim()).ok();
-    let wrong = || D::Error::custom("write a duration of up to a day, such as \"10s\"");
-    parsed
-        .filter(|&it| it <= MAX_TIME)
-        .ok_or_else(wrong)
-        .map(Some)
+    // Sizes accept both cases, so it is easy to write `5M` for five minutes.
+    let has_months = text
+        .split(|it: char| !it.is_alphabetic())
+        .any(|unit| unit == "M");
+    let months = "`M` means months, and `m` minutes";
+    let Some(duration) = parsed.filter(|&it| it <= MAX_TIME) else {
+        let advice = "write a duration of up to a day, such as \"10s\"";
+        if has_months {
+            return Err(D::Error::custom(format!("{months}: {advice}")));
+        }
+        return Err(D::Error::custom(advice));
+    };
+    if has_months {
+        tracing::warn!(
+            "the duration {text:?} in the settings of the HTTP server is {duration:?}: {months}"
+        );
+    }
+    Ok(Some(duration))
 }
 
 fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Duration, D::Error> {

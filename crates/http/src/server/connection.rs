@@ -83,7 +83,7 @@ fn refuse_large_head(request: &Request<Incoming>) -> Option<Response<Body>> {
     (lines.sum::<usize>() + target.map_or(0, |it| it.as_str().len()) > MAX_HEAD_BYTES).then(|| {
         let text = "the head of the request has more than 64 KiB. Send a long question with POST";
         let error = Error::new(ErrorKind::TooLarge, text);
-        refusal::count(&error);
+        refusal::record(&error, refusal::client_address(request.extensions()));
         error.respond_with(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)
     })
 }

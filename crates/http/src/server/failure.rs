@@ -29,9 +29,43 @@ const COMMANDS: &[(&str, &str)] = &[
     ("`cluster_restore`", "the program with `--restore`"),
 ];
 
+/// Replaces the calls that a message recommends. Names in quotes stay as they are.
 pub(super) fn with_commands(message: impl ToString) -> String {
-    let replace = |text: String, (call, command): &(&str, &str)| text.replace(call, command);
-    COMMANDS.iter().fold(message.to_string(), replace)
+    with_commands_beside(message, &[])
+}
+
+/// Like [`with_commands`], for a message that shows these names without quotes. A call that is part
+/// of one of them stays everywhere.
+pub(super) fn with_commands_beside(message: impl ToString, names: &[&str]) -> String {
+    let mut commands = COMMANDS.to_vec();
+    commands.retain(|(call, _)| !names.iter().any(|name| name.contains(call)));
+    let message = message.to_string();
+    let mut rest = message.as_str();
+    let mut result = String::new();
+    while let Some(first) = rest.chars().next() {
+        if let Some((call, command)) = commands.iter().find(|(call, _)| rest.starts_with(call)) {
+            result.push_str(command);
+            rest = &rest[call.len()..];
+        } else {
+            let (kept, after) = rest.split_at(quoted_length(rest).unwrap_or(first.len_utf8()));
+            result.push_str(kept);
+            rest = after;
+        }
+    }
+    result
+}
+
+/// Returns the length of the string at the beginning of a text, as `{:?}` writes one.
+fn quoted_length(text: &str) -> Option<usize> {
+    let mut bytes = text.strip_prefix('"')?.bytes();
+    loop {
+        match bytes.next()? {
+            b'"' => return Some(text.len() - bytes.len()),
+            b'\\' => _ = bytes.next(),
+            b'\n' => return None,
+            _ => {}
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -218,5 +252,23 @@ impl Error {
                 | RecoveryError::OutdatedPlan(_)
         );
         Self::from(error).maybe_applied(!is_refusal)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_become_commands_and_names_stay() {
+        for &(call, command) in COMMANDS {
+            let names = [call.to_owned(), format!("é\"{call}\\"), format!("\n{call}")];
+            assert_eq!(
+                with_commands(format!("{call}: {names:?}, one \" and\n{call} \"")),
+                format!("{command}: {names:?}, one \" and\n{command} \"")
+            );
+            let name = format!("host {call}");
+            assert_eq!(with_commands_beside(&name, &["other", &name]), name);
+        }
     }
 }

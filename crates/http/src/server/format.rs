@@ -16,6 +16,7 @@ use super::failure::shortened;
 use super::{body, unchanged};
 use crate::error::{Error, ErrorKind};
 use crate::files::text_of;
+use crate::json::json_mistake;
 use crate::protocol::{JSON, MESSAGE_PACK, to_message_pack};
 
 /// The host decodes a value again, to check it and to apply it.
@@ -135,17 +136,28 @@ pub(super) fn to_json(value: &impl Serialize) -> Result<Vec<u8>, Error> {
     })
 }
 
-/// For a second field beside the name of a variant, the parser reports only a wrong character.
+/// Names the cause of an error for which the parser reports only a wrong character.
 fn explain(error: &serde_json::Error, text: &str) -> String {
-    let is_json = || serde_json::from_str::<IgnoredAny>(text).is_ok();
-    match error.to_string() {
-        message if message.starts_with("expected value") && is_json() => format!(
+    let message = error.to_string();
+    if !error.is_syntax() {
+        return message;
+    }
+    // Without a type, the parser stops exactly at the mistake.
+    if let Err(syntax) = serde_json::from_str::<IgnoredAny>(text) {
+        let (line, column) = (syntax.line(), syntax.column());
+        return json_mistake(text.as_bytes(), line, column).map_or(message, |it| {
+            format!("{it}, at line {line} column {column}")
+        });
+    }
+    // The text is JSON, so a second field stands beside the name of a variant.
+    if message.starts_with("expected value") {
+        return format!(
             "the value at line {} column {} is no variant. Write a variant as a text, or as an object with its name as the only field",
             error.line(),
             error.column()
-        ),
-        message => message,
+        );
     }
+    message
 }
 
 impl Encoded {

@@ -23,6 +23,7 @@ use super::seat::Seat;
 use super::socket::Socket;
 use super::stopping::Phase;
 use crate::error::Error;
+use crate::throttle::Throttle;
 
 /// The time for the last responses after the end of the host.
 const LAST_TIME: Duration = Duration::from_secs(1);
@@ -32,6 +33,8 @@ const HANDSHAKE_TIME: Duration = Duration::from_millis(100);
 pub(super) struct Listener {
     socket: TcpListener,
     pub(super) address: SocketAddr,
+    /// A lack of files makes each attempt to accept a connection fail.
+    failures: Throttle,
 }
 
 /// The connections beyond the limit for callers. Only its request shows whether one is from a probe
@@ -87,7 +90,11 @@ impl Listener {
         let socket = TcpListener::bind(config.listen.trim()).await;
         let socket = socket.map_err(unusable)?;
         let address = socket.local_addr().map_err(unusable)?;
-        Ok(Self { socket, address })
+        Ok(Self {
+            socket,
+            address,
+            failures: Throttle::new(),
+        })
     }
 
     pub(super) async fn serve<T>(
@@ -141,7 +148,9 @@ impl Listener {
             match self.socket.accept().await {
                 Ok(accepted) => return accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "a connection cannot be accepted. Check the limit of open files");
+                    if let Some(count) = self.failures.admit(Instant::now().into_std()) {
+                        tracing::warn!(%error, count, "the HTTP server cannot accept a connection. Check the limit of open files");
+                    }
                     sleep(Duration::from_millis(100)).await;
                 }
             }

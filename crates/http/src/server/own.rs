@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::access::Role;
 use super::body;
 use super::gate::Gate;
-use super::refusal::count_response;
+use super::refusal::{client_address, count_response};
 use super::routes::{Outcome, caught, failed};
 use super::tenants::Operation;
 use crate::error::Error;
@@ -34,11 +34,12 @@ pub(super) fn guarded(routes: Router, role: Role, gate: &Arc<Gate>) -> Router {
         return routes;
     }
     let gate = Arc::clone(gate);
-    routes.route_layer(from_fn(move |request, route| {
+    routes.route_layer(from_fn(move |request: Request, route| {
         let gate = Arc::clone(&gate);
         async move {
+            let from = client_address(request.extensions());
             let outcome = caught(serve(&gate, role, request, route)).await;
-            let response = outcome.unwrap_or_else(failed);
+            let response = outcome.unwrap_or_else(|error| failed(error, from));
             count_response(response.status());
             response
         }

@@ -1,19 +1,19 @@
-//! The reasons for which a server refuses a request, and the counters of the requests.
+//! The reasons for which a server refuses a request, their log messages, and the counters of the
+//! requests.
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use axum::http::StatusCode;
+use axum::extract::ConnectInfo;
+use axum::http::{Extensions, StatusCode};
 use metrics::{describe_counter, describe_gauge};
-use parking_lot::Mutex;
 
 use crate::error::{Error, ErrorKind};
+use crate::throttle::Throttle;
 
 const NAME: &str = "almadia_http_refusals";
 const REQUESTS: &str = "almadia_http_requests";
-/// Any stranger can cause a failed handshake, so at most one in this time is logged as a warning.
-const WARNING_PERIOD: Duration = Duration::from_secs(10);
 
 /// A limit that is reached now, and may not be on another host.
 #[derive(Clone, Copy)]
@@ -34,10 +34,11 @@ impl Refusal {
         }
     }
 
-    /// Counts a refusal, and returns its error.
+    /// Counts and logs a refusal, and returns its error.
     pub(super) fn error(self) -> Error {
+        static THROTTLES: [Throttle; 4] = [const { Throttle::new() }; 4];
         metrics::counter!(NAME, "reason" => self.reason()).increment(1);
-        Error::unavailable(match self {
+        let error = Error::unavailable(match self {
             Self::Connections => {
                 "this host has too many connections. Use another host, or raise `limits.connections` and the limits of the process"
             }
@@ -48,7 +49,12 @@ impl Refusal {
                 "other large requests use all memory for callers. Try again, use another host, or raise `limits.memory_bytes`"
             }
             Self::Stopping => "this host is stopping. Use another host",
-        })
+        });
+        // A stop is no problem, and has its own messages.
+        if !matches!(self, Self::Stopping) {
+            log(&THROTTLES[self as usize], self.reason(), &error, None);
+        }
+        error
     }
 }
 
@@ -60,10 +66,35 @@ const OF_REQUESTS: [(ErrorKind, &str); 4] = [
     (ErrorKind::TooSlow, "too_slow"),
 ];
 
-/// Counts an error if its cause is the access or the size of the request.
-pub(super) fn count(error: &Error) {
-    if let Some(&(_, reason)) = OF_REQUESTS.iter().find(|it| it.0 == error.kind()) {
-        metrics::counter!(NAME, "reason" => reason).increment(1);
+/// Any stranger can cause refusals, so each reason has a throttle. One reason then hides no other.
+fn log(throttle: &Throttle, reason: &str, error: &Error, from: Option<SocketAddr>) {
+    if let Some(count) = throttle.admit(Instant::now()) {
+        let from = from.map(tracing::field::display);
+        let error = error.to_string();
+        tracing::warn!(
+            reason,
+            count,
+            from,
+            error,
+            "the HTTP server refuses requests"
+        );
+    }
+}
+
+/// Returns the address of the client. The own server of a user may not tell it.
+pub(super) fn client_address(request: &Extensions) -> Option<SocketAddr> {
+    request.get::<ConnectInfo<SocketAddr>>().map(|it| it.0)
+}
+
+/// Counts and logs an error if its cause is the access or the size of the request.
+pub(super) fn record(error: &Error, from: Option<SocketAddr>) {
+    static THROTTLES: [Throttle; OF_REQUESTS.len()] =
+        [const { Throttle::new() }; OF_REQUESTS.len()];
+    for ((kind, reason), throttle) in OF_REQUESTS.into_iter().zip(&THROTTLES) {
+        if kind == error.kind() {
+            metrics::counter!(NAME, "reason" => reason).increment(1);
+            log(throttle, reason, error, from);
+        }
     }
 }
 
@@ -77,20 +108,17 @@ pub(super) fn count_response(status: StatusCode) {
 }
 
 pub(super) fn handshake_failed(from: SocketAddr, error: &io::Error) {
-    static WARNED: Mutex<Option<Instant>> = Mutex::new(None);
+    static THROTTLE: Throttle = Throttle::new();
     // The probes of load balancers only open and close a connection.
     if error.kind() != io::ErrorKind::InvalidData {
         return;
     }
     metrics::counter!(NAME, "reason" => "tls").increment(1);
-    if WARNED
-        .lock()
-        .is_some_and(|it| it.elapsed() < WARNING_PERIOD)
-    {
-        return tracing::debug!(%from, %error, "the TLS handshake of a client has failed");
+    if let Some(count) = THROTTLE.admit(Instant::now()) {
+        tracing::warn!(%from, %error, count, "the TLS handshake of a client has failed. Check its URL and its CA");
+    } else {
+        tracing::debug!(%from, %error, "the TLS handshake of a client has failed");
     }
-    *WARNED.lock() = Some(Instant::now());
-    tracing::warn!(%from, %error, "the TLS handshake of a client has failed. Check its URL and its CA");
 }
 
 pub(super) fn register_counter() {
@@ -103,7 +131,11 @@ pub(super) fn register_counter() {
     );
     describe_gauge!(
         "almadia_http_certificate_expiry_seconds",
-        "The end of the TLS certificate for clients, as Unix time"
+        "The first end of a certificate in the TLS chain for clients, as Unix time"
+    );
+    describe_gauge!(
+        "almadia_http_certificate_needs_renewal",
+        "1 if a certificate in that chain has less than 14 days and a sixth of its lifetime left"
     );
     for status in ["200", "500", "503"] {
         metrics::counter!(REQUESTS, "status" => status).increment(0);

@@ -20,6 +20,7 @@ use crate::protocol::JSON;
 
 async fn serve(route: &Route, gate: &Gate, request: Request) -> Response {
     let (request, body) = request.into_parts();
+    let from = refusal::client_address(&request.extensions);
     let wants_events = route.id == "listen" && watches::is_event_source(&request);
     let work = async {
         let _call = gate.enter(route.role, &request)?;
@@ -31,8 +32,8 @@ async fn serve(route: &Route, gate: &Gate, request: Request) -> Response {
         Err(error) if wants_events && error.kind() == ErrorKind::Unavailable => {
             watches::respond(watches::problem(error).into())
         }
-        Err(error) if changes_nothing(&route.method, route.id) => failed(error.unapplied()),
-        Err(error) => failed(error),
+        Err(error) if changes_nothing(&route.method, route.id) => failed(error.unapplied(), from),
+        Err(error) => failed(error, from),
     })
 }
 
@@ -67,11 +68,11 @@ pub(super) fn router(mut routes: Vec<Route>, schemas: Schemas, gate: &Arc<Gate>)
     }
     let text = "this route has no such method. `/openapi.json` lists all";
     router.method_not_allowed_fallback(async move || {
-        finish(failed(Error::new(ErrorKind::WrongMethod, text)))
+        finish(Error::new(ErrorKind::WrongMethod, text).into_response())
     })
 }
 
 pub(super) async fn unknown() -> Response {
     let text = "there is no such route. `/openapi.json` lists all";
-    finish(failed(Error::new(ErrorKind::NotFound, text)))
+    finish(Error::new(ErrorKind::NotFound, text).into_response())
 }

@@ -1,6 +1,7 @@
 //! The table of the routes. It becomes the router, and the OpenAPI document.
 
 use std::future::ready;
+use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
@@ -187,7 +188,7 @@ pub(super) fn query<T: DeserializeOwned>(request: &Parts) -> Result<T, Error> {
         .map_err(|it| Error::invalid(it.body_text()))
 }
 
-pub(super) fn failed(error: Error) -> Response {
-    refusal::count(&error);
+pub(super) fn failed(error: Error, from: Option<SocketAddr>) -> Response {
+    refusal::record(&error, from);
     error.into_response()
 }

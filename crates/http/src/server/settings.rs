@@ -167,8 +167,13 @@ impl Settings {
         machine: M,
         adjust: impl FnOnce(HostBuilder) -> HostBuilder,
     ) -> Result<Replicated<M>, Error> {
-        let (name, directory) = (self.host.name.as_deref(), self.host.directory.display());
-        tracing::info!(name, %directory, almadia = env!("CARGO_PKG_VERSION"), "this host is starting");
+        let (name, directory) = (self.host.name.as_deref(), &self.host.directory);
+        tracing::info!(
+            name,
+            ?directory,
+            almadia = env!("CARGO_PKG_VERSION"),
+            "this host is starting"
+        );
         let builder = adjust(Host::from_config(self.host.clone()));
         match &self.start {
             Start::Usual => builder.open(machine).map_err(failed),

@@ -137,10 +137,15 @@ const fn failed(id: Option<&RawValue>, error: RpcError) -> Answer<'_> {
     }
 }
 
-fn parse_error(error: &serde_json::Error) -> Answer<'static> {
+fn parse_error(error: &serde_json::Error, body: &[u8]) -> Answer<'static> {
+    let mistake = almadia_http::json_mistake(body, error.line(), error.column());
+    let cause = mistake.map(|it| format!(". {it}")).unwrap_or_default();
     failed(
         None,
-        RpcError::new(-32700, format!("the request is no JSON text: {error}")),
+        RpcError::new(
+            -32700,
+            format!("the request is no JSON text: {error}{cause}"),
+        ),
     )
 }
 
@@ -189,7 +194,7 @@ impl<D: Database> Api<D> {
     async fn batch(&self, body: &[u8]) -> Option<Vec<u8>> {
         let calls: Vec<&RawValue> = match serde_json::from_slice(body) {
             Ok(calls) => calls,
-            Err(error) => return Some(encode(&parse_error(&error))),
+            Err(error) => return Some(encode(&parse_error(&error, body))),
         };
         if calls.is_empty() {
             return Some(encode(&refused(
@@ -235,7 +240,7 @@ impl<D: Database> Api<D> {
             Err(error) if error.is_data() => {
                 return Some(refused(format!("the request is no JSON-RPC call: {error}")));
             }
-            Err(error) => return Some(parse_error(&error)),
+            Err(error) => return Some(parse_error(&error, body)),
         };
         let is_id = |id: &RawValue| !id.get().starts_with(['{', '[', 't', 'f']);
         if !call.id.is_none_or(is_id) {

@@ -8,8 +8,9 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use almadia_http::Throttle;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
@@ -105,11 +106,15 @@ async fn serve_with_files<D: Database>(
     let connections = files.saturating_sub(OTHER_FILES).max(files / 4);
     let free = Arc::new(Semaphore::new(connections.min(MAX_CONNECTIONS) as usize));
     let refusals = Arc::new(Refusals::new((files / 8).clamp(1, MAX_REFUSALS) as usize));
+    let failures = Throttle::new();
+    let refused = Throttle::new();
     loop {
         let mut stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept connections from clients; the node tries again");
+                if let Some(count) = failures.admit(Instant::now()) {
+                    tracing::warn!(%error, count, "cannot accept connections from clients; the node tries again");
+                }
                 sleep(Duration::from_millis(100)).await;
                 continue;
             }
@@ -120,6 +125,12 @@ async fn serve_with_files<D: Database>(
             Ok(permit) = Arc::clone(&free).acquire_owned() => (permit, false),
             permit = refusals.room() => (permit, true),
         };
+        if is_refused && let Some(count) = refused.admit(Instant::now()) {
+            tracing::warn!(
+                count,
+                "the node refuses clients, because it has too many connections"
+            );
+        }
         let (tls, api, refusals) = (tls.clone(), Arc::clone(&api), Arc::clone(&refusals));
         tokio::spawn(async move {
             let served = if is_refused {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use almadia_host::WriteError;
+use almadia_host::{Status, WriteError};
 use axum::http::Method;
 use serde_json::json;
 
 use super::{Admin, Replied, Reply, inputs};
 use crate::error::{Error, ErrorKind};
-use crate::server::failure::with_commands;
+use crate::server::failure::with_commands_beside;
 use crate::server::routes::Route;
 
 inputs! {
@@ -30,6 +30,15 @@ fn explain_stop_check(error: WriteError) -> Error {
     }
 }
 
+/// Returns the names that the status and the problems of a host show without quotes.
+fn host_names(status: &Status) -> Vec<&str> {
+    let replicas = status.replicas.values().map(|it| &it.name);
+    let names = replicas
+        .chain(status.members.keys())
+        .chain(&status.wanted_members);
+    names.map(String::as_str).collect()
+}
+
 pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
     vec![
         admin.route(
@@ -37,7 +46,7 @@ pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
             ("status", "Returns the status of this host"),
             |it, _, ()| async move {
                 let status = it.host.status();
-                Reply::new(&status, with_commands(&status))
+                Reply::new(&status, with_commands_beside(&status, &host_names(&status)))
             },
         ),
         admin.route(
@@ -92,11 +101,14 @@ pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
 
 fn health(admin: &Admin) -> Replied {
     let health = admin.host.health();
-    let problems = Vec::from_iter(health.findings.iter().map(with_commands));
+    let status = admin.host.status();
+    let names = host_names(&status);
+    let findings = health.findings.iter();
+    let problems = Vec::from_iter(findings.map(|it| with_commands_beside(it, &names)));
     Reply::check(
         health.is_healthy(),
         &json!({ "problems": problems }),
-        with_commands(&health),
+        with_commands_beside(&health, &names),
     )
 }
 

@@ -35,6 +35,30 @@ fn decode<T: Serialize + DeserializeOwned>(text: &str) -> Result<T, String> {
 }
 
 #[test]
+fn an_error_names_a_comment_or_a_trailing_comma() {
+    #[derive(Debug, Serialize, Deserialize)]
+    enum Command {
+        Add(Vec<String>),
+    }
+    for (text, cause) in [
+        (r#"{"Add": [],}"#, "trailing comma"),
+        ("{\"Add\": [\"é\",\r\n ]}", "trailing comma"),
+        ("{\"Add\": []},\n", "trailing comma"),
+        ("// why\n{\"Add\": []}", "comment"),
+        ("\u{feff}{\n\"Add\": [] # why\n}", "comment"),
+        (r#"{"Add": /* why */ []}"#, "comment"),
+        (r#"{/* why */ "Add": []}"#, "comment"),
+        (r#"{"Add": ["//"]} // why"#, "comment"),
+        ("{'Add': []}", "single quotes"),
+        (r#"{"Add": ["\#"]}"#, "invalid escape"),
+        (r#"{"Add": ["//,]", x]}"#, "expected value"),
+    ] {
+        let error = decode::<Command>(text).unwrap_err();
+        assert!(error.contains(cause), "{text}: {error}");
+    }
+}
+
+#[test]
 fn an_unknown_field_is_refused_also_inside_a_tag() {
     let known = r#"{"type": "Pay", "sum": 5, "note": null}"#;
     assert!(decode::<Tagged>(known).is_ok());

@@ -123,6 +123,8 @@ mod tests {
             ("ALMADIA_HOST_JOIN", "perhaps", "boolean"),
             ("ALMADIA_HOST_NAME", "", "empty"),
             ("ALMADIA_HTTP_LIMITS_TIMEOUT", "10", "duration"),
+            ("ALMADIA_HTTP_LIMITS_IDLE_TIMEOUT", "5M", "`M` means months"),
+            ("ALMADIA_HTTP_STOP_DELAY", "1M 5s", "`M` means months"),
             (
                 "ALMADIA_HTTP_INSECURE",
                 "-----BEGIN PRIVATE KEY-----",

@@ -12,6 +12,11 @@ fn levels(text: &str) -> (Targets, Vec<&str>) {
     let (mut all, mut wrong) = (Targets::new().with_default(Level::INFO), Vec::new());
     for part in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
         let (target, level) = part.split_once('=').unwrap_or(("", part));
+        // The parser would take a missing level for `error`, which hides the warnings.
+        if level.trim().is_empty() {
+            wrong.push(part);
+            continue;
+        }
         match level
             .trim()
             .to_lowercase()
@@ -58,6 +63,8 @@ mod tests {
             "wran",
             "other=debug",
             "almadia_host=loud,",
+            "almadia_host=",
+            "=",
         ] {
             assert!(
                 levels(text).0.would_enable("almadia_host", &Level::WARN),
