@@ -6,6 +6,11 @@ groups:
         for: 2m
         annotations:
           summary: "{{ $labels.instance }} does not answer. Stop no further host."
+      # A host that is back within two minutes never counts as down.
+      - alert: HostKeepsRestarting
+        expr: changes(process_start_time_seconds{job="wallet"}[30m]) > 3
+        annotations:
+          summary: "{{ $labels.instance }} keeps restarting. Read the end of each run in its log, and check its limit of memory."
       - alert: HostHasProblems
         expr: almadia_problems > 0
         for: 5m
@@ -40,14 +45,24 @@ groups:
         for: 10m
         annotations:
           summary: "{{ $labels.instance }} is at its limit of {{ $labels.reason }}. Raise it, or add a host."
+      # A certificate may live for less than a week. So these three also wait for the last sixth of its lifetime.
       - alert: CertificateExpires
-        expr: almadia_http_certificate_expiry_seconds - time() < 7 * 24 * 3600
+        expr: almadia_http_certificate_expiry_seconds - time() < 7 * 24 * 3600 unless almadia_http_certificate_needs_renewal == 0
         annotations:
-          summary: "The HTTP certificate of {{ $labels.instance }} expires within a week. Replace its files."
+          summary: "A certificate in the HTTP chain of {{ $labels.instance }} expires within a week. Replace its files."
       - alert: HostCertificateExpires
-        expr: almadia_certificate_expiry_seconds - time() < 7 * 24 * 3600
+        expr: >-
+          almadia_certificate_expiry_seconds - time() < 7 * 24 * 3600
+          unless almadia_certificate_expiry_seconds - time() > almadia_certificate_lifetime_seconds / 6
         annotations:
           summary: "The certificate of {{ $labels.instance }} for other hosts expires within a week. Replace its files."
+      # A new CA must reach each host and each client, so this alert comes earlier.
+      - alert: IssuerCertificateExpires
+        expr: >-
+          almadia_certificate_issuer_expiry_seconds - time() < 14 * 24 * 3600
+          unless almadia_certificate_issuer_expiry_seconds - time() > almadia_certificate_issuer_lifetime_seconds / 6
+        annotations:
+          summary: "The CA or an intermediate certificate of {{ $labels.instance }} expires within two weeks. Replace it."
       - alert: DiskFills
         expr: almadia_disk_free_bytes < 0.1 * almadia_disk_size_bytes
         for: 10m

@@ -1,8 +1,13 @@
+global:
+  evaluation_interval: 15s
+
 rule_files:
   - alerts.yml
 
 scrape_configs:
   - job_name: wallet
+    # Grafana assumes this interval. With the default of one minute, the dashboard shows no rates.
+    scrape_interval: 15s
     scheme: https
     tls_config:
       ca_file: /etc/wallet/ca.pem

@@ -1,6 +1,5 @@
 """Starts hosts as Kubernetes would: with the commands, variables, volumes, probes, names and order in `deploy/kubernetes.yaml`."""
 
-import itertools
 import json
 import os
 import re
@@ -10,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from machines import DEPLOY, TOKENS, Machine, Site, ask, publish, run, until
+from machines import DEPLOY, TOKENS, Machine, Site, as_user, ask, publish, run, until
 
 OBJECTS = {(it["kind"], it["metadata"]["name"]): it for it in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
 SET = OBJECTS["StatefulSet", "wallet"]["spec"]
@@ -46,6 +45,10 @@ class StatefulSet(Site):
         folder.mkdir(parents=True, exist_ok=True)
         for file, text in files.items():
             (folder / file).write_text(text)
+        # Only a persistent volume is writable, and only through `fsGroup`.
+        if not files:
+            os.chown(folder, 0, spec["securityContext"]["fsGroup"])
+            folder.chmod(0o2770)
         return folder
 
     def run_pod(self, name: str, spec: dict[str, Any], *command: str) -> Machine:
@@ -55,7 +58,8 @@ class StatefulSet(Site):
             text = it.get("value") or {"metadata.name": name}[it["valueFrom"]["fieldRef"]["fieldPath"]]
             variables[it["name"]] = re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
         mounts = {it["mountPath"]: self.volume(it["name"], name, spec) for it in container["volumeMounts"]}
-        return self.start(command or container["command"], variables, mounts)
+        user = as_user(spec["securityContext"]["runAsUser"], spec["securityContext"]["fsGroup"])
+        return self.start([*user, *(command or container["command"])], variables, mounts)
 
     def probe(self, pod: str, name: str) -> bool:
         probe = POD["containers"][0][name]
@@ -94,16 +98,17 @@ class StatefulSet(Site):
 
     def replace(self, name: str) -> None:
         old = self.pods.pop(name)
-        self.assertEqual(ask(old.address, 8001, "/groups/acme/call", {"deposit": 1})[0], 200)
-        old.process.terminate()
-        until("the pod is not ready", lambda: ask(old.address, 8001, "/ready")[0] == 503)
-        self.succeeds(old, POD["terminationGracePeriodSeconds"])
+        if old.process.poll() is None:
+            self.assertEqual(ask(old.address, 8001, "/groups/acme/call", {"deposit": 1})[0], 200)
+            old.process.terminate()
+            until("the pod is not ready", lambda: ask(old.address, 8001, "/ready")[0] == 503)
+            self.succeeds(old, POD["terminationGracePeriodSeconds"])
         self.update()
         self.create(int(name.removeprefix("wallet-")))
         self.update()
 
-    def run_update(self) -> Iterator[tuple[str, int]]:
-        """Plays kubectl for `update.sh`. Yields the verb and the exit code of each command for a pod."""
+    def run_update(self) -> Iterator[str]:
+        """Plays kubectl for `update.sh`. Yields each pod that it deletes."""
         (self.folder / "kubectl").write_text(KUBECTL)
         (self.folder / "kubectl").chmod(0o755)
         variables, pipe = {"PATH": f"{self.folder}:{os.environ['PATH']}"}, subprocess.PIPE
@@ -118,10 +123,10 @@ class StatefulSet(Site):
                 case ["get", "pods", *_]:
                     output = " ".join(self.pods) if "!=" in line else ""
                 case ["exec", pod, "--", *command]:
-                    code = self.run_pod("exec", POD, *command).process.wait(120)
-                    yield "exec", code
+                    is_running = self.pods[pod].process.poll() is None
+                    code = self.run_pod("exec", POD, *command).process.wait(120) if is_running else 1
                 case ["delete", "pod", pod]:
-                    yield "delete", code
+                    yield pod
                     self.replace(pod)
                 case _:
                     self.fail(line)
@@ -135,12 +140,9 @@ class StatefulSet(Site):
         self.operate("group create wallet acme")
         self.assertEqual(SET["updateStrategy"]["type"], "OnDelete")
         self.pods["wallet-2"].kill()
-        steps = self.run_update()
-        self.assertEqual([next(steps) for _ in range(3)][1:], [("exec", 1)] * 2, "no pod may stop while another one is down")
-        self.create(2)
-        self.settle()
-        self.assertEqual(list(itertools.islice(steps, 60)).count(("delete", 0)), len(founders))
-        self.check_money(len(founders))
+        self.assertEqual(list(self.run_update()), ["wallet-2", "wallet-0", "wallet-1"], "the pod that is down comes first")
+        deposits = len(founders) - 1
+        self.check_money(deposits)
 
         for pod in self.pods.values():
             pod.kill()
@@ -150,7 +152,7 @@ class StatefulSet(Site):
         self.update()
         self.operate(f"member add wallet-{len(founders)}")
         self.settle()
-        self.check_money(len(founders))
+        self.check_money(deposits)
 
         self.succeeds(self.run_pod("backup", JOB))
         (backup,) = (self.folder / "backup/backups").iterdir()

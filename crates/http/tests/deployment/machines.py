@@ -52,6 +52,11 @@ def publish(addresses: Mapping[str, str]) -> None:
     Path("/etc/hosts.new").replace("/etc/hosts")
 
 
+def as_user(user: int, group: int) -> list[str]:
+    """Returns the words that run a command without the rights of root."""
+    return ["setpriv", f"--reuid={user}", f"--regid={group}", "--clear-groups"]
+
+
 class Machine:
     """One process, by default with a new address. `mounts` maps its paths to folders."""
 

@@ -34,5 +34,5 @@ with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
     os.environ["PATH"] = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     for line in ["link set lo up", "link add machines up address 02:00:00:00:00:01 type bridge", "address add 192.0.2.1/24 dev machines"]:
         run("ip", *line.split())
-    names = sys.argv[3:] or ["kubernetes", "systemd"]
+    names = sys.argv[3:] or ["alerts", "update", "kubernetes", "systemd"]
     sys.exit(not unittest.main(module=None, argv=["run.py", "-v", *names], exit=False).result.wasSuccessful())

@@ -1,7 +1,10 @@
 """Starts three hosts with the commands and variables of the units in `deploy/`, behind nginx and beside Prometheus."""
 
 import json
+import os
+import pwd
 import re
+import resource
 import shlex
 import shutil
 import signal
@@ -15,9 +18,11 @@ from pathlib import Path
 from typing import Any
 
 from browser import Browser
-from machines import DEPLOY, TOKENS, Machine, Site, ask, publish, run, until
+from machines import DEPLOY, TOKENS, Machine, Site, as_user, ask, publish, run, until
 
 ETC = Path("/etc/wallet")
+# Grafana assumes this interval of the scrapes, and gives `$__rate_interval` at least four times as much.
+GRAFANA_INTERVAL_SECONDS = 15
 PUBLIC = "wallet.example.com"
 WATCH = """
     window.source = new EventSource(location.origin + '/groups/acme/watch?question=%22balance%22');
@@ -51,15 +56,34 @@ class Units(Site):
             files = self.certificate("*.example.com")
             for file, part in {f"{name}.pem": "tls.crt", f"{name}-key.pem": "tls.key", "ca.pem": "ca.crt"}.items():
                 (ETC / file).write_text(files[part])
+        self.follow_the_manual()
         self.hosts = {it: self.run_unit("wallet.service", it) for it in "abc"}
         publish({PUBLIC: "127.0.0.1", **{f"{name}.example.com": it.address for name, it in self.hosts.items()}})
         self.wait_until_ready()
         self.succeeds(self.run_unit("wallet-backup.service", "backups", "almadiactl group create wallet acme"))
 
+    def follow_the_manual(self) -> None:
+        """Creates the user of the units, and gives it the files."""
+        manual = (DEPLOY / "../../../docs/deployment.md").read_text()
+        steps = re.findall(r"^(?:useradd|chown) .*", manual, re.MULTILINE)
+        self.assertEqual(len(steps), 2)
+        self.addCleanup(shutil.rmtree, ETC)
+        run("sh", "-ec", "\n".join(steps))
+        self.addCleanup(run, "userdel", "--force", "wallet")
+
     def run_unit(self, unit: str, machine: str, command: str = "", address: str = "") -> Machine:
         variables = dict(it.split("=", 1) for it in values(unit, "Environment", machine))
         mounts = {f"/var/lib/{it}": self.folder / machine for it in values(unit, "StateDirectory")}
-        return self.start(shlex.split(command or values(unit, "ExecStart")[0]), variables, mounts, address)
+        user = pwd.getpwnam(values(unit, "User")[0])
+        for folder in mounts.values():
+            folder.mkdir(exist_ok=True)
+            os.chown(folder, user.pw_uid, user.pw_gid)
+        # Like systemd in a container, this cannot exceed its own hard limit.
+        hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        limits = [f"ulimit -n {min(int(it), hard_limit)}" for it in values(unit, "LimitNOFILE")]
+        script = "\n".join([*limits, f"umask {values(unit, 'UMask')[0]}", 'exec "$@"'])
+        words = shlex.split(command or values(unit, "ExecStart")[0])
+        return self.start(["sh", "-ec", script, "sh", *as_user(user.pw_uid, user.pw_gid), *words], variables, mounts, address)
 
     def wait_until_ready(self) -> None:
         for name, host in self.hosts.items():
@@ -121,23 +145,40 @@ class Units(Site):
         print(f"{money} calls, {len(failures)} refused, {seen['opened']} connections of the watch ... ", end="", flush=True)
 
     def test_the_backup_is_complete_and_prometheus_has_each_metric_of_the_alerts_and_the_dashboard(self) -> None:
+        self.spawn(["prometheus", f"--config.file={DEPLOY}/prometheus.yml", f"--storage.tsdb.path={self.folder}/series", "--web.listen-address=127.0.0.1:9090"])
         self.succeeds(self.run_unit("wallet-backup.service", "backups"))
         (backup,) = (self.folder / "backups").iterdir()
         self.assertIn("acme", run("almadiactl", "inspect", backup))
 
-        shutil.copy(DEPLOY / "alerts.yml", self.folder)
-        (self.folder / "prometheus.yml").write_text("global: {scrape_interval: 2s, evaluation_interval: 2s}\n" + (DEPLOY / "prometheus.yml").read_text())
-        self.spawn(["prometheus", f"--config.file={self.folder}/prometheus.yml", f"--storage.tsdb.path={self.folder}/series", "--web.listen-address=127.0.0.1:9090"])
-        for name in sorted(set(re.findall(r"almadia_\w+", (DEPLOY / "alerts.yml").read_text()))):
+        for name in sorted(set(re.findall(r"(?:almadia|process)_\w+", (DEPLOY / "alerts.yml").read_text()))):
             until(f"{name} of each host", lambda: len(prometheus(f"query?query=sum({name})by(instance)").get("result", [])) == 3)
+        # A rate needs two samples. With fewer scrapes, it would have them only now and then.
+        self.assertEqual({it["scrapeInterval"] for it in prometheus("targets")["activeTargets"]}, {f"{GRAFANA_INTERVAL_SECONDS}s"})
         for panel in json.loads((DEPLOY / "dashboard.json").read_text())["panels"]:
             for target in panel.get("targets", []):
-                query = target["expr"].replace("$instance", ".*").replace("$__rate_interval", "1m")
+                query = target["expr"].replace("$instance", ".*").replace("$__rate_interval", f"{4 * GRAFANA_INTERVAL_SECONDS}s")
                 until(query, lambda: len(prometheus(f"query?query={urllib.parse.quote(query)}").get("result", [])) >= 3)
         self.hosts["c"].kill()
         expected = {"HostIsDown", "HostHasProblems"}
         until(f"{expected}", lambda: expected <= {it["labels"]["alertname"] for it in prometheus("alerts").get("alerts", [])})
         self.assertEqual({it["health"] for it in prometheus("rules")["groups"][0]["rules"]}, {"ok"})
+
+    def test_the_page_shows_an_outage(self) -> None:
+        browser = Browser(f"https://user:{TOKENS['monitors']}@a.example.com:8001/", self.folder / "browser")
+        self.addCleanup(browser.close)
+
+        def await_verdict(text: str) -> None:
+            until(text, lambda: (browser.evaluate("document.getElementById('verdict').textContent") or "").startswith(text))
+
+        await_verdict("Healthy")
+        self.hosts["c"].kill()
+        await_verdict("This host reports")
+        self.hosts["b"].kill()
+        await_verdict("This host cannot serve calls")
+        self.assertEqual(browser.evaluate("document.querySelectorAll('.good').length"), 0)
+        self.hosts["a"].process.send_signal(signal.SIGSTOP)
+        await_verdict("This host does not answer")
+        self.assertEqual(browser.evaluate("document.getElementById('problems').textContent"), "Unknown.")
 
     def operate(self, line: str) -> None:
         self.succeeds(self.run_unit("wallet-backup.service", "backups", f"almadiactl {line}"))
