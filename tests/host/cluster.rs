@@ -15,6 +15,7 @@ mod problems;
 mod promises;
 mod removal;
 mod services;
+mod streams;
 mod tls;
 mod transactions;
 mod upgrades;

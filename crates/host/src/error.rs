@@ -184,6 +184,10 @@ pub enum OpenError {
         "a cluster cannot stay compatible with {0:?}. Set `compatible_with` to \"0.1.3\" or \"0.1.2\". To allow a downgrade to an earlier release, do not upgrade the last member"
     )]
     UnknownRelease(String),
+    /// [`connect_with`](crate::HostBuilder::connect_with) does not fit the other settings, or its
+    /// Tokio runtime does not run. The text says what to do.
+    #[error("the connector cannot be used: {0}")]
+    Connector(String),
 }
 
 /// Why a write has no result.

@@ -79,6 +79,7 @@ pub use placement::{
 };
 pub use recovery::offline::RecoveredGroup;
 pub use recovery::plan::{GroupRecovery, RecoveryOutcome, RecoveryPlan};
+pub use runtime::connector::Acceptor;
 pub use runtime::tls::pem;
 pub use service::{Context, EffectId, Effects, Served, Service, Work};
 pub use settings::Divergence;

@@ -69,6 +69,7 @@ pub(crate) use self::command::{
     Decoded, LogCommand, TransactionRequest, child_in, is_routed, is_split_completion,
     is_transaction_request, is_write, reset_in, written_data,
 };
+pub(crate) use self::disk::panic_message;
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
 pub(crate) use self::fence::{Guard, Period, applied_result, fenced_output};
 pub(crate) use self::group_file::GroupFile;

@@ -3,12 +3,14 @@
 //!
 //! One thread at a time runs the engine and all connections, so a message does not pass through
 //! another thread. `workers` runs the jobs, `network` serves the connections, and `tls` encrypts
-//! them.
+//! them. `connector` and `pipe` put the streams of a user in the place of TCP.
 
 pub(crate) mod build;
+pub(crate) mod connector;
 mod driver;
 pub(crate) mod mailbox;
 mod network;
+mod pipe;
 mod pool;
 mod standby;
 pub(crate) mod tls;
@@ -23,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Runtime};
 
+use self::connector::{Backlog, Connector};
 use self::driver::Driver;
 use self::mailbox::Mailbox;
 use self::network::Sockets;
@@ -98,7 +101,8 @@ fn new_runtime() -> io::Result<Runtime> {
 pub(crate) fn start(
     (mut engine, mut mailbox): (Engine, Mailbox),
     listener: Option<TcpListener>,
-    tls: Option<Tls>,
+    backlog: Option<Backlog>,
+    Blocking { tls, connector }: Blocking,
     lock: Lock,
 ) -> io::Result<JoinHandle<()>> {
     let (report, started) = sync_channel(1);
@@ -108,8 +112,12 @@ pub(crate) fn start(
         let parts = new_runtime().and_then(|runtime| {
             let (events, appliers) = (mailbox.sender.clone(), engine.apply_threads());
             let workers = Workers::start(runtime.handle().clone(), events, appliers)?;
-            let network = Sockets::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
+            let events = mailbox.sender.clone();
+            let network = Sockets::new(runtime.handle().clone(), events, tls, connector);
             listener.map(|it| network.listen(it)).transpose()?;
+            if let Some(backlog) = backlog {
+                network.accept_from(backlog);
+            }
             Ok((runtime, workers, network))
         });
         let (runtime, workers, network) = match parts {
@@ -133,7 +141,10 @@ pub(crate) fn start(
 }
 
 /// Runs the steps before the start of a host, and blocks the thread meanwhile.
-pub(crate) struct Blocking(pub(crate) Option<Tls>);
+pub(crate) struct Blocking {
+    pub(crate) tls: Option<Tls>,
+    pub(crate) connector: Option<Connector>,
+}
 
 impl Environment for Blocking {
     fn now(&self) -> Instant {
@@ -143,10 +154,15 @@ impl Environment for Blocking {
     /// Drives `process` to its end on a temporary thread, with a runtime and sockets of its own.
     /// Any jobs of the process are dropped.
     fn run(&mut self, process: &mut dyn Process) -> Result<(), OpenError> {
-        let tls = self.0.clone();
+        let (tls, connector) = (self.tls.clone(), self.connector.clone());
         let run = move || {
-            let (runtime, mut mailbox) = (new_runtime()?, Mailbox::new());
-            let network = Sockets::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
+            if let Some(connector) = &connector {
+                connector.check_runtime()?;
+            }
+            let runtime = new_runtime().map_err(OpenError::Threads)?;
+            let mut mailbox = Mailbox::new();
+            let events = mailbox.sender.clone();
+            let network = Sockets::new(runtime.handle().clone(), events, tls, connector);
             let mut driver = Driver::new(process, &mut mailbox.events, &network, &runtime);
             runtime.block_on(driver.drive(|_| None::<()>, None));
             Ok(())
@@ -158,7 +174,6 @@ impl Environment for Blocking {
         });
         ran.map_err(OpenError::Threads)?
             .map_err(|_| OpenError::Stopped)?
-            .map_err(OpenError::Threads)
     }
 }
 

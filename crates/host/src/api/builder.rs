@@ -1,5 +1,7 @@
 //! The settings of a host, and the calls that start it.
 
+mod streams;
+
 use std::any::TypeId;
 use std::io;
 use std::net::{TcpListener, ToSocketAddrs};
@@ -19,6 +21,7 @@ use crate::machine::{AnyReplica, Machine, SharedReplica};
 use crate::membership::Features;
 use crate::placement::transactional::{Transactional, evaluate};
 use crate::placement::{GroupInfo, Kinds, Placeable};
+use crate::runtime::connector::{Backlog, Connector};
 use crate::runtime::tls::{self, Tls};
 use crate::runtime::{self, Blocking};
 use crate::settings::{Divergence, Settings};
@@ -34,6 +37,9 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 pub struct HostBuilder {
     settings: Settings,
     listener: Option<io::Result<TcpListener>>,
+    /// `connect_with` sets both, but no connector outside of a Tokio runtime.
+    connector: Option<Connector>,
+    backlog: Option<Backlog>,
     tls: Option<tls::TlsFiles>,
     is_insecure: bool,
     has_incomplete_tls: bool,
@@ -49,6 +55,8 @@ impl Host {
         HostBuilder {
             settings: Settings::new(directory.into()),
             listener: None,
+            connector: None,
+            backlog: None,
             tls: None,
             is_insecure: false,
             kinds: Kinds::default(),
@@ -113,7 +121,7 @@ impl HostBuilder {
     /// Sets the address at which the other hosts can reach this one. This is needed only if two
     /// conditions are true. First, the host listens on all addresses of its machine, for example on
     /// `0.0.0.0`. Second, the [list of the cluster](Self::cluster) does not contain the address of
-    /// this host.
+    /// this host. A host with [`connect_with`](Self::connect_with) always needs it.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.settings.advertised = Some(address.into());
         self
@@ -429,7 +437,8 @@ impl HostBuilder {
 
     /// Allows the host to listen on an address that other machines can reach, even without
     /// [`tls`](Self::tls). Then every machine that can connect can read and change the data. Use
-    /// this only in a network that you trust.
+    /// this only in a network that you trust. The same applies to the streams of
+    /// [`connect_with`](Self::connect_with).
     pub fn insecure(mut self) -> Self {
         self.is_insecure = true;
         self
@@ -460,6 +469,7 @@ impl HostBuilder {
         if self.has_incomplete_tls {
             return Err(OpenError::IncompleteTls);
         }
+        self.check_connector()?;
         let listening = match &self.listener {
             Some(Ok(listener)) => Some(listener.local_addr().map_err(OpenError::Listen)?),
             Some(Err(error)) => {
@@ -468,7 +478,8 @@ impl HostBuilder {
             }
             None => None,
         };
-        if self.has_only_empty_addresses && listening.is_some() && !self.settings.only_joins {
+        let is_reachable = listening.is_some() || self.connector.is_some();
+        if self.has_only_empty_addresses && is_reachable && !self.settings.only_joins {
             return Err(OpenError::BlankAddresses);
         }
         let is_safe = self.is_insecure || self.tls.is_some();
@@ -508,13 +519,18 @@ impl HostBuilder {
     /// Loads the TLS files, if any. Returns the blocking network access that a host uses before its
     /// runtime starts.
     pub(super) fn environment(&self) -> Result<Blocking, OpenError> {
+        // `find_cluster` does not check the other settings, and must not fall back to TCP.
+        self.check_connector()?;
         let socket = self.listener.as_ref().and_then(|it| it.as_ref().ok());
         let settings = Settings {
             listening: socket.and_then(|it| it.local_addr().ok()),
             ..self.settings.clone()
         };
         let open = |files| Tls::open(files, &settings.possible_addresses());
-        Ok(Blocking(self.tls.as_ref().map(open).transpose()?))
+        Ok(Blocking {
+            tls: self.tls.as_ref().map(open).transpose()?,
+            connector: self.connector.clone(),
+        })
     }
 
     /// Checks all settings, and only then creates and locks the directory.
@@ -568,7 +584,7 @@ impl HostBuilder {
         engine.set_kinds(self.kinds);
         let (host, mailbox) = Host::of_engine(&engine, first_type);
         let listener = self.listener.transpose().map_err(OpenError::Listen)?;
-        let thread = runtime::start((engine, mailbox), listener, environment.0, lock);
+        let thread = runtime::start((engine, mailbox), listener, self.backlog, environment, lock);
         host.set_thread(thread.map_err(OpenError::Threads)?);
         Ok(host)
     }

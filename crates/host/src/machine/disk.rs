@@ -390,7 +390,7 @@ fn known(is_known: bool) -> Result<(), String> {
 }
 
 /// Returns the message of a panic.
-pub(super) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or(panic.downcast_ref().copied())
         .unwrap_or("no message")

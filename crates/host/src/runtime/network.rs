@@ -3,6 +3,8 @@
 //! Each connection has a task that reads it. The engine's task writes directly, and leaves to the
 //! connection's task only what the system does not accept at once.
 
+mod streams;
+
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -20,6 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::AbortHandle;
 
+use super::connector::Connector;
 use super::tls::{PeerStream, Tls, is_tls_error};
 use crate::host_engine::event::Event;
 use crate::transport::{ConnectionId, NetAction, NetEvent};
@@ -36,6 +39,8 @@ pub(super) struct Sockets {
     runtime: Handle,
     events: UnboundedSender<Event>,
     tls: Option<Tls>,
+    /// Replaces TCP and DNS.
+    connector: Option<Connector>,
     connections: Arc<Mutex<HashMap<ConnectionId, ServedConnection>>>,
 }
 
@@ -116,11 +121,17 @@ impl SocketTask {
 }
 
 impl Sockets {
-    pub(super) fn new(runtime: Handle, events: UnboundedSender<Event>, tls: Option<Tls>) -> Self {
+    pub(super) fn new(
+        runtime: Handle,
+        events: UnboundedSender<Event>,
+        tls: Option<Tls>,
+        connector: Option<Connector>,
+    ) -> Self {
         Self {
             runtime,
             events,
             tls,
+            connector,
             connections: Arc::default(),
         }
     }
@@ -233,8 +244,12 @@ impl Sockets {
     /// errors of writes, arrive as events.
     pub(super) fn carry_out(&self, action: NetAction) {
         match action {
+            NetAction::Resolve(address) if self.connector.is_some() => self.skip_lookup(address),
             NetAction::Resolve(address) => self.resolve(address),
-            NetAction::Connect(id, address, sockets) => self.connect(id, address, sockets),
+            NetAction::Connect(id, address, sockets) => match &self.connector {
+                Some(connector) => self.connect_with(connector.clone(), id, address),
+                None => self.connect(id, address, sockets),
+            },
             NetAction::Send(id, bytes, number) => self.with(id, |connection| {
                 connection.unwritten.push_back((bytes, number));
                 if let Poll::Ready(Err(error)) = connection.poll_write() {

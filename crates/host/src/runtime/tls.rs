@@ -19,7 +19,6 @@ use std::time::SystemTime;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -222,14 +221,18 @@ impl Tls {
     }
 
     /// Encrypts a connection to the host at this address.
-    pub(super) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<PeerStream> {
+    pub(super) async fn connect(
+        &self,
+        address: &str,
+        stream: impl Socket + 'static,
+    ) -> io::Result<PeerStream> {
         let name = server_name(address)?;
         let connector = self.current.lock().connector.clone();
         Ok(Box::new(connector.connect(name, NoSigpipe(stream)).await?))
     }
 
     /// Encrypts a connection that another host has made.
-    pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<PeerStream> {
+    pub(super) async fn accept(&self, stream: impl Socket + 'static) -> io::Result<PeerStream> {
         let acceptor = self.current.lock().acceptor.clone();
         Ok(Box::new(acceptor.accept(NoSigpipe(stream)).await?))
     }
@@ -245,7 +248,7 @@ fn error_in(path: &Path, error: impl ToString) -> TlsError {
 }
 
 /// Returns the DNS name or the IP address in `host:port`, for which a certificate has to be valid.
-fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+pub(crate) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host.to_owned()).map_err(io::Error::other)

@@ -388,6 +388,17 @@ pub enum Problem {
         /// The address of the new host.
         address: String,
     },
+    /// The function of [`connect_with`](crate::HostBuilder::connect_with) has failed, panicked or
+    /// timed out. This takes the place of [`Unreachable`](Self::Unreachable).
+    #[non_exhaustive]
+    Connector {
+        /// The address of the other host.
+        address: String,
+        /// The name of the member there, if it is known.
+        member: Option<String>,
+        /// The error of the function.
+        error: String,
+    },
 }
 
 /// The resource that limits an [overloaded](Problem::Overloaded) cluster.
@@ -506,6 +517,9 @@ impl Problem {
                 "Check the status of that member, or cancel the request"
             }
             Self::Unreachable { .. } => "Start the host, check the network, or remove the member",
+            Self::Connector { .. } => {
+                "Start the other host, or correct its address, the network or the connector"
+            }
             Self::Dns { .. } => "Correct the address or its DNS record",
             Self::Tls { .. } => {
                 "Give each host a certificate of the same authority that is valid for its address"

@@ -391,6 +391,14 @@ impl Connections {
             // A problem of the own certificates has no address, and is stored under the empty one.
             NetEvent::Certificates(Ok(())) => drop(self.problems.remove("")),
             NetEvent::Certificates(Err(error)) => self.report("", Problem::Certificates { error }),
+            NetEvent::ConnectorFailed { address, error } => {
+                let problem = Problem::Connector {
+                    address: address.clone(),
+                    member: None,
+                    error,
+                };
+                self.report(&address, problem);
+            }
         }
     }
 

@@ -68,4 +68,11 @@ pub enum NetEvent {
     Closed(ConnectionId, Option<String>),
     /// The result of [`NetAction::ReloadCertificates`].
     Certificates(Result<(), String>),
+    /// The user's connector has returned no stream. This only explains a connection that ends.
+    ConnectorFailed {
+        /// The address that the connector was given.
+        address: String,
+        /// The reason.
+        error: String,
+    },
 }

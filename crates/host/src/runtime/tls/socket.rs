@@ -5,13 +5,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 
 /// A socket that never raises `SIGPIPE`, which can end the process. rustls writes vectors, and only
 /// a plain write suppresses the signal.
-pub(super) struct NoSigpipe(pub(super) TcpStream);
+pub(super) struct NoSigpipe<S>(pub(super) S);
 
-impl AsyncRead for NoSigpipe {
+impl<S: AsyncRead + Unpin> AsyncRead for NoSigpipe<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -21,7 +20,7 @@ impl AsyncRead for NoSigpipe {
     }
 }
 
-impl AsyncWrite for NoSigpipe {
+impl<S: AsyncWrite + Unpin> AsyncWrite for NoSigpipe<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

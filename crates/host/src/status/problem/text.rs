@@ -190,6 +190,9 @@ impl Problem {
             | Self::Tls {
                 address, member, ..
             }
+            | Self::Connector {
+                address, member, ..
+            }
             | Self::LargePacketsLost { address, member }
             | Self::CannotConnect {
                 address, member, ..
@@ -349,6 +352,15 @@ impl fmt::Display for Problem {
             } => write!(
                 f,
                 "a connection with another host has failed in TLS ({}): {error}",
+                host_label(member, address)
+            ),
+            Self::Connector {
+                address,
+                member,
+                error,
+            } => write!(
+                f,
+                "the connector does not reach {}: {error}",
                 host_label(member, address)
             ),
             Self::Certificates { error } => f.write_str(error),

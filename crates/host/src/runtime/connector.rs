@@ -1,0 +1,139 @@
+//! The user's own way to open and accept connections, in place of TCP.
+//!
+//! The connector and all streams run on the user's Tokio runtime. The threads of the host see only
+//! their [pipes](super::pipe).
+
+use std::error::Error;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+use std::{fmt, io};
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Either, select};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+
+use super::pipe::Pipe;
+use crate::error::OpenError;
+use crate::machine::panic_message;
+
+/// The number of accepted streams that can wait for the host.
+const BACKLOG: usize = 1024;
+/// A runtime that starts no task within this time counts as blocked.
+const BLOCKED_TIME: Duration = Duration::from_secs(5);
+
+/// The accepted streams that the host has not taken yet.
+pub(crate) type Backlog = mpsc::Receiver<Pipe>;
+
+/// Passes incoming streams to a host. [`connect_with`](crate::HostBuilder::connect_with) returns
+/// it. All clones belong to the same host.
+#[derive(Clone, Debug)]
+pub struct Acceptor {
+    /// `None` outside of a runtime. The host then refuses to start.
+    runtime: Option<Handle>,
+    backlog: mpsc::Sender<Pipe>,
+}
+
+impl Acceptor {
+    pub(crate) fn new(runtime: Option<Handle>) -> (Self, Backlog) {
+        let (backlog, receiver) = mpsc::channel(BACKLOG);
+        (Self { runtime, backlog }, receiver)
+    }
+
+    /// Passes the host a stream that the connector of another host has opened. Returns at once,
+    /// and works on any thread.
+    ///
+    /// Up to 1,024 streams wait until the host has started. Further ones are dropped, and so are
+    /// all streams after the host has stopped. The other host then connects again.
+    pub fn accept(&self, stream: impl AsyncRead + AsyncWrite + Send + 'static) {
+        if let Some(runtime) = &self.runtime
+            && let Ok(place) = self.backlog.try_reserve()
+        {
+            place.send(Pipe::spawn(runtime, stream));
+        }
+    }
+}
+
+/// The user's function that connects to an address, and the runtime on which it runs.
+#[derive(Clone)]
+pub(crate) struct Connector {
+    runtime: Handle,
+    connect: Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Pipe>> + Send + Sync>,
+}
+
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connector").finish_non_exhaustive()
+    }
+}
+
+impl Connector {
+    pub(crate) fn new<F, S>(
+        runtime: Handle,
+        connect: impl Fn(String) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = io::Result<S>> + Send + 'static,
+        S: AsyncRead + AsyncWrite + Send + 'static,
+    {
+        let connect = Arc::new(move |address| {
+            let stream = connect(address);
+            async { Ok(Pipe::spawn(&Handle::current(), stream.await?)) }.boxed()
+        });
+        Self { runtime, connect }
+    }
+
+    /// Runs the user's function as a task, and returns its stream or the text of its failure.
+    /// Dropping this future cancels the task.
+    pub(super) async fn connect(&self, address: String) -> Result<Pipe, String> {
+        let (mut sender, receiver) = oneshot::channel();
+        let connect = Arc::clone(&self.connect);
+        self.runtime.spawn(async move {
+            // The call is inside the future, because it can panic too.
+            let attempt = AssertUnwindSafe(async { connect(address).await }).catch_unwind();
+            // The cancellation comes first, so a runtime that was blocked skips the old attempts.
+            let result = match select(pin!(sender.closed()), pin!(attempt)).await {
+                Either::Left(_) => return,
+                Either::Right((Ok(connected), _)) => connected.map_err(|it| with_causes(&it)),
+                Either::Right((Err(panic), _)) => {
+                    Err(format!("it has panicked: {}", panic_message(&*panic)))
+                }
+            };
+            drop(sender.send(result));
+        });
+        let result = receiver.await;
+        result.unwrap_or_else(|_| Err("its Tokio runtime has shut down".to_owned()))
+    }
+
+    /// Fails if the runtime runs no tasks, for example because the caller blocks its only thread.
+    /// All other hosts would then look absent, and a restore or a recovery would form a second
+    /// cluster beside them.
+    ///
+    /// Do not call this on a thread of that runtime, which keeps a new task for itself.
+    pub(super) fn check_runtime(&self) -> Result<(), OpenError> {
+        let (sender, receiver) = sync_channel(1);
+        self.runtime.spawn(async move { sender.send(()) });
+        receiver.recv_timeout(BLOCKED_TIME).map_err(|_| {
+            let reason = "its Tokio runtime runs no tasks. Keep the runtime running, and make this call in `spawn_blocking`";
+            OpenError::Connector(reason.to_owned())
+        })
+    }
+}
+
+/// Returns the text of an error and of its sources. HTTP clients name the cause only in those.
+fn with_causes(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        source = cause.source();
+    }
+    text
+}
