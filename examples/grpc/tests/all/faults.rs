@@ -98,7 +98,7 @@ async fn clients_see_one_copy() {
     };
     progress().await;
 
-    // The leader is killed, and misses so many entries that it needs a snapshot.
+    // The leader is killed. The others compact their logs, so it needs a snapshot.
     let leader = cluster.leader().await;
     cluster.kill(leader);
     for number in 0..LARGE_VALUES {
