@@ -203,3 +203,18 @@ fn summaries_of_functions_begin_with_a_verb() {
     }
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
+
+/// The compiler of the tests accepts chains of `let`, but Rust 1.85 does not. After `rustfmt`, each
+/// further condition of a chain begins a line.
+#[test]
+fn the_libraries_use_no_chains_of_let() {
+    for path in sources() {
+        let text = fs::read_to_string(&path).unwrap();
+        let lines = Vec::from_iter(text.lines().map(str::trim));
+        for (number, pair) in (2..).zip(lines.windows(2)) {
+            let binds = pair[0].contains("if let ") || pair[0].contains("while let ");
+            let is_chain = binds && pair[1].starts_with("&& ") || pair[1].contains("&& let ");
+            assert!(!is_chain, "{}:{number} needs Rust 1.88", path.display());
+        }
+    }
+}

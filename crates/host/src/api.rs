@@ -200,10 +200,10 @@ impl Drop for Host {
         self.send(CallerRequest::Stop(hands_over));
         // A state machine can own the last handle. A thread of the host must not wait for its own
         // end.
-        if let Some(thread) = self.thread.get_mut().take()
-            && !crate::runtime::is_host_thread()
-        {
-            drop(thread.join());
+        if let Some(thread) = self.thread.get_mut().take() {
+            if !crate::runtime::is_host_thread() {
+                drop(thread.join());
+            }
         }
     }
 }

@@ -483,16 +483,15 @@ impl HostBuilder {
             return Err(OpenError::BlankAddresses);
         }
         let is_safe = self.is_insecure || self.tls.is_some();
-        if let Some(address) = listening
-            && !address.ip().is_loopback()
-            && !is_safe
-        {
-            return Err(OpenError::Insecure(address));
+        if let Some(address) = listening {
+            if !address.ip().is_loopback() && !is_safe {
+                return Err(OpenError::Insecure(address));
+            }
         }
-        if let Some(release) = &self.settings.compatible_with
-            && Features::formats_of(release).is_none()
-        {
-            return Err(OpenError::UnknownRelease(release.clone()));
+        if let Some(release) = &self.settings.compatible_with {
+            if Features::formats_of(release).is_none() {
+                return Err(OpenError::UnknownRelease(release.clone()));
+            }
         }
         let timeout = self.settings.election_timeout;
         let is_in_range = (MIN_TIMEOUT..=MAX_TIMEOUT).contains(&timeout);

@@ -126,10 +126,10 @@ impl Client {
             let mut caller = Some(caller);
             PlacementRequest::Watch(Box::new(move |context| {
                 let found = condition(context);
-                if let Some(found) = found
-                    && let Some(caller) = caller.take()
-                {
-                    drop(caller.send(found));
+                if let Some(found) = found {
+                    if let Some(caller) = caller.take() {
+                        drop(caller.send(found));
+                    }
                 }
                 // True ends the watcher: the value is sent, or the caller has given up.
                 caller.as_ref().is_none_or(Sender::is_closed)

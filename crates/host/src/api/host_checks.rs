@@ -104,19 +104,19 @@ impl Admin {
         let wait = self.wait_for_all(&mut waiting, u64::MAX);
         let result = within(self.client.timeout, pin!(wait), WriteError::TimedOut).await;
         // The engine has named no group, so the first group carries the reason.
-        if let Err(error) = result
-            && waiting.is_empty()
-        {
-            waiting.push_back(Inspected {
-                id: FIRST_GROUP,
-                name: None,
-                reason: if error == WriteError::TimedOut {
-                    "this host has not answered in time".into()
-                } else {
-                    "this host has stopped".into()
-                },
-                read: None,
-            });
+        if let Err(error) = result {
+            if waiting.is_empty() {
+                waiting.push_back(Inspected {
+                    id: FIRST_GROUP,
+                    name: None,
+                    reason: if error == WriteError::TimedOut {
+                        "this host has not answered in time".into()
+                    } else {
+                        "this host has stopped".into()
+                    },
+                    read: None,
+                });
+            }
         }
         let groups = waiting.into_iter().map(Inspected::unready).collect();
         result.map_err(|_| NotReady { groups })

@@ -272,13 +272,13 @@ async fn check_members(client: &Client) -> PlacementResult<()> {
     });
     let (wanted, joined) = members.await?;
     let mut absent = &wanted - &joined;
-    if 2 * absent.len() >= wanted.len()
-        && let Some(name) = absent.pop_first()
-    {
-        return Err(PlacementError::Member(
-            name,
-            "has not joined, and the restore needs a majority. Start its host, or remove it",
-        ));
+    if 2 * absent.len() >= wanted.len() {
+        if let Some(name) = absent.pop_first() {
+            return Err(PlacementError::Member(
+                name,
+                "has not joined, and the restore needs a majority. Start its host, or remove it",
+            ));
+        }
     }
     Ok(())
 }

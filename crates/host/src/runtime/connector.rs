@@ -50,10 +50,10 @@ impl Acceptor {
     /// Up to 1,024 streams wait until the host has started. Further ones are dropped, and so are
     /// all streams after the host has stopped. The other host then connects again.
     pub fn accept(&self, stream: impl AsyncRead + AsyncWrite + Send + 'static) {
-        if let Some(runtime) = &self.runtime
-            && let Ok(place) = self.backlog.try_reserve()
-        {
-            place.send(Pipe::spawn(runtime, stream));
+        if let Some(runtime) = &self.runtime {
+            if let Ok(place) = self.backlog.try_reserve() {
+                place.send(Pipe::spawn(runtime, stream));
+            }
         }
     }
 }

@@ -125,10 +125,10 @@ impl fmt::Display for Status {
         for (kind, version) in &self.kind_versions {
             write!(f, "\nversion of the kind {kind:?}: {version}")?;
         }
-        if let Some(release) = &self.compatible_with
-            && !self.has_ended_upgrade
-        {
-            write!(f, "\ncompatible with: {release}")?;
+        if let Some(release) = &self.compatible_with {
+            if !self.has_ended_upgrade {
+                write!(f, "\ncompatible with: {release}")?;
+            }
         }
         if let Some(version) = self.held_version {
             write!(f, "\nheld version: {version}")?;

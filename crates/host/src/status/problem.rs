@@ -124,8 +124,8 @@ pub enum Problem {
         /// The error of the resolver.
         error: String,
     },
-    /// The TLS handshake of a connection to another host has failed. Anyone can cause such a failure
-    /// of an incoming connection, so the host only logs that.
+    /// The TLS handshake of a connection to another host has failed. Anyone can cause such a
+    /// failure of an incoming connection, so the host only logs that.
     #[non_exhaustive]
     Tls {
         /// The address of the other host.

@@ -177,16 +177,17 @@ impl Connections {
     /// address of a link counts, because the others are guesses. Logs the failure unless the last
     /// one at that address was the same.
     pub(super) fn fail_attempt(&mut self, link: Link, reason: &str) {
-        if let Some(connection) = self.all.get(&link)
-            && let Some(Dial { address, .. }) = &connection.dial
-            && connection.attempt == 1
-        {
-            let failure = self.describe_failure(address, reason);
-            if self.failed_attempts.get(address) != Some(&failure) {
-                let line = LogLine::info("an address cannot be reached");
-                self.event_log
-                    .record_with(line, &format_args!("{address}: {failure}"));
-                self.failed_attempts.insert(address.clone(), failure);
+        if let Some(connection) = self.all.get(&link) {
+            if let Some(Dial { address, .. }) = &connection.dial {
+                if connection.attempt == 1 {
+                    let failure = self.describe_failure(address, reason);
+                    if self.failed_attempts.get(address) != Some(&failure) {
+                        let line = LogLine::info("an address cannot be reached");
+                        self.event_log
+                            .record_with(line, &format_args!("{address}: {failure}"));
+                        self.failed_attempts.insert(address.clone(), failure);
+                    }
+                }
             }
         }
         self.try_next(link);

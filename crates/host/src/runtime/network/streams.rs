@@ -33,11 +33,11 @@ impl Attempt {
 /// closes connections that it no longer needs, so a young attempt is not a failure.
 impl Drop for Attempt {
     fn drop(&mut self) {
-        if let Some(since) = self.pending_since
-            && since.elapsed() >= CONNECT_TIMEOUT / 2
-        {
-            let error = "it has timed out. Either it hangs, or its Tokio runtime is blocked";
-            self.report_failure(error.to_owned());
+        if let Some(since) = self.pending_since {
+            if since.elapsed() >= CONNECT_TIMEOUT / 2 {
+                let error = "it has timed out. Either it hangs, or its Tokio runtime is blocked";
+                self.report_failure(error.to_owned());
+            }
         }
     }
 }
