@@ -162,10 +162,10 @@ impl Environment for Blocking {
             let runtime = new_runtime().map_err(OpenError::Threads)?;
             let mut mailbox = Mailbox::new();
             let events = mailbox.sender.clone();
-            let network = Sockets::new(runtime.handle().clone(), events, tls, connector);
+            let network = Sockets::new(runtime.handle().clone(), events, tls, connector.clone());
             let mut driver = Driver::new(process, &mut mailbox.events, &network, &runtime);
             runtime.block_on(driver.drive(|_| None::<()>, None));
-            Ok(())
+            connector.map_or(Ok(()), |it| it.check_attempts())
         };
         // The caller can be inside another runtime.
         let ran = thread::scope(|threads| {

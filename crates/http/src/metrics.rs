@@ -226,9 +226,14 @@ impl Collector for Metrics {
         self.counters.encode(&mut encoder, &texts)?;
         self.gauges.encode(&mut encoder, &texts)?;
         self.histograms.encode(&mut encoder, &texts)?;
+        drop(texts);
         if self.has_process {
             #[cfg(target_os = "linux")]
-            process::encode(&mut encoder, &self.namespace.lock())?;
+            {
+                // With a copy, no thread that records a new metric waits while the files are counted.
+                let namespace = self.namespace.lock().clone();
+                process::encode(&mut encoder, &namespace)?;
+            }
         }
         Ok(())
     }

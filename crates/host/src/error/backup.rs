@@ -1,11 +1,11 @@
 //! The errors of the backup of a cluster.
 
-use crate::escape::Escaped;
 use std::io;
 
 use thiserror::Error;
 
 use super::OpenError;
+use crate::escape::Escaped;
 
 /// Why the [backup of a cluster](crate::Replicated::cluster_backup) cannot be written, checked or
 /// restored.
@@ -29,7 +29,7 @@ pub enum BackupError {
     #[error("cannot use the backup: {0}")]
     Io(#[from] io::Error),
     /// The backup has this fault.
-    #[error("the backup is not usable: {0}. Use another one")]
+    #[error("the backup is not usable: {reason}. Use another one", reason = Escaped(.0))]
     Damaged(String),
     /// The backup has no group with this id.
     #[error("the backup contains no group with the id {0}. Its summary lists the groups")]
@@ -38,7 +38,7 @@ pub enum BackupError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// A restore cannot add a member or a group, for this reason.
-    #[error("the restore has failed: {0}. Remove the cause, and repeat it with the same backup")]
+    #[error("the restore has failed: {reason}. Remove the cause, and repeat it with the same backup", reason = Escaped(.0))]
     Restore(String),
     /// This host has stopped, or belongs to no cluster yet.
     #[error("this host has stopped, or is not a member of a cluster. Use another host")]
@@ -52,10 +52,10 @@ pub enum BackupError {
     Restoring(Vec<String>),
     /// The file has a backup that the new one must not replace without
     /// [confirmation](crate::ClusterBackup::overwrite), for this reason.
-    #[error("{0}. Name another file, or confirm that it is overwritten")]
+    #[error("{reason}. Name another file, or confirm that it is overwritten", reason = Escaped(.0))]
     Protected(String),
     /// A [restore](crate::Admin::restore) has not begun, for this reason.
-    #[error("nothing was restored: {0}")]
+    #[error("nothing was restored: {reason}", reason = Escaped(.0))]
     Refused(String),
 }
 

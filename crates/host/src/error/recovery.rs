@@ -1,7 +1,8 @@
 //! The errors of a recovery.
 
-use crate::escape::Escaped;
 use thiserror::Error;
+
+use crate::escape::Escaped;
 
 /// Why a [recovery](crate::Replicated::plan_recovery) has failed.
 ///
@@ -23,7 +24,7 @@ pub enum RecoveryError {
     #[error("host {host} runs an older release. Upgrade it, and try again. Only the remaining hosts need this", host = Escaped(.0))]
     NeedsUpgrade(String),
     /// The cluster has changed in this way since the plan was made.
-    #[error("the plan is outdated, because {0}. Make a new plan")]
+    #[error("the plan is outdated, because {reason}. Make a new plan", reason = Escaped(.0))]
     OutdatedPlan(String),
     /// Another recovery has begun at the same time.
     #[error("another recovery is running. Wait for its end, and make a new plan")]

@@ -134,7 +134,10 @@ impl Liveness {
         max_ticks: u64,
     ) -> Vec<HostId> {
         self.probations.expire(others, self.now);
-        let lost = others.iter().filter(|&&it| self.is_lost(it)).count();
+        // The last keepalives before an outage of this host are out of phase, so the other hosts do
+        // not all count as lost at the same tick.
+        let is_silent = |it| self.is_lost(it) || self.silence(it) >= ELECTION_TICKS * 3 / 4;
+        let lost = others.iter().filter(|&&it| is_silent(it)).count();
         let mut released = Vec::new();
         for &host in others {
             let seen = HostObservation {
@@ -142,6 +145,7 @@ impl Liveness {
                 silence: self.silence(host),
                 is_lost: self.is_lost(host),
                 is_unable: self.unable_to_lead().any(|it| it == host),
+                is_full: self.is_host_full(host),
                 is_observer_isolated: 2 * lost > others.len(),
             };
             if self.probations.observe(host, seen, max_ticks, self.now) {

@@ -25,6 +25,8 @@ pub(crate) struct HostObservation {
     pub(crate) is_lost: bool,
     /// Whether it reports that it cannot lead, because it stops or its disk does not work.
     pub(crate) is_unable: bool,
+    /// Whether it reports a full disk.
+    pub(crate) is_full: bool,
     /// Whether the observer hears no majority, and so may be the one that has failed.
     pub(crate) is_observer_isolated: bool,
 }
@@ -97,6 +99,8 @@ impl TrackRecord {
         });
         outage.last_seen = now;
         outage.has_restarted |= has_restarted;
+        // A restart with a full disk is a symptom, and not a plan.
+        outage.is_announced &= !seen.is_full;
         outage.was_observer_isolated |= seen.is_lost && seen.is_observer_isolated;
         None
     }
@@ -194,6 +198,7 @@ mod tests {
         silence: 1,
         is_lost: false,
         is_unable: false,
+        is_full: false,
         is_observer_isolated: false,
     };
     const LOST: HostObservation = HostObservation {
@@ -239,7 +244,15 @@ mod tests {
 
     #[test]
     fn each_kind_of_failure_doubles_the_probation_up_to_a_limit() {
-        let failures: [fn(&mut Observer); 4] = [
+        let failures: [fn(&mut Observer); 5] = [
+            |it| {
+                let full = HostObservation {
+                    is_full: true,
+                    ..UNABLE
+                };
+                it.see(full, 3);
+                it.restart();
+            },
             |it| it.see(LOST, 30),
             |it| it.see(UNABLE, 30),
             Observer::restart,

@@ -13,6 +13,7 @@ use std::{fmt, io};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, select};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -21,8 +22,8 @@ use super::pipe::Pipe;
 use crate::error::OpenError;
 use crate::machine::panic_message;
 
-/// The number of accepted streams that can wait for the host.
-const BACKLOG: usize = 1024;
+/// The number of accepted streams that can wait for the host. Each can hold an open file.
+const BACKLOG: usize = 128;
 /// A runtime that starts no task within this time counts as blocked.
 const BLOCKED_TIME: Duration = Duration::from_secs(5);
 
@@ -47,7 +48,7 @@ impl Acceptor {
     /// Passes the host a stream that the connector of another host has opened. Returns at once,
     /// and works on any thread.
     ///
-    /// Up to 1,024 streams wait until the host has started. Further ones are dropped, and so are
+    /// A limited number of streams wait until the host has started. Further ones are dropped, and so are
     /// all streams after the host has stopped. The other host then connects again.
     pub fn accept(&self, stream: impl AsyncRead + AsyncWrite + Send + 'static) {
         if let Some(runtime) = &self.runtime {
@@ -63,6 +64,8 @@ impl Acceptor {
 pub(crate) struct Connector {
     runtime: Handle,
     connect: Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Pipe>> + Send + Sync>,
+    /// The last failure that was caused on this side, and so says nothing about the other host.
+    own_fault: Arc<Mutex<Option<String>>>,
 }
 
 impl fmt::Debug for Connector {
@@ -84,29 +87,50 @@ impl Connector {
             let stream = connect(address);
             async { Ok(Pipe::spawn(&Handle::current(), stream.await?)) }.boxed()
         });
-        Self { runtime, connect }
+        Self {
+            runtime,
+            connect,
+            own_fault: Arc::default(),
+        }
     }
 
     /// Runs the user's function as a task, and returns its stream or the text of its failure.
     /// Dropping this future cancels the task.
     pub(super) async fn connect(&self, address: String) -> Result<Pipe, String> {
         let (mut sender, receiver) = oneshot::channel();
-        let connect = Arc::clone(&self.connect);
+        let connector = self.clone();
         self.runtime.spawn(async move {
             // The call is inside the future, because it can panic too.
-            let attempt = AssertUnwindSafe(async { connect(address).await }).catch_unwind();
+            let attempt =
+                AssertUnwindSafe(async { (connector.connect)(address).await }).catch_unwind();
             // The cancellation comes first, so a runtime that was blocked skips the old attempts.
             let result = match select(pin!(sender.closed()), pin!(attempt)).await {
                 Either::Left(_) => return,
                 Either::Right((Ok(connected), _)) => connected.map_err(|it| with_causes(&it)),
-                Either::Right((Err(panic), _)) => {
-                    Err(format!("it has panicked: {}", panic_message(&*panic)))
-                }
+                Either::Right((Err(panic), _)) => Err(connector
+                    .note_own_fault(format!("it has panicked: {}", panic_message(&*panic)))),
             };
             drop(sender.send(result));
         });
         let result = receiver.await;
-        result.unwrap_or_else(|_| Err("its Tokio runtime has shut down".to_owned()))
+        result.unwrap_or_else(|_| {
+            Err(self.note_own_fault("its Tokio runtime has shut down".to_owned()))
+        })
+    }
+
+    /// Records a failure that says nothing about the other host, and returns its text.
+    pub(super) fn note_own_fault(&self, error: String) -> String {
+        *self.own_fault.lock() = Some(error.clone());
+        error
+    }
+
+    /// Fails if a host may have looked absent only because the connector does not work.
+    pub(super) fn check_attempts(&self) -> Result<(), OpenError> {
+        let fault = self.own_fault.lock().take();
+        match fault {
+            Some(error) => Err(OpenError::Connector(error)),
+            None => self.check_runtime(),
+        }
     }
 
     /// Fails if the runtime runs no tasks, for example because the caller blocks its only thread.

@@ -70,7 +70,7 @@ pub(super) fn help(text: &str) -> String {
 }
 
 /// The names that the metrics of all types and their samples occupy.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Namespace {
     taken: BTreeSet<String>,
 }

@@ -178,6 +178,20 @@ fn a_host_outlives_a_runtime_that_is_blocked_or_has_shut_down() {
 }
 
 #[test]
+fn a_connector_that_panics_does_not_make_hosts_look_absent() {
+    async fn panicking(_: String) -> std::io::Result<tokio::io::DuplexStream> {
+        panic!("no network")
+    }
+    let (directory, runtime) = (TempDir::new().unwrap(), runtime());
+    let entered = runtime.enter();
+    let builder = quick(directory.path()).cluster(["a", "b"]).advertise("a");
+    let (builder, _acceptor) = builder.insecure().connect_with(panicking);
+    drop(entered);
+    let found = builder.find_cluster(&[(1, "b".to_owned())].into());
+    assert!(matches!(found, Err(OpenError::Connector(_))), "{found:?}");
+}
+
+#[test]
 fn a_blocked_runtime_does_not_make_running_hosts_look_absent() {
     let site = Site::new(Link::Unix, Security::Insecure, 2);
     let mut programs = site.open_all::<Counter>();

@@ -60,7 +60,9 @@ impl Sockets {
                 pending_since: Some(Instant::now()),
             };
             let connected = if tls.is_some() && server_name(&address).is_err() {
-                Err("with TLS, an address must be `name` or `name:port`".to_owned())
+                Err(connector.note_own_fault(
+                    "with TLS, an address must be `name` or `name:port`".to_owned(),
+                ))
             } else {
                 connector.connect(address.clone()).await
             };
