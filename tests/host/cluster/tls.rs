@@ -228,6 +228,17 @@ fn only_the_issuers_on_which_a_host_depends_cause_a_warning() {
 }
 
 #[test]
+fn a_peer_without_tls_is_a_problem_of_tls() {
+    let (root, (sockets, addresses)) = (TempDir::new().unwrap(), sockets(2));
+    let files = Files::create(root.path(), "ours");
+    let host = |at: usize| builder(&root.path().join(at.to_string()), &sockets[at], &addresses);
+    let encrypted = files.encrypt(host(0)).open(Counter::default()).unwrap();
+    let _plain = host(1).open(Counter::default()).unwrap();
+    let is_tls = |it: &Problem| matches!(it, Problem::Tls { .. });
+    wait_until(|| encrypted.status().problems.iter().any(is_tls));
+}
+
+#[test]
 fn a_failed_handshake_of_a_stranger_is_no_problem() {
     let directory = TempDir::new().unwrap();
     let files = Files::create(directory.path(), "ours");

@@ -22,6 +22,9 @@ use crate::small::{SortedMap, sort_by};
 use crate::status::problem::Problem;
 use crate::tuning::{CONNECT_TIMEOUT, PROBLEM_TIME, RECEIPT_BYTES};
 
+/// The address under which the problems of all incoming connections are reported.
+const INCOMING: &str = "incoming connection";
+
 /// Something that has happened on a link.
 pub(super) enum LinkEvent {
     /// Another host has opened the link, and waits for an [answer](Connections::answer).
@@ -54,6 +57,8 @@ pub(super) struct Connections {
     problems: SortedMap<String, (Problem, Duration)>,
     /// Why the last attempt has failed, for each address at which a host was expected.
     failed_attempts: SortedMap<String, String>,
+    /// The time of the last such failure.
+    last_failure: Option<Duration>,
     pub(super) traffic: BTreeMap<HostId, ByteCounts>,
     event_log: EventLog,
 }
@@ -181,6 +186,7 @@ impl Connections {
             if let Some(Dial { address, .. }) = &connection.dial {
                 if connection.attempt == 1 {
                     let failure = self.describe_failure(address, reason);
+                    self.last_failure = Some(self.now);
                     if self.failed_attempts.get(address) != Some(&failure) {
                         let line = LogLine::info("an address cannot be reached");
                         self.event_log
@@ -427,11 +433,23 @@ impl Connections {
                     member: None,
                 },
             ),
-            // A port scanner or a monitor causes this too. If a member has a wrong certificate, the
-            // connections to it fail as well, or it reports that itself.
             (Some(error), None) => {
                 let line = LogLine::warn("an incoming connection has failed in TLS");
                 self.event_log.record_with(line, &error);
+                // A port scanner or a monitor causes this too, and must leave the host healthy. But
+                // a peer without TLS only closes the connections to it, so this may be the one sign
+                // of why that peer cannot be reached.
+                let has_failed_lately = self
+                    .last_failure
+                    .is_some_and(|it| self.now - it <= PROBLEM_TIME);
+                if has_failed_lately && !self.failed_attempts.is_empty() {
+                    let problem = Problem::Tls {
+                        address: INCOMING.to_owned(),
+                        error,
+                        member: None,
+                    };
+                    self.report(INCOMING, problem);
+                }
             }
             (None, _) => {}
         }
