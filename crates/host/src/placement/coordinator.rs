@@ -102,7 +102,12 @@ fn health(
         ineligible.insert(storage.me());
     }
     ineligible.retain(|it| member_list.names.contains_key(it));
+    let is_judged = |&it: &HostId| {
+        it == storage.me() || hosts.is_lost(it) || hosts.was_host_heard(it, ELECTION_TICKS)
+    };
+    let members = member_list.names.keys().copied();
     PlacementHealth {
+        judged: members.filter(is_judged).collect(),
         silent: silent_for(ELECTION_TICKS),
         lost: silent_for(groups.settings.repair_ticks()),
         ineligible,

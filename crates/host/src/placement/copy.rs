@@ -86,6 +86,17 @@ pub(crate) struct CatalogCopy {
     pub(crate) snapshots: u64,
 }
 
+/// Returns the hosts of the group that a command adds to the catalog, if it adds one.
+fn hosts_of_new_group(change: &CatalogChange) -> Option<&[HostId]> {
+    if let CatalogChange::Create(_, hosts, _)
+    | CatalogChange::Restore(_, hosts, ..)
+    | CatalogChange::Adopt(_, _, Adoption { target: hosts, .. }) = change
+    {
+        return Some(hosts);
+    }
+    None
+}
+
 impl CatalogCopy {
     /// Creates an empty copy of the catalog. Enables placement at once if the WAL shows that it was
     /// enabled before the restart. The first group may be unable to supply this fact until it has a
@@ -296,14 +307,18 @@ impl CatalogCopy {
     /// would choose the same hosts. `sign` is 1 when the command is proposed, and -1 when it has
     /// ended.
     fn count_planned(&mut self, change: &CatalogChange, sign: isize) {
-        if let CatalogChange::Create(_, hosts, _)
-        | CatalogChange::Restore(_, hosts, ..)
-        | CatalogChange::Adopt(_, _, Adoption { target: hosts, .. }) = change
-        {
+        if let Some(hosts) = hosts_of_new_group(change) {
             self.view
                 .planned
                 .count_hosts(hosts, Weight::default(), sign);
         }
+    }
+
+    /// Returns whether a command would place a new group on a host that may be down, because this
+    /// host has just started and has not heard from it. Nothing repairs a group that never starts.
+    fn trusts_unheard_host(&self, change: &CatalogChange) -> bool {
+        let judged = &self.view.health.judged;
+        hosts_of_new_group(change).is_some_and(|hosts| !hosts.iter().all(|it| judged.contains(it)))
     }
 
     /// Queues a command for `send`.
@@ -368,6 +383,7 @@ impl CatalogCopy {
             Ok(Some(change)) if self.catalog().awaits_retirement(&change) => {
                 reply(caller, Ok(None))
             }
+            Ok(Some(change)) if self.trusts_unheard_host(&change) => reply(caller, Ok(None)),
             Ok(Some(change)) => self.add(change, None, Some(caller)),
             other => reply(caller, other.map(|_| None)),
         }

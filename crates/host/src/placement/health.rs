@@ -17,6 +17,9 @@ use crate::tuning::{ELECTION_TICKS, MAX_BACKOFF_DOUBLINGS, MAX_RESTARTS, STABLE_
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PlacementHealth {
+    /// The members of which this host knows whether they run. After its start, that takes a message
+    /// from each one, or an election timeout.
+    pub(super) judged: BTreeSet<HostId>,
     /// The members that have been silent for an election timeout, and for the time after which they
     /// are repaired.
     pub(crate) silent: BTreeSet<HostId>,

@@ -1,11 +1,12 @@
 //! The scenarios about a cluster that gets new groups and new replicas at a bad time.
 
-use almadia_host::BackupSummary;
+use almadia_host::{BackupSummary, Policy};
 
 use super::placement::{begin_with_group, create_with_data};
 use super::unhealthy_hosts::hosts_of;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Time};
 use crate::service::code::{Defect, FailureMode, Hook, ProgramBug};
+use crate::service::operator::Operator;
 use crate::service::world::World;
 
 /// Begins a split, and lets the copies of its child take this time.
@@ -92,6 +93,33 @@ pub(super) fn new_groups_get_no_majority_on_hosts_that_cannot_open_them(world: &
                 && last.is_some_and(|&id| hosts_of(it, id).len() > 1)
         });
     }
+}
+
+/// In its first election timeout, a host cannot call any other one silent.
+pub(super) fn a_restarted_host_places_no_group_on_a_host_that_stays_down(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 2..=3);
+    world.cluster.config.repair_after = 600 * SECOND;
+    world.begin_placement(3);
+    world.heal();
+    world.stop_for_long(0);
+    world.pass(5 * SECOND);
+    // The leader stays, so the catalog takes commands soon after the start.
+    let at = 3 - world.cluster.leader().expect("a majority runs");
+    world.cluster.end_process(at, false);
+    world.start(at);
+    world.wait_until("the host does not start", 10 * SECOND, |it| {
+        it.cluster.handle(at, FIRST).is_some()
+    });
+    let sort = world.cluster.config.first;
+    for _ in 0..3 {
+        world.operate(|_, console| Operator::create_placed(console, at, sort, Policy::replicas(2)));
+    }
+    world.wait_for_calls("create");
+    assert_eq!(world.totals().groups_created, 3);
+    world.wait_until("a new group does not start", 10 * SECOND, |it| {
+        let mut ids = it.operator.placed.known.keys();
+        ids.all(|&id| hosts_of(it, id).len() == 2)
+    });
 }
 
 /// No majority can stop the leader. Its snapshot must not answer the callers of the new host.

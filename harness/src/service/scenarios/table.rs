@@ -106,6 +106,7 @@ scenarios! {
     new_groups::a_backup_waits_for_a_slow_split: Placement, ALL;
     new_groups::new_splits_wait_for_a_backup: Placement, ALL;
     new_groups::new_groups_get_no_majority_on_hosts_that_cannot_open_them: Placement, ALL;
+    new_groups::a_restarted_host_places_no_group_on_a_host_that_stays_down: Placement, ALL;
     new_groups::a_new_replica_computes_the_replies_for_its_callers: Services(Upgrade::None), SERVICE;
     partitions::a_transfer_across_a_cut_causes_no_series_of_elections: Hosts(3), MEMORY;
     partitions::leaders_avoid_a_cut: Hosts(3), BOTH;
