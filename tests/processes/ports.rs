@@ -12,6 +12,9 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 /// A process claims this number of ports at once.
 const BLOCK: u16 = 50;
 
+/// The released directories in `crates/http/tests/` contain ports of the block that begins here.
+const RELEASED_BLOCK: u16 = 22_600;
+
 /// The ports of this process. A UDP socket on the first port of a block shows other processes that
 /// the block is taken.
 #[derive(Default)]
@@ -35,7 +38,10 @@ impl Ports {
     /// Claims the blocks at these distances from a random one, and returns its first port.
     fn claim(&mut self, distances: &[u16]) -> io::Result<u16> {
         let first = 10_000 + RandomState::new().hash_one(()) as u16 % 420 * BLOCK;
-        let claim = |distance| UdpSocket::bind(("127.0.0.1", first + distance));
+        let claim = |distance| match first + distance {
+            RELEASED_BLOCK => Err(io::ErrorKind::AddrInUse.into()),
+            port => UdpSocket::bind(("127.0.0.1", port)),
+        };
         let claims: io::Result<Vec<_>> = distances.iter().map(claim).collect();
         self.claims.extend(claims?);
         Ok(first)

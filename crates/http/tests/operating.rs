@@ -116,7 +116,7 @@ impl Life {
         assert!(code == 3 && messages.contains("--yes"), "{messages}");
         cluster.ctl("b", "member drain a --yes");
         cluster.kill('a');
-        cluster.wait_for("bcd", "health");
+        cluster.wait_for_each("bcd", "health");
         assert_eq!(
             cluster.json("ab", "group show t0")["replicas"],
             serde_json::json!(["b", "c", "d"])
@@ -164,7 +164,7 @@ impl Life {
             other.kill(name);
             other.start(name, true);
         }
-        other.wait_for("xyz", "health");
+        other.wait_for_each("xyz", "health");
         let restore = format!("restore {}", backup.display());
         assert_eq!(other.json("x", &restore)["restored"], TENANTS.len());
         assert_eq!(other.try_ctl("x", &restore).0, 3);
@@ -256,7 +256,8 @@ fn the_arguments_of_a_program_recover_its_host_and_restore_its_cluster() {
 fn a_host_without_its_majority_ends_its_watches_and_keeps_earlier_backups() {
     let (mut cluster, runtime) = (Cluster::new("abc"), Runtime::new().unwrap());
     cluster.ctl("a", "group create wallet acme");
-    cluster.ctl("a", "backup monday.backup");
+    // A backup waits only briefly for the first leader of a group.
+    cluster.wait_for("a", "backup monday.backup");
     cluster.ctl("a", "backup monday.backup");
     assert!(
         cluster

@@ -149,7 +149,7 @@ impl Cluster {
         };
         let names = String::from_iter(cluster.machines.keys().take(3));
         names.chars().for_each(|it| cluster.start(it, false));
-        cluster.wait_for(&names, "ready");
+        cluster.wait_for_each(&names, "ready");
         cluster
     }
 
@@ -270,5 +270,12 @@ impl Cluster {
 
     pub(crate) fn wait_for(&self, names: &str, line: &str) {
         self.wait_for_text(names, line, "");
+    }
+
+    /// Like `wait_for`, on each of the hosts. The tool asks only one host of a list.
+    pub(crate) fn wait_for_each(&self, names: &str, line: &str) {
+        for name in names.chars() {
+            self.wait_for(&name.to_string(), line);
+        }
     }
 }

@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use crate::processes::Cluster;
 use crate::single::JSON;
 
-/// The directories contain these addresses.
+/// The directories contain these addresses. `free_address` never returns them.
 const PEERS: [&str; 3] = ["127.0.0.1:22601", "127.0.0.1:22602", "127.0.0.1:22603"];
 /// A test listens here while it uses those addresses, so that another run waits for it.
 const LOCK: &str = "127.0.0.1:22600";

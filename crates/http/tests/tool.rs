@@ -53,8 +53,8 @@ fn a_first_host_that_waits_to_join_gets_no_command() {
     cluster.wait_for_text("d", "status", "waiting");
     cluster.ctl("dabc", "group create wallet acme");
     cluster.ctl("dabc", "group show acme");
-    cluster.ctl("dabc", "backup saved");
     clients_reach(&cluster.urls("da"), "acme");
+    cluster.ctl("dabc", "backup saved");
     let (code, _, messages) = cluster.try_ctl("dabc", "member add d");
     assert!(code == 0 && messages.contains("is not ready"), "{messages}");
 }
@@ -81,7 +81,7 @@ fn cut_off_first(cluster: &mut Cluster) {
         fs::write(cluster.path(&format!("{name}.toml")), text).unwrap();
         cluster.start_with_its_file(name, false);
     }
-    cluster.wait_for("bc", "ready");
+    cluster.wait_for_each("bc", "ready");
     cluster.wait_for("a", "status");
 }
 
@@ -100,13 +100,15 @@ fn balancing_is_turned_off_and_on() {
 fn a_first_host_that_is_cut_off_gets_no_command() {
     let mut cluster = Cluster::new("abc");
     cluster.ctl("a", "group create wallet acme");
-    cluster.wait_for("abc", "ready");
+    cluster.wait_for_each("abc", "ready");
     cut_off_first(&mut cluster);
-    cluster.ctl("abc", "group create wallet late --replicas 2");
+    // With three replicas, the majority does not depend on which hosts seem to be silent.
+    cluster.ctl("abc", "group create wallet late");
     assert_eq!(cluster.json("abc", "group show late")["name"], "late");
     assert_eq!(cluster.json("abc", "groups")["is_current"], true);
-    cluster.ctl("abc", "backup saved");
+    // This also waits for a leader, which a backup does only briefly.
     clients_reach(&cluster.urls("ab"), "late");
+    cluster.ctl("abc", "backup saved");
 
     let (code, _, messages) = cluster.try_ctl("a", "group show late");
     assert!(code == 4 && messages.contains("outdated"), "{messages}");
@@ -173,7 +175,11 @@ fn a_change_of_a_policy_keeps_the_other_parts() {
         cluster.kill(name);
         cluster.start_with_its_file(name, false);
     }
-    cluster.wait_for("abc", "ready");
+    cluster.wait_for_each("abc", "ready");
+    // A host can be ready before the catalog has its new zone.
+    for zone in ["east", "west"] {
+        cluster.wait_for_text("a", "groups --json", zone);
+    }
     cluster.ctl(
         "a",
         "group create wallet acme --replicas 2 --leader-zone east",

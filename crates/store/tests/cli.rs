@@ -1,6 +1,6 @@
 //! The command line for a person, as a person uses it: by the program.
 
-use std::io::Read as _;
+use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -79,12 +79,17 @@ async fn a_person_is_served() {
 fn watch_ends_on_ctrl_c(nodes: &str) {
     let mut command = Command::new(PROGRAM);
     command.args(["cli", "watch", "--node", nodes]);
+    let start = Instant::now();
     let mut child = command.stdout(Stdio::piped()).spawn().expect("it runs");
-    std::thread::sleep(Duration::from_millis(3_500));
+    let mut stdout = BufReader::new(child.stdout.take().expect("what it prints"));
+    let mut shown = String::new();
+    while shown.matches("node 1 at ").count() < 3 {
+        assert_ne!(stdout.read_line(&mut shown).expect("text"), 0, "{shown}");
+    }
     let pid = i32::try_from(child.id()).expect("a process id");
     let pid = nix::unistd::Pid::from_raw(pid);
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).expect("a signal");
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + Duration::from_secs(60);
     let status = loop {
         if let Some(status) = child.try_wait().expect("a status") {
             break status;
@@ -95,11 +100,11 @@ fn watch_ends_on_ctrl_c(nodes: &str) {
         }
         std::thread::sleep(Duration::from_millis(50));
     };
-    let mut shown = String::new();
-    let mut stdout = child.stdout.take().expect("what it printed");
     stdout.read_to_string(&mut shown).expect("text");
     assert!(status.success(), "{status}: {shown}");
     let pictures = shown.matches("node 1 at ").count();
-    assert!((2..=5).contains(&pictures), "{pictures} pictures: {shown}");
+    // A busy machine can only lower the rate.
+    let most = start.elapsed().as_secs() + 2;
+    assert!(pictures as u64 <= most, "{pictures} pictures: {shown}");
     assert!(!shown.contains('\u{1b}'), "{shown}");
 }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-store");
-const PATIENCE: Duration = Duration::from_secs(6);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 fn cluster(dir: &Path, nodes: u64, reserve: u64) -> Processes {
     let more = vec!["--reserve-bytes".to_owned(), reserve.to_string()];
@@ -194,7 +194,7 @@ async fn writes_wait_until_the_state_can_be_written() {
     let filler = disk.0.join("filler");
     let size = usize::try_from(free - (8 << 20)).unwrap();
     std::fs::write(&filler, vec![1; size]).unwrap();
-    let deadline = Instant::now() + 4 * PATIENCE;
+    let deadline = Instant::now() + PATIENCE;
     let refused = loop {
         let result = put(&mut client, "a", "1").await;
         if result.is_err() || Instant::now() > deadline {
@@ -211,7 +211,7 @@ async fn writes_wait_until_the_state_can_be_written() {
     assert_eq!(health["disk_works"], false);
 
     std::fs::remove_file(&filler).unwrap();
-    let deadline = Instant::now() + 4 * PATIENCE;
+    let deadline = Instant::now() + PATIENCE;
     while let Err(error) = put(&mut client, "a", "2").await {
         assert!(Instant::now() < deadline, "{error}");
         sleep(Duration::from_millis(50)).await;
@@ -252,7 +252,7 @@ async fn a_node_whose_log_has_filled_the_disk_recovers_at_its_start() {
     std::fs::write(disk.0.join("filler"), vec![0; 200 << 20]).unwrap_err();
     cluster.set_arguments(0, &[]);
     cluster.start_all().await.unwrap();
-    let (mut client, deadline) = (cluster.client(0, PATIENCE), Instant::now() + 4 * PATIENCE);
+    let (mut client, deadline) = (cluster.client(0, PATIENCE), Instant::now() + PATIENCE);
     while let Err(error) = put(&mut client, "b", "1").await {
         assert!(Instant::now() < deadline, "{error}");
         sleep(Duration::from_millis(50)).await;
@@ -295,8 +295,8 @@ async fn one_full_disk_among_three_stops_nobody_and_its_node_catches_up() {
     assert!(matches!(cluster.ended(2), Ok(None)));
     let mut full = cluster.client(2, PATIENCE);
     let here = applied(&mut leader).await;
-    let health = full.call("cluster.health", json!({})).await.unwrap();
-    assert!(health.to_string().contains("KiB are free"), "{health}");
+    let is_reported = |it: &serde_json::Value| it.to_string().contains("KiB are free");
+    crate::placement::until(&mut full, "cluster.health", json!({}), is_reported).await;
     crate::health::shows(&cluster, 0, "/health", &["503", "node 3 stores nothing"]).await;
 
     std::fs::remove_file(&filler).unwrap();

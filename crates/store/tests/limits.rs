@@ -1,7 +1,8 @@
 //! What a node needs: room for its log, files for its connections, and time for its start.
 
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use almadia_store::processes::Processes;
@@ -12,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-store");
-const PATIENCE: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns the space that a directory takes on the disk.
 fn size_of(directory: &Path) -> u64 {
@@ -53,8 +54,11 @@ async fn idle_connections_take_no_files_from_the_log() {
     let directory = TempDir::new().unwrap();
     let program = directory.path().join("program");
     let limited = format!("#!/bin/sh\nulimit -n 300\nexec '{PROGRAM}' \"$@\"\n");
-    std::fs::write(&program, limited).unwrap();
-    std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
+    let text = program.with_extension("txt");
+    std::fs::write(&text, limited).unwrap();
+    // A process that another test is starting could inherit the open file, which then cannot run.
+    let installed = Command::new("install").args([&text, &program]).status();
+    assert!(installed.unwrap().success());
     let size = ["--max-log-bytes", "4194304"].map(str::to_owned);
     let cluster = Processes::local(directory.path(), 1, None, size.into()).unwrap();
     let mut cluster = cluster.with_program(&program);

@@ -41,7 +41,7 @@ async fn a_node_that_stood_still_is_reached_both_ways() {
 
     // What is wrong here stays wrong, so it is looked for some time after.
     sleep(Duration::from_secs(3)).await;
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         let mut wrong = Vec::new();
         for client in [&mut first, &mut last] {

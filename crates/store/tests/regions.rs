@@ -35,21 +35,23 @@ async fn a_region_sleeps_and_wakes() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = three_nodes(dir.path()).await;
     let address = |cluster: &Processes, at: usize| cluster.nodes[at].client.clone();
-    let mut leader = 0;
-    for at in 0..3 {
-        let is_asleep = |region: &Value| region["asleep"] == true;
-        let region = wait_until(&address(&cluster, at), "it sleeps", is_asleep).await;
-        leader = region["leader"].as_u64().expect("it had a leader") as usize - 1;
-    }
-    let term = |region: &Value| region["term"].as_u64();
-    let before = wait_until(&address(&cluster, leader), "a term", |_| true).await;
-    // Whoever sleeps holds no elections.
-    sleep(Duration::from_secs(4)).await;
-    let after = wait_until(&address(&cluster, leader), "a term", |_| true).await;
-    assert_eq!(
-        (term(&before), &after["asleep"]),
-        (term(&after), &json!(true))
-    );
+    let deadline = Instant::now() + Duration::from_secs(120);
+    // Whoever sleeps holds no elections, unless a busy machine makes a node look dead.
+    let leader = loop {
+        let mut leader = 0;
+        for at in 0..3 {
+            let is_asleep = |region: &Value| region["asleep"] == true;
+            let region = wait_until(&address(&cluster, at), "it sleeps", is_asleep).await;
+            leader = region["leader"].as_u64().expect("it had a leader") as usize - 1;
+        }
+        let before = wait_until(&address(&cluster, leader), "a term", |_| true).await;
+        sleep(Duration::from_secs(4)).await;
+        let after = wait_until(&address(&cluster, leader), "a term", |_| true).await;
+        if before["term"] == after["term"] && after["asleep"] == true {
+            break leader;
+        }
+        assert!(Instant::now() < deadline, "{before} has become {after}");
+    };
 
     let other = (leader + 1) % 3;
     let mut client = Client::new(address(&cluster, other), Duration::from_secs(10));

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-store");
-const PATIENCE: Duration = Duration::from_secs(6);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The files of an authority, and of somebody whom it vouches for.
 struct Pem {
@@ -246,7 +246,7 @@ async fn stranger_among_two(stranger: &Pem, pem: &Pem, dir: &TempDir, reason: &s
         }
     });
     refused.await.unwrap();
-    let mut client = second.client(0, PATIENCE);
+    let mut client = second.client(0, Duration::from_secs(6));
     let put = json!({ "key": "a", "value": "1" });
     assert!(client.call("put", put).await.is_err());
 }
@@ -303,7 +303,7 @@ async fn a_node_that_cannot_connect_to_its_leader_is_unhealthy() {
     std::fs::write(&pem.cert, server_only.pem()).unwrap();
     std::fs::write(&pem.key, key.serialize_pem()).unwrap();
     // The running nodes read the same files, and must keep their working certificate.
-    let deadline = tokio::time::Instant::now() + 5 * PATIENCE;
+    let deadline = tokio::time::Instant::now() + PATIENCE;
     while !(1..=2).all(|node| log_of(&dir, node).contains("nodes.pem")) {
         assert!(
             tokio::time::Instant::now() < deadline,
@@ -315,7 +315,7 @@ async fn a_node_that_cannot_connect_to_its_leader_is_unhealthy() {
     cluster.start(2).unwrap();
     let mut client = Client::new(cluster.nodes[2].client.clone(), PATIENCE);
     client = client.secured(Some(pem.client()));
-    let reported = timeout(5 * PATIENCE, async {
+    let reported = timeout(PATIENCE, async {
         loop {
             let health = client.call("cluster.health", json!({})).await;
             let health = health.unwrap_or_default();

@@ -109,7 +109,7 @@ async fn released_data_open_completely() {
         cluster.start(at).unwrap();
     }
     for at in 0..3 {
-        let mut client = cluster.client(at, Duration::from_secs(10));
+        let mut client = cluster.client(at, PATIENCE);
         wait_for_upgrade(&mut client).await;
         assert_eq!(read_all(&mut client).await.unwrap(), expected(1));
         assert!(
@@ -117,7 +117,7 @@ async fn released_data_open_completely() {
             "the old log is removed"
         );
     }
-    let mut client = cluster.client(0, Duration::from_secs(10));
+    let mut client = cluster.client(0, PATIENCE);
     let status = client.call("cluster.status", json!({})).await.unwrap();
     assert_eq!(status["regions"].as_array().unwrap().len(), 2);
     let put = json!({ "key": "new", "value": "1" });
@@ -152,7 +152,7 @@ async fn wait_for_ports(cluster: &Processes) {
 /// equal.
 async fn check_content(cluster: &Processes, content: &BTreeMap<String, String>, regions: usize) {
     for at in 0..cluster.nodes.len() {
-        let mut client = cluster.client(at, Duration::from_secs(10));
+        let mut client = cluster.client(at, PATIENCE);
         assert_eq!(&read_all(&mut client).await.unwrap(), content);
     }
     let equal = format!("ok: the replicas of all {regions} regions are equal\n");
@@ -179,7 +179,7 @@ async fn check_directories(format: u32, nodes: u64, regions: usize) {
     check_content(&cluster, &content, regions).await;
 
     let put = json!({ "key": "new", "value": "1" });
-    let mut client = cluster.client(0, Duration::from_secs(10));
+    let mut client = cluster.client(0, PATIENCE);
     client.call("put", put).await.unwrap();
     content.insert(BASE64_STANDARD.encode("new"), BASE64_STANDARD.encode("1"));
     (0..cluster.nodes.len()).for_each(|at| cluster.kill(at));
@@ -212,7 +212,7 @@ async fn a_backup_of_format_3_is_restored() {
     let restored = restore.output().unwrap();
     assert!(restored.status.success(), "{restored:?}");
     cluster.start_all().await.unwrap();
-    let mut client = cluster.client(0, Duration::from_secs(10));
+    let mut client = cluster.client(0, PATIENCE);
     assert_eq!(read_all(&mut client).await.unwrap(), expected(3));
     cluster.stop_all().await;
 }

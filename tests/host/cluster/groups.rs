@@ -267,7 +267,11 @@ fn leadership_is_handed_over() {
     wait_until(|| hosts[0].status().is_leader || hosts[2].status().is_leader);
     let replicas = hosts[0].status().replicas;
     assert_eq!(replicas.len(), 3);
-    assert!(replicas.values().all(|it| it.is_voter && it.is_reachable));
+    assert!(replicas.values().all(|it| it.is_voter));
+    wait_until(|| {
+        let replicas = hosts[0].status().replicas;
+        replicas.values().all(|it| it.is_reachable)
+    });
 }
 
 /// Another program has replicated the state, and this one continues.

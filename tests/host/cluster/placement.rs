@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::sync::RwLock;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::thread;
 use std::time::Duration;
 
@@ -52,13 +53,19 @@ impl Placeable for Words {
 struct Gated;
 
 static GATE: RwLock<()> = RwLock::new(());
+/// The number of commands that have reached the gate.
+static ARRIVALS: AtomicUsize = AtomicUsize::new(0);
 
 impl Service for Gated {
     type Command = Option<Duration>;
     type Reply = ();
 
     fn apply(&mut self, time: Option<Duration>, _: &Context) {
-        time.map_or_else(|| drop(GATE.read()), thread::sleep);
+        if let Some(time) = time {
+            return thread::sleep(time);
+        }
+        ARRIVALS.fetch_add(1, SeqCst);
+        drop(GATE.read());
     }
 }
 
@@ -244,7 +251,8 @@ fn groups_outlast_restarts_losses_and_removals() {
         create(&placement, name, 3).unwrap();
         assert_eq!(block_on(cluster.counter(at, name).write("x")), Ok(1));
     }
-    assert!(cluster.rest().hosts.iter().all(|it| it.replicas == 3));
+    // A host that has seemed silent gets its share later.
+    wait_until(|| cluster.rest().hosts.iter().all(|it| it.replicas == 3));
     drop(placement);
     cluster.hosts.clear();
     cluster.hosts = (0..4).map(|at| cluster.open(at)).collect();
@@ -411,7 +419,11 @@ fn groups_that_hang_stop_no_other_group() {
         let group = create(&number.to_string());
         block_on(group.call(Some(Duration::ZERO))).unwrap();
         let short_timeout = group.with_timeout(Duration::from_millis(200));
-        assert!(block_on(short_timeout.call(None)).is_err());
+        // On a busy machine, a call can expire before it is sent.
+        wait_until(|| {
+            assert!(block_on(short_timeout.call(None)).is_err());
+            ARRIVALS.load(SeqCst) > number
+        });
     }
     let good = create("good");
     block_on(good.call(Some(Duration::ZERO))).unwrap();

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::sleep;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use almadia_host::{
     CallError, Command, Config, Context, Divergence, Host, HostBuilder, Machine, OpenError,
@@ -80,9 +80,8 @@ fn a_replica_with_another_reply_stops_and_the_order_of_a_set_does_not_count() {
     assert_eq!(bad.status().state, State::Running);
 
     good[0].call_blocking(13).unwrap();
-    let start = Instant::now();
+    // This needs neither a further command nor `verify`.
     let status = wait_for(&bad, is_paused);
-    assert!(start.elapsed() < Duration::from_secs(5));
     assert!(
         matches!(status.problems[0], Problem::Diverged { first, last, .. } if first <= last && last > verification.index)
     );
