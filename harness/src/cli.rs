@@ -4,7 +4,7 @@
 //! written. A command exits with 0 if it has found no problem, and with 1 if it has found a
 //! problem. A command that could not do its work exits with [`NOTHING_DONE`].
 
-#[cfg(unix)]
+#[cfg(feature = "host")]
 pub(crate) mod host;
 pub(crate) mod model;
 pub(crate) mod play;

@@ -42,7 +42,7 @@ mod raft_rs;
 pub mod recorder;
 mod scenario;
 pub mod script;
-#[cfg(all(feature = "host", unix))]
+#[cfg(all(feature = "host", any(unix, windows)))]
 pub mod service;
 mod shrink;
 mod simulation;

@@ -27,7 +27,7 @@ enum Command {
     Spec(Box<cli::spec::Arguments>),
     Timeline(cli::timeline::Arguments),
     Storage(cli::storage::Arguments),
-    #[cfg(unix)]
+    #[cfg(feature = "host")]
     Host(cli::host::Arguments),
 }
 
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
         Command::Spec(arguments) => cli::spec::run(&arguments),
         Command::Timeline(arguments) => cli::timeline::run(&arguments),
         Command::Storage(arguments) => cli::storage::run(&arguments),
-        #[cfg(unix)]
+        #[cfg(feature = "host")]
         Command::Host(arguments) => cli::host::run(&arguments),
     }
 }

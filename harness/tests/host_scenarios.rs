@@ -1,8 +1,6 @@
 //! One test for each scenario of the host. As unit tests, they would need a second build of the
 //! whole simulator.
 
-#![cfg(unix)]
-
 use almadia_harness::service::SCENARIOS;
 
 /// Runs a scenario once with each of its sorts. It panics if a check fails.

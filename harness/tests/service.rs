@@ -1,7 +1,5 @@
 //! `service::simulate` reports the common faults of a state machine.
 
-#![cfg(unix)]
-
 use std::io::{self, Cursor, Read};
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -27,20 +27,11 @@ pub(crate) fn bug(id: &str) -> bool {
 
 /// Removes the command `host` from the simulator. No hunt uses it, and it takes most of the build
 /// time.
-const WITHOUT_HOST: &[Patch] = &[
-    (
-        "Cargo.toml",
-        "\"dep:tracing-subscriber\", \"host\"]",
-        "\"dep:tracing-subscriber\"]",
-    ),
-    ("src/cli.rs", "#[cfg(unix)]", "#[cfg(feature = \"host\")]"),
-    (
-        "src/main.rs",
-        "unix)]\n    Host",
-        "feature = \"host\")]\n    Host",
-    ),
-    ("src/main.rs", "#[cfg(unix)]", "#[cfg(feature = \"host\")]"),
-];
+const WITHOUT_HOST: &[Patch] = &[(
+    "Cargo.toml",
+    "\"dep:tracing-subscriber\", \"host\"]",
+    "\"dep:tracing-subscriber\"]",
+)];
 
 /// With the variable `UNCHECKED`, the core checks neither its invariants nor its storage. They
 /// would stop a run before the trace shows the bug.

@@ -196,7 +196,8 @@ fn no_modules_import_each_other_in_a_circle() {
 #[test]
 fn different_types_have_different_names() {
     let (sources, mut modules) = (sources(), BTreeMap::new());
-    for (module, text) in &sources {
+    // The types for Windows take the place of those for Unix.
+    for (module, text) in sources.iter().filter(|it| !it.0.ends_with("::windows")) {
         for line in code(text).filter(|it| !it.starts_with(' ')) {
             let words = line.split(|it: char| !it.is_alphanumeric());
             let is_visibility = |it: &&str| ["pub", "crate", "super", ""].contains(it);

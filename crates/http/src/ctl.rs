@@ -6,6 +6,7 @@
 mod arguments;
 mod backups;
 mod session;
+mod streams;
 mod terminal;
 
 use std::process::ExitCode;
@@ -23,7 +24,7 @@ use crate::error::{Error, ErrorKind};
 pub async fn run() -> ExitCode {
     let Arguments { options, command } = Arguments::parse();
     let is_json = options.json;
-    if matches!(&command, Command::Backup { file, .. } if backups::is_standard_output(file)) {
+    if matches!(&command, Command::Backup { file, .. } if streams::is_standard_output(file)) {
         terminal::reserve_output();
     }
     let session = match check_urls(&options, &command).and_then(|()| Session::new(options)) {

@@ -22,6 +22,8 @@ mod metrics;
 mod protocol;
 #[cfg(feature = "server")]
 mod server;
+#[cfg(any(feature = "server", feature = "cli"))]
+mod signals;
 mod stderr;
 mod throttle;
 

@@ -34,6 +34,7 @@ mod monitoring;
 mod openapi;
 mod own;
 mod refusal;
+mod resources;
 mod router;
 mod routes;
 mod seat;

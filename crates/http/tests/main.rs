@@ -1,20 +1,27 @@
 //! The tests of `almadia-http`. Most of them use the wallet of the example.
 
 mod access;
+#[cfg(unix)]
 mod backups;
 mod calls;
 mod exactly_once;
+#[cfg(unix)]
 mod files;
 mod leaders;
+#[cfg(unix)]
 mod limits;
 mod operating;
 mod pages;
+mod platforms;
 mod processes;
+#[cfg(unix)]
 mod program;
 mod proxies;
+#[cfg(unix)]
 mod released;
 mod single;
 mod tenants;
+#[cfg(unix)]
 mod tool;
 mod types;
 #[path = "../examples/wallet/wallet.rs"]

@@ -204,7 +204,7 @@ impl Cluster {
         let mut command = process::Command::new(example("wallet"));
         command
             .arg(format!("{name}.toml"))
-            .args(arguments.split(' '));
+            .args(arguments.split_whitespace());
         command.current_dir(self.folder.path());
         command
     }

@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+#[cfg(unix)]
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::queue::{Command, Queue, Reply};
@@ -33,7 +34,10 @@ pub(crate) async fn main() -> Result<(), Error> {
 
 async fn run(path: &str) -> Result<(), Error> {
     let Settings { http, host } = toml::from_str(&fs::read_to_string(path)?)?;
+    #[cfg(unix)]
     let mut terminate = signal(SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = tokio::signal::windows::ctrl_break()?;
     let queue = Host::from_config(host).serve(Queue::default())?;
     let routes = Router::new()
         .route("/", post(call))

@@ -1,8 +1,7 @@
 //! The files of backups. That of one group has the format of a snapshot file.
 
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
@@ -10,7 +9,7 @@ use tempfile::NamedTempFile;
 use crate::backup::format::{BackupSummary, MAGIC};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
-use crate::files::directory::sync_name;
+use crate::files::directory::{private_permissions, sync_name};
 use crate::machine::Backup;
 use crate::snapshots::{Checked, write_checked};
 
@@ -70,11 +69,11 @@ impl NewBackup {
         let create = |target: PathBuf| {
             let old = target.metadata().map(|it| it.permissions()).ok();
             let mut builder = tempfile::Builder::new();
-            let file = builder
-                .prefix("backup.")
-                .suffix(".incomplete")
-                .permissions(old.clone().unwrap_or(Permissions::from_mode(0o660)))
-                .tempfile_in(target.parent().unwrap_or(&target))?;
+            builder.prefix("backup.").suffix(".incomplete");
+            if let Some(private) = private_permissions() {
+                builder.permissions(old.clone().unwrap_or(private));
+            }
+            let file = builder.tempfile_in(target.parent().unwrap_or(&target))?;
             if let Some(permissions) = old {
                 // The umask may have removed some of them. An error is ignored, because some file
                 // systems have no permissions.

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,6 +11,7 @@ use crate::backup::archive::Archive;
 use crate::backup::format::{BackupSummary, MAGIC, read_name};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
+use crate::files::directory::read_at;
 use crate::log::GroupId;
 use crate::machine::{Backup, Machine, Replica, guarded, while_opening, with_inert_flag};
 use crate::service::{Served, Service};
@@ -32,7 +32,7 @@ struct SharedFileReader {
 
 impl Read for SharedFileReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = self.file.read_at(buffer, self.offset)?;
+        let length = read_at(&self.file, buffer, self.offset)?;
         self.offset += length as u64;
         Ok(length)
     }

@@ -1,16 +1,20 @@
-//! A real directory in the file system.
-//!
-//! The directory is accessed through its descriptor. So it stays the same if the process changes
-//! its working directory, or if the directory is renamed.
+//! A real directory in the file system. `unix` and `windows` have the operations that differ.
 
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags, flock, openat, renameat, unlinkat};
-use rustix::io::Errno;
-
+pub(crate) use self::system::{Lock, private_permissions, read_at};
+use self::system::{OpenDirectory, is_unsupported};
+#[cfg(unix)]
+use self::unix as system;
+#[cfg(windows)]
+use self::windows as system;
 use crate::files::{File, Files};
 
 /// Linux can cache a large write in pages of the same size. Each later small write into such a
@@ -19,17 +23,10 @@ use crate::files::{File, Files};
 const CHUNK_BYTES: usize = 64 << 10;
 const PAGE_BYTES: usize = 4096;
 
-/// Returns whether this error means that the file system does not have the operation. POSIX
-/// specifies `EINVAL` for this.
-fn is_unsupported(error: &io::Error) -> bool {
-    let unsupported = [Errno::INVAL, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS];
-    Errno::from_io_error(error).is_some_and(|error| unsupported.contains(&error))
-}
-
 /// Makes the names in a directory durable. Succeeds without effect on a file system that cannot
 /// sync directories.
-fn sync_directory(directory: &fs::File) -> io::Result<()> {
-    match directory.sync_all() {
+fn sync_directory(directory: &OpenDirectory) -> io::Result<()> {
+    match directory.sync() {
         Err(error) if is_unsupported(&error) => Ok(()),
         synced => synced,
     }
@@ -43,7 +40,7 @@ fn sync_directory(directory: &fs::File) -> io::Result<()> {
 /// directory, or if its file system cannot sync directories.
 pub fn sync_name(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
-    match fs::File::open(parent.unwrap_or(Path::new("."))).and_then(|it| sync_directory(&it)) {
+    match OpenDirectory::new(parent.unwrap_or(Path::new("."))).and_then(|it| sync_directory(&it)) {
         Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
@@ -51,11 +48,7 @@ pub fn sync_name(path: &Path) -> io::Result<()> {
 
 /// A real directory in the file system.
 #[derive(Clone, Debug)]
-pub struct Directory(Arc<fs::File>);
-
-/// Keeps other hosts out of a directory until it is dropped, or until the process ends for any
-/// reason.
-pub(crate) struct Lock([fs::File; 2]);
+pub struct Directory(Arc<OpenDirectory>);
 
 impl Directory {
     /// Opens the directory at `path`. Creates the directory and its parents if they do not exist.
@@ -68,9 +61,7 @@ impl Directory {
         let folders = path.ancestors().filter(|it| !it.as_os_str().is_empty());
         let missing: Vec<&Path> = folders.take_while(|it| !it.is_dir()).collect();
         for folder in missing.into_iter().rev() {
-            // Other users must not read the data, whatever the umask is.
-            let mode = if folder == path { 0o770 } else { 0o777 };
-            match fs::DirBuilder::new().mode(mode).create(folder) {
+            match system::create_directory(folder, folder == path) {
                 // Another process was faster. Its directory has the same parent.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => {}
                 created => created?,
@@ -79,38 +70,14 @@ impl Directory {
         }
         // An earlier process may have ended between the two steps.
         sync_name(path)?;
-        Ok(Self(Arc::new(fs::File::open(Path::new(".").join(path))?)))
+        Ok(Self(Arc::new(OpenDirectory::new(
+            &Path::new(".").join(path),
+        )?)))
     }
 
     /// Locks the directory. Returns `None` if another host has locked it.
-    ///
-    /// Locks the directory itself, because a file can be deleted. Also locks the file `lock`,
-    /// because older releases look only there, and some network file systems cannot lock
-    /// directories.
     pub(crate) fn lock(&self) -> io::Result<Option<Lock>> {
-        let directory = self.open_with(".", OFlags::RDONLY)?;
-        let file = self.open_with("lock", OFlags::WRONLY | OFlags::CREATE)?;
-        let lock = Lock([directory, file]);
-        let take = |file| flock(file, FlockOperation::NonBlockingLockExclusive);
-        match lock.0.each_ref().map(take) {
-            [Err(Errno::WOULDBLOCK), _] | [_, Err(Errno::WOULDBLOCK)] => Ok(None),
-            [_, Err(error)] => Err(error.into()),
-            [_, Ok(())] => Ok(Some(lock)),
-        }
-    }
-
-    fn open_with(&self, name: &str, flags: OFlags) -> io::Result<fs::File> {
-        let mode = Mode::from_raw_mode(0o660);
-        Ok(openat(&self.0, name, flags | OFlags::CLOEXEC, mode)?.into())
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        for file in &self.0 {
-            // Closing is not enough while a new child process still has a copy of the descriptor.
-            let _ = flock(file, FlockOperation::Unlock);
-        }
+        self.0.lock()
     }
 }
 
@@ -118,28 +85,23 @@ impl Files for Directory {
     type File = fs::File;
 
     fn names(&self) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in Dir::new(self.open_with(".", OFlags::RDONLY)?)? {
-            let name = entry?.file_name().to_str().map(str::to_owned);
-            names.extend(name.ok().filter(|name| name != "." && name != ".."));
-        }
-        Ok(names)
+        self.0.names()
     }
 
     fn open(&self, name: &str) -> io::Result<fs::File> {
-        self.open_with(name, OFlags::RDWR)
+        self.0.open(name)
     }
 
     fn create(&self, name: &str) -> io::Result<fs::File> {
-        self.open_with(name, OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC)
+        self.0.create(name)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        Ok(renameat(&self.0, from, &self.0, to)?)
+        self.0.rename(from, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        Ok(unlinkat(&self.0, name, AtFlags::empty())?)
+        self.0.remove(name)
     }
 
     fn sync_names(&self) -> io::Result<()> {
@@ -147,27 +109,8 @@ impl Files for Directory {
     }
 
     fn space_bytes(&self) -> Option<(u64, u64)> {
-        let disk = rustix::fs::fstatvfs(&self.0).ok()?;
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        Some((bytes(disk.f_bavail), bytes(disk.f_blocks)))
+        self.0.space_bytes()
     }
-}
-
-/// Reserves space without writing it.
-#[allow(unreachable_code, unused_variables, reason = "systems differ")]
-fn reserve(file: &fs::File, bytes: u64) -> io::Result<()> {
-    #[cfg(any(
-        target_os = "linux",
-        target_os = "android",
-        target_os = "freebsd",
-        target_vendor = "apple"
-    ))]
-    {
-        let flags = rustix::fs::FallocateFlags::empty();
-        rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, flags, 0, bytes))?;
-        return file.set_len(bytes);
-    }
-    Err(Errno::NOSYS.into())
 }
 
 impl File for fs::File {
@@ -176,7 +119,7 @@ impl File for fs::File {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.read_exact_at(buffer, offset)
+        system::read_exact_at(self, buffer, offset)
     }
 
     /// Writes in chunks of at most `CHUNK_BYTES`. A small frame with zero padding is written page
@@ -189,11 +132,11 @@ impl File for fs::File {
             && is_zero(&bytes[PAGE_BYTES..CHUNK_BYTES]);
         let size = if is_space { PAGE_BYTES } else { CHUNK_BYTES };
         let mut chunks = bytes.chunks(size).zip((offset..).step_by(size));
-        chunks.try_for_each(|(chunk, offset)| self.write_all_at(chunk, offset))
+        chunks.try_for_each(|(chunk, offset)| system::write_all_at(self, chunk, offset))
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
-        match reserve(self, bytes) {
+        match system::reserve(self, bytes) {
             Err(error) if is_unsupported(&error) => {}
             reserved => return reserved,
         }
@@ -206,9 +149,7 @@ impl File for fs::File {
     }
 
     fn is_sparse(&self) -> bool {
-        // The unit of `blocks` is the same on all file systems.
-        let metadata = self.metadata();
-        metadata.is_ok_and(|it| it.blocks().saturating_mul(512) < it.len())
+        self.metadata().is_ok_and(|it| system::is_sparse(&it))
     }
 
     fn sync(&self) -> io::Result<()> {

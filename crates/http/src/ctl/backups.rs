@@ -1,9 +1,7 @@
 //! The commands that read or write files on this machine.
 
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::{self, IsTerminal, Seek, Write};
-use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,15 +12,16 @@ use almadia_host::{
 use http_body_util::BodyExt;
 use hyper::Method;
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 
 use super::arguments::{Policy, Restore};
 use super::session::{Call, Reply, Session};
+use super::streams::{is_pipe, is_standard_output, make_private, standard_output};
 use super::terminal::{ask, remark};
 use crate::client::connection::{broken, escape};
 use crate::error::{Error, ErrorKind};
 use crate::files::failure;
+use crate::signals;
 
 /// A host gives up a backup much earlier if it makes no progress.
 const SILENCE: Duration = Duration::from_secs(600);
@@ -47,36 +46,21 @@ fn describe(session: &Session, first: &str, summary: &BackupSummary) -> Reply {
     }
 }
 
-fn standard_output() -> io::Result<File> {
-    io::stdout().as_fd().try_clone_to_owned().map(File::from)
-}
-
-pub(super) fn is_standard_output(path: &Path) -> bool {
-    let both = path
-        .metadata()
-        .and_then(|named| Ok((named, standard_output()?.metadata()?)));
-    let is_same = both.is_ok_and(|(named, own)| {
-        (named.dev(), named.ino()) == (own.dev(), own.ino()) && !own.file_type().is_char_device()
-    });
-    path == Path::new("-") || is_same
-}
-
 /// Opens a pipe or the standard output. Returns `None` for all other paths.
 fn open_stream(path: &Path) -> io::Result<Option<File>> {
     if is_standard_output(path) {
         let output = standard_output()?;
-        let found = output.metadata()?;
+        let found = output.metadata();
         let fault = match output.is_terminal() {
             true => "the output is a terminal. Redirect it, or name a file",
-            false if found.is_file() && found.len() > 0 => {
+            false if found.map(|it| it.is_file() && it.len() > 0)? => {
                 "the output is a file with content, and a backup needs a file of its own. Name the file without a redirection"
             }
             false => return Ok(Some(output)),
         };
         return Err(io::Error::other(fault));
     }
-    let is_pipe = path.metadata().is_ok_and(|it| it.file_type().is_fifo());
-    is_pipe
+    is_pipe(path)
         .then(|| File::options().write(true).open(path))
         .transpose()
 }
@@ -119,18 +103,18 @@ pub(super) async fn save(
 
 /// Ends the process at SIGINT or SIGTERM, but drops `work` first, which removes its temporary file.
 async fn until_signal(work: impl Future<Output = Result<Reply, Error>>) -> Result<Reply, Error> {
-    let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
     let failed = |it| Error::new(ErrorKind::Failed, format!("cannot wait for signals: {it}"));
-    let mut interrupted = signal(interrupt).map_err(failed)?;
-    let mut terminated = signal(terminate).map_err(failed)?;
-    let received = tokio::select! {
+    let mut interrupted = signals::interrupt().map_err(failed)?;
+    let mut terminated = signals::terminate().map_err(failed)?;
+    // Shells report 128 plus the number of the signal.
+    let code = tokio::select! {
         result = work => return result,
-        _ = interrupted.recv() => interrupt,
-        _ = terminated.recv() => terminate,
+        _ = interrupted.recv() => 130,
+        _ = terminated.recv() => 143,
     };
     remark("error: a signal has ended the backup. No file was changed");
     // The runtime would wait for the answer to a prompt.
-    std::process::exit(128 + received.as_raw_value())
+    std::process::exit(code)
 }
 
 async fn replace(
@@ -142,8 +126,7 @@ async fn replace(
     let mut new = NewBackup::create(path).map_err(Error::invalid)?;
     check_target(path, is_partial).map_err(|it| failure(path, it))?;
     if !path.exists() {
-        // Some file systems have no permissions.
-        drop(new.file().set_permissions(Permissions::from_mode(0o600)));
+        make_private(new.file());
     }
     let summary = download(session, (new.file(), path), is_partial).await?;
     match (!overwrites).then(|| summary.may_replace(path)) {

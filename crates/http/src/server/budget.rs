@@ -1,18 +1,16 @@
 //! The files and the memory that all callers share. Both follow from the limits of the process, so
 //! that the host keeps what it needs.
 
-use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::config::{Limits, MAX_TIME};
 use super::refusal::Refusal;
+use super::resources;
 use crate::error::Error;
 
 /// The most that a connection needs: for its head, for TLS, and for a small body and result.
@@ -36,50 +34,11 @@ pub(super) struct Process {
     memory_bytes: u64,
 }
 
-/// Returns the limits of the control groups that contain this process.
-fn container_bytes() -> Vec<u64> {
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let files =
-        groups
-            .lines()
-            .filter_map(|line| match line.split_once(':')?.1.split_once(':')? {
-                ("", path) => Some(("/sys/fs/cgroup", path, "memory.max")),
-                ("memory", path) => Some(("/sys/fs/cgroup/memory", path, "memory.limit_in_bytes")),
-                _ => None,
-            });
-    let files = files.flat_map(|(root, path, name)| {
-        let folders = Path::new(path.trim_start_matches('/')).ancestors();
-        folders.map(move |it| Path::new(root).join(it).join(name))
-    });
-    let read = |file| fs::read_to_string(file).ok()?.trim().parse().ok();
-    files.filter_map(read).collect()
-}
-
-/// Returns a size from a table in `/proc`.
-fn size_in(file: &str, name: &str) -> Option<u64> {
-    let text = fs::read_to_string(file).ok()?;
-    let number = text.split_once(name)?.1.split_whitespace().next()?;
-    number.parse::<u64>().ok()?.checked_mul(1024)
-}
-
 impl Process {
     pub(super) fn own() -> Self {
-        let limit = |resource| getrlimit(resource).current;
-        // These limits also count the large stacks of the host, which are mostly unused.
-        let left = |resource, name| {
-            Some(limit(resource)?.saturating_sub(size_in("/proc/self/status", name).unwrap_or(0)))
-        };
-        let all = [
-            left(Resource::Data, "VmData:"),
-            left(Resource::As, "VmSize:"),
-            #[cfg(target_os = "linux")]
-            limit(Resource::Rss),
-            size_in("/proc/meminfo", "MemTotal:"),
-        ];
-        let all = all.into_iter().flatten().chain(container_bytes());
         Self {
-            files: limit(Resource::Nofile).unwrap_or(u64::MAX),
-            memory_bytes: all.min().unwrap_or(u64::MAX),
+            memory_bytes: resources::max_memory_bytes().unwrap_or(u64::MAX),
+            files: resources::max_files().unwrap_or(u64::MAX),
         }
     }
 

@@ -141,9 +141,13 @@ fn timeout_in(headers: &HeaderMap) -> Result<Option<Duration>, Error> {
 fn key_in(headers: &HeaderMap) -> Result<Option<Key>, Error> {
     let first = headers.get(AGE).map(|age| {
         let age = age.to_str().ok().and_then(|it| it.parse().ok());
-        let first =
-            age.and_then(|it| std::time::Instant::now().checked_sub(Duration::from_millis(it)));
-        first.ok_or_else(|| Error::invalid(format!("`{AGE}` must be a number of milliseconds")))
+        let invalid = || Error::invalid(format!("`{AGE}` must be a number of milliseconds"));
+        let age = Duration::from_millis(age.ok_or_else(invalid)?);
+        // The clock of Windows begins with the start of the machine. A lower age would be unsafe.
+        std::time::Instant::now().checked_sub(age).ok_or_else(|| {
+            let text = "this machine has started after the first attempt. Try another host";
+            Error::unavailable(text).maybe_applied(true)
+        })
     });
     match (headers.get(KEY), first.transpose()?) {
         (Some(key), first) => Ok(Some(Key(Bytes::copy_from_slice(key.as_bytes()), first))),

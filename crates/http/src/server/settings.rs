@@ -11,11 +11,11 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use almadia_host::{BackupFile, BackupProgress, Config, Host, HostBuilder, Machine, Replicated};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Deserialize;
 
 use super::config::ServerConfig;
 use super::failure::with_commands;
+use super::resources::raise_file_limit;
 use crate::error::{Error, ErrorKind};
 use crate::files::{failure, is_key, read_text};
 
@@ -193,22 +193,6 @@ impl Settings {
                 std::process::exit(0)
             }
         }
-    }
-}
-
-/// Systems set a low limit only for old programs that use `select`.
-fn raise_file_limit() {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    // macOS reports no maximum, but refuses more than this.
-    let raised = Some(maximum.unwrap_or(10_240));
-    if current.is_some() && current < raised {
-        _ = setrlimit(
-            Resource::Nofile,
-            Rlimit {
-                current: raised,
-                maximum,
-            },
-        );
     }
 }
 

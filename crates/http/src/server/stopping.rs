@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use almadia_host::{Admin, Machine, Replicated, State};
 use futures_util::future::{Either, select};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::failure::with_commands;
 use super::refusal::Refusal;
 use crate::error::{Error, ErrorKind};
+use crate::signals;
 
 /// The time for the requests that are on their way when the socket closes.
 const CROSSING_TIME: Duration = Duration::from_millis(500);
@@ -94,8 +94,8 @@ impl Stop {
 }
 
 pub(super) struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
+    terminate: signals::Terminate,
+    interrupt: signals::Interrupt,
 }
 
 impl Signals {
@@ -104,10 +104,11 @@ impl Signals {
             |it: io::Error| Error::new(ErrorKind::Failed, format!("cannot wait for signals: {it}"));
         // Tools send SIGHUP after they have renewed a file, which the host notices by itself. Tokio
         // keeps the handler.
-        drop(signal(SignalKind::hangup()).map_err(failed)?);
+        #[cfg(unix)]
+        drop(signals::hang_up().map_err(failed)?);
         Ok(Self {
-            terminate: signal(SignalKind::terminate()).map_err(failed)?,
-            interrupt: signal(SignalKind::interrupt()).map_err(failed)?,
+            terminate: signals::terminate().map_err(failed)?,
+            interrupt: signals::interrupt().map_err(failed)?,
         })
     }
 

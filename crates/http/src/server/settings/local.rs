@@ -2,12 +2,7 @@
 
 use std::path::Path;
 use std::process::{Child, Command};
-use std::time::Duration;
 use std::{env, fs, io, thread};
-
-use futures_util::FutureExt;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::timeout;
 
 use super::{Settings, failed};
 use crate::error::Error;
@@ -15,13 +10,21 @@ use crate::files::failure;
 
 /// Returns when the processes have ended. Unlike Ctrl-C, SIGTERM reaches only their parent, and
 /// they ignore the SIGHUP of a closed terminal.
+#[cfg(unix)]
 fn kill_at_signal(processes: &mut [Child]) -> io::Result<()> {
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+    use tokio::time::timeout;
+
+    use crate::signals;
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let mut terminate = signal(SignalKind::terminate())?;
-        let mut hang_up = signal(SignalKind::hangup())?;
+        let mut terminate = signals::terminate()?;
+        let mut hang_up = signals::hang_up()?;
         let runs = |it: &mut Child| matches!(it.try_wait(), Ok(None));
         while processes.iter_mut().any(runs) {
             let signal = timeout(Duration::from_millis(200), terminate.recv());
@@ -31,6 +34,12 @@ fn kill_at_signal(processes: &mut [Child]) -> io::Result<()> {
         }
         Ok(())
     })
+}
+
+/// Each event of a console reaches all of its processes.
+#[cfg(windows)]
+fn kill_at_signal(_: &mut [Child]) -> io::Result<()> {
+    Ok(())
 }
 
 /// Returns the exit code.
