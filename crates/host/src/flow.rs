@@ -15,6 +15,7 @@
 //! | module | decides |
 //! |---|---|
 //! | `admission` | when the write of a caller is sent, and which waiting writes are shed |
+//! | `work_times` | how long a state machine needs for the calls of each host |
 //! | `budget` | which group may send entries or commands to a peer |
 //! | `disk` | how much may wait for the own disk, when it hangs, and which disks are clearly slower than others |
 //! | `apply_lag` | whether a state machine is too far behind to lead |
@@ -32,6 +33,7 @@ mod budget;
 mod disk;
 mod unapplied;
 mod window;
+mod work_times;
 
 pub(crate) use self::admission::{
     AdmissionControl, Deadline, GroupState, OnOverload, QueuedWrite, WriteSink,
@@ -41,3 +43,4 @@ pub(crate) use self::bottlenecks::{Bottlenecks, Resource};
 pub(crate) use self::budget::{Budget, Priority, Sender};
 pub(crate) use self::disk::{DiskPace, PeerDisks};
 pub(crate) use self::unapplied::{Unapplied, reliable_delay_ticks};
+pub(crate) use self::work_times::{MachineWork, WorkSource, WorkTimes};

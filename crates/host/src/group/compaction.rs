@@ -213,6 +213,8 @@ impl Compaction {
         if leads && transport.stream_snapshot(group.key(), message, capture) {
             // The stream reads the state machine, which must stay even if the group ends.
             groups.pin(id);
+            // The state must have the entry that has added the receiver.
+            groups.apply_all(id);
         }
     }
 

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use twox_hash::XxHash64;
 
 use super::callers::{Caller, Callers, answer};
-use super::command::{child_in, is_split_completion, is_verify};
+use super::command::{child_in, is_split_completion, is_verify, work_source};
 use super::replica::{Applied, Task};
 use super::saving::{SaveStep, Saved, Saving};
 use super::service::StepCounter;
@@ -25,6 +25,7 @@ use super::streaming::SnapshotPacer;
 use super::{EncodingFlaw, EncodingMonitor, ReplacementReasons};
 use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
+use crate::flow::WorkTimes;
 use crate::log::GroupId;
 use crate::membership::ReplicaKey;
 use crate::snapshots::Snapshots;
@@ -35,10 +36,24 @@ use crate::tuning::{INLINE_APPLY_TIME, MAX_NEEDED_FAST_TASKS, SLICE_TIME};
 pub(crate) enum MachineReport {
     /// A task is done. The flag is true if it has restored a snapshot.
     Applied(Vec<Applied>, StateSummary, bool),
+    /// The job has used up its time, so the remaining tasks need another one.
+    Unfinished,
     /// The disk of the state machine fails, so its tasks wait.
     Stuck(Operation, io::Error),
     /// The state machine cannot continue.
     Failed(ReplicaError),
+}
+
+/// The tasks that a job of a state machine carries out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ApplyScope {
+    /// Those that fit into `SLICE_TIME`, and at least one. Queries and other groups then get their
+    /// turn.
+    Slice,
+    /// All of them, because the next job of the group relies on that.
+    All,
+    /// All of them, after a failure of the disk.
+    Retry,
 }
 
 /// The result of a job that saves a state.
@@ -72,8 +87,11 @@ pub(crate) struct Applier {
     pub(crate) callers: Callers,
     /// Counts each command, because a task with many slow ones can take long.
     pub(crate) steps: StepCounter,
+    pub(crate) times: Mutex<WorkTimes>,
     snapshots: Arc<Snapshots<AnyFiles>>,
     tasks: Mutex<VecDeque<Task>>,
+    /// Whether a job exists that has not taken the tasks yet.
+    has_pending_job: AtomicBool,
     progress: Mutex<ApplyProgress>,
     is_stopped: AtomicBool,
     /// Whether the replica applies nothing any more. It can still save its state.
@@ -117,7 +135,9 @@ impl Applier {
             callers,
             steps: StepCounter::default(),
             snapshots,
+            times: Mutex::default(),
             tasks: Mutex::default(),
+            has_pending_job: AtomicBool::new(false),
             progress: Mutex::new(ApplyProgress {
                 is_stuck: false,
                 is_incomplete: false,
@@ -148,6 +168,12 @@ impl Applier {
                 (_, task) => waiting.push_back(task),
             }
         }
+    }
+
+    /// Returns whether the queued tasks need a new job, which the caller must then start. A group
+    /// has only one pending job, because each further one would delay the queries behind it.
+    pub(crate) fn takes_job(&self) -> bool {
+        !self.has_pending_job.swap(true, Ordering::SeqCst)
     }
 
     /// Returns whether the state machine is in memory, and has been fast recently. The engine then
@@ -231,29 +257,37 @@ impl Applier {
     }
 
     /// Puts unfinished tasks before those that were added meanwhile.
-    fn put_back(&self, unfinished: impl IntoIterator<Item = Task>) {
+    fn put_back(&self, mut unfinished: VecDeque<Task>) {
         let mut waiting = self.tasks.lock();
-        *waiting = unfinished.into_iter().chain(waiting.drain(..)).collect();
+        unfinished.append(&mut waiting);
+        *waiting = unfinished;
     }
 
-    /// Carries out the tasks that are waiting now. While the state machine is stuck, only a job
-    /// with `is_retry` does anything. After each batch, a state machine in memory gets a new batch
-    /// size, so that one call takes about `SLICE_TIME`.
+    /// Carries out the tasks that are waiting now. While the state machine is stuck, only a retry
+    /// does anything.
     pub(crate) fn run(
         &self,
-        is_retry: bool,
+        scope: ApplyScope,
         clock: &dyn Fn() -> Instant,
         report: &dyn Fn(MachineReport),
     ) {
         let mut progress = self.progress.lock();
-        if progress.is_stuck && !is_retry {
+        if scope == ApplyScope::Slice {
+            self.has_pending_job.store(false, Ordering::SeqCst);
+        }
+        if progress.is_stuck && scope != ApplyScope::Retry {
             return;
         }
+        let mut spent = Duration::ZERO;
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         while !self.is_stopped.load(Ordering::Relaxed)
             && !self.is_paused.load(Ordering::Relaxed)
             && (progress.is_incomplete || !tasks.is_empty())
         {
+            if scope == ApplyScope::Slice && spent >= SLICE_TIME {
+                self.put_back(tasks);
+                return report(MachineReport::Unfinished);
+            }
             if !progress.is_incomplete && self.stops_for_child(&tasks) {
                 return self.put_back(tasks);
             }
@@ -283,7 +317,7 @@ impl Applier {
                     };
                     progress.is_stuck = true;
                     progress.is_incomplete = restore.is_none();
-                    self.put_back(restore.into_iter().chain(tasks));
+                    self.put_back(restore.into_iter().chain(tasks).collect());
                     return report(MachineReport::Stuck(operation, error));
                 }
                 Err(error) => {
@@ -292,12 +326,24 @@ impl Applier {
                 }
             }
             let took = clock() - start;
+            spent += took;
             if let Some(Task::Apply(runs)) = task {
-                metrics::histogram!("almadia_apply_seconds").record(took);
-                if !self.replica.has_disk() {
-                    self.adapt_to_speed(&mut progress, runs.iter().map(Entries::len).sum(), took);
-                }
+                self.measure(&mut progress, &runs, took);
             }
+        }
+    }
+
+    /// Records the time of a batch. A state machine in memory gets a new batch size, so that one
+    /// call takes about `SLICE_TIME`.
+    fn measure(&self, progress: &mut ApplyProgress, runs: &[Entries], took: Duration) {
+        metrics::histogram!("almadia_apply_seconds").record(took);
+        let commands = runs.iter().flatten().filter_map(|it| match &it.payload {
+            Payload::Data(data) => work_source(data),
+            Payload::Change(_) => None,
+        });
+        self.times.lock().record_batch(commands, took);
+        if !self.replica.has_disk() {
+            self.adapt_to_speed(progress, runs.iter().map(Entries::len).sum(), took);
         }
     }
 

@@ -12,6 +12,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::fence::{Guard, Period, applied_result};
 use super::results::{Origin, RequestId};
+use crate::flow::{MachineWork, WorkSource};
 use crate::log::GroupId;
 use crate::membership::{ClusterChange, Directive, Features, NamesChange, ReplicaId, Reset};
 
@@ -152,6 +153,16 @@ pub fn write_id(command: &[u8]) -> Option<RequestId> {
     } else {
         None
     }
+}
+
+/// Returns the sender that is charged for the time of a write, or `None` for any other command.
+pub(crate) fn work_source(command: &[u8]) -> Option<WorkSource> {
+    let origin = write_id(command)?.origin;
+    let work = match command[0] {
+        TRANSACTION | RESPONSE => MachineWork::Transaction,
+        _ => MachineWork::Command,
+    };
+    Some((origin.replica, work))
 }
 
 /// Reads the id from the header of a command of any kind. Returns `None` if the header is

@@ -287,8 +287,7 @@ impl Streams {
                         Product::Head(Box::new(head)),
                     )
                 };
-                // The capture follows the queued apply jobs, so the state has the entry that has
-                // added the receiver.
+                // The capture follows the job that `Groups::apply_all` has queued.
                 let queue = Queue::Apply(stream.group.0);
                 self.jobs.push(TransportJob {
                     queue,

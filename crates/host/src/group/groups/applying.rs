@@ -18,7 +18,7 @@ use crate::group::proposals::{WriteNumber, WriteResult};
 use crate::group::running::RunningGroup;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
-use crate::machine::{Applied, Applier, CheckKind, MachineReport, StateSummary, Task};
+use crate::machine::{Applied, Applier, ApplyScope, CheckKind, MachineReport, StateSummary, Task};
 use crate::membership::ReplicaKey;
 use crate::storage::Storage;
 use crate::transport::Transport;
@@ -40,14 +40,18 @@ pub(crate) struct FinishedTask {
     pub(crate) has_split_changed: bool,
 }
 
-/// Creates the job that runs the queued tasks of a state machine. `is_retry` is true for another
-/// attempt after a failure.
-pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> TypedJob<GroupDone> {
+/// Creates the job that runs the queued tasks of a state machine. Returns `None` if a pending job
+/// will do that.
+pub(super) fn apply_job(applier: &Arc<Applier>, scope: ApplyScope) -> Option<TypedJob<GroupDone>> {
+    if scope == ApplyScope::Slice && !applier.takes_job() {
+        return None;
+    }
     let applier = Arc::clone(applier);
-    TypedJob::new(Queue::Apply(applier.key.group.0), move |worker| {
+    let queue = Queue::Apply(applier.key.group.0);
+    Some(TypedJob::new(queue, move |worker| {
         let report = |it| (worker.report)(GroupDone::Machine(applier.key, it));
-        applier.run(is_retry, worker.now, &report);
-    })
+        applier.run(scope, worker.now, &report);
+    }))
 }
 
 impl PostponedTasks {
@@ -82,7 +86,9 @@ impl PostponedTasks {
                 }
             }
         } else if mem::take(&mut group.has_late_tasks) | self.groups.remove(&id) || has_new {
-            let mut job = apply_job(&group.applier, false);
+            let Some(mut job) = apply_job(&group.applier, ApplyScope::Slice) else {
+                return;
+            };
             // The thread of the engine may run an inline job itself, which saves waking two
             // threads.
             job.is_inline = !restores && group.applier.is_fast();
@@ -108,7 +114,8 @@ impl Groups {
             self.postponed.not_before = Some(self.view.instant + APPLY_PERIOD);
             let due = mem::take(&mut self.postponed.groups);
             for group in due.iter().filter_map(|id| self.view.running.get(id)) {
-                self.jobs.push(apply_job(&group.applier, false));
+                self.jobs
+                    .extend(apply_job(&group.applier, ApplyScope::Slice));
             }
         }
     }
@@ -117,7 +124,14 @@ impl Groups {
     pub(crate) fn release_child(&mut self, id: GroupId, child: GroupId) {
         let applier = self.view.running.get(&id).map(|it| &it.applier);
         if let Some(applier) = applier.filter(|it| it.release_child(child)) {
-            self.jobs.push(apply_job(applier, false));
+            self.jobs.extend(apply_job(applier, ApplyScope::Slice));
+        }
+    }
+
+    /// Lets the state machine of a group finish its queued tasks before any later job uses it.
+    pub(crate) fn apply_all(&mut self, id: GroupId) {
+        if let Some(group) = self.view.running.get(&id) {
+            self.jobs.extend(apply_job(&group.applier, ApplyScope::All));
         }
     }
 
@@ -134,6 +148,10 @@ impl Groups {
                 self.update_checks(key, &mut finished.summary, storage);
                 self.offer_results(key.group, transport);
                 return Some(finished);
+            }
+            GroupDone::Machine(key, MachineReport::Unfinished) => {
+                let job = apply_job(&self.touch_run(key)?.applier, ApplyScope::Slice);
+                self.jobs.extend(job);
             }
             GroupDone::Machine(key, MachineReport::Stuck(operation, error)) => self
                 .touch_run(key)?

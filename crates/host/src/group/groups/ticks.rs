@@ -10,7 +10,7 @@ use crate::event_log::LogLine;
 
 use crate::group::running::{Activity, RunningGroup, WakeReason};
 use crate::log::GroupId;
-use crate::machine::SaveReason;
+use crate::machine::{ApplyScope, SaveReason};
 use crate::membership::{Features, HostId, Liveness};
 use crate::service::ClockSample;
 use crate::storage::Storage;
@@ -220,10 +220,12 @@ impl Groups {
         // A follower that coalesces its ticks has postponed its tasks to this tick. A failed task
         // is retried after its backoff.
         if mem::take(&mut group.has_late_tasks) {
-            self.jobs.push(apply_job(&group.applier, false));
+            self.jobs
+                .extend(apply_job(&group.applier, ApplyScope::Slice));
         }
         if group.takes_retry() {
-            self.jobs.push(apply_job(&group.applier, true));
+            self.jobs
+                .extend(apply_job(&group.applier, ApplyScope::Retry));
         }
         // A replica that cannot lead, or is leaving, regularly reminds its leader of this.
         let declines = self.view.now % DECLINE_TICKS == 0 && group.raft.declines_leadership();
