@@ -1,4 +1,5 @@
-//! `docs/errors.md` names each variant of the errors and problems of the libraries.
+//! `docs/errors.md` and `docs/host-errors.md` name each variant of the errors and problems of the
+//! libraries.
 
 use std::fs;
 use std::path::Path;
@@ -25,7 +26,9 @@ fn first_word(text: &str) -> &str {
 #[test]
 fn the_page_names_each_variant() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = fs::read_to_string(root.join("docs/errors.md")).unwrap();
+    let page = ["docs/errors.md", "docs/host-errors.md"]
+        .map(|it| fs::read_to_string(root.join(it)).unwrap())
+        .join("\n");
     let folders = ["src", "proto/src", "crates/host/src", "crates/http/src"];
     let code = folders.map(|it| code(&root.join(it))).concat();
     let (mut count, mut missing) = (0, Vec::new());
@@ -51,5 +54,5 @@ fn the_page_names_each_variant() {
         }
     }
     assert!(count > 200, "the variants are found");
-    assert!(missing.is_empty(), "docs/errors.md lacks {missing:?}");
+    assert!(missing.is_empty(), "the pages of errors lack {missing:?}");
 }

@@ -119,6 +119,7 @@ fn the_documentation_uses_plain_words() {
         "CONTRIBUTING.md",
         "CHANGELOG.md",
         "SECURITY.md",
+        "crates/host/METRICS.md",
     ] {
         pages.push(root.join(page));
     }

@@ -110,7 +110,7 @@ pub use self::served::Served;
 ///    for each one with a renamed field.
 /// 3. In `apply`, use new fields and new behaviour only if [`Context::version`] is high enough.
 ///
-/// `docs/upgrades.md` in the repository lists each ordinary change.
+/// `docs/upgrade-rules.md` in the repository lists each ordinary change.
 pub trait Service:
     Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
 {

@@ -242,13 +242,13 @@ fn two_yields_serve_a_connection_with_data() {
 }
 
 #[test]
-fn the_readme_lists_each_metric_with_its_type() {
+fn the_manual_lists_each_metric_with_its_type() {
     let mut count = 0;
     for text in sources().values() {
         for kind in ["counter", "gauge", "histogram"] {
             for rest in text.split(&format!("{kind}!(\"")).skip(1) {
                 let row = format!("| `{}` | {kind} |", rest.split('"').next().unwrap());
-                assert!(include_str!("../README.md").contains(&row), "{row}");
+                assert!(include_str!("../METRICS.md").contains(&row), "{row}");
                 count += 1;
             }
         }

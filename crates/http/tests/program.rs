@@ -143,7 +143,7 @@ async fn the_log_shows_the_start_the_state_and_each_change() {
         .send("GET /metrics", &[&bearer(OPERATOR)], "")
         .await
         .body;
-    let page = include_str!("../../host/README.md").lines();
+    let page = include_str!("../../host/METRICS.md").lines();
     let counters = page.filter(|it| it.starts_with("| `almadia_") && it.contains("| counter"));
     let names = Vec::from_iter(
         counters

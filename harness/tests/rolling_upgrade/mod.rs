@@ -1,4 +1,4 @@
-//! Follows the steps of `docs/rolling-upgrade.md`, and back.
+//! Follows the steps of `docs/migration.md`, and back.
 //!
 //! Owns the procedure, and the model of what clients were promised. Nothing of the simulator is
 //! used: each machine runs raft-rs or almadia in a loop of its own, and the two share the bytes on

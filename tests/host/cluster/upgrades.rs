@@ -1,5 +1,5 @@
-//! The upgrades of services in `docs/upgrades.md`. `cases` has the changes of values, `timers`
-//! those of timers, and this file has the other rows. `renamed` runs changed names in the
+//! The upgrades of services in `docs/upgrade-rules.md`. `cases` has the changes of values,
+//! `timers` those of timers, and this file has the other rows. `renamed` runs changed names in the
 //! simulator.
 
 mod cases;

@@ -1,5 +1,5 @@
-//! The registration of the metrics that the parts of a host report. Their table in the README is
-//! also the source of their help texts.
+//! The registration of the metrics that the parts of a host report. Their table in `METRICS.md`
+//! is also the source of their help texts.
 
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 
@@ -7,7 +7,7 @@ use crate::placement::MoveReason;
 
 /// Returns the name, the type and the meaning of each metric.
 fn table() -> impl Iterator<Item = [&'static str; 3]> {
-    let rows = include_str!("../../README.md")
+    let rows = include_str!("../../METRICS.md")
         .lines()
         .filter(|it| it.starts_with("| `almadia_"));
     rows.filter_map(|row| {

@@ -114,8 +114,8 @@ fn log_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Returns the end of the frames in a log file, whose format is in `docs/host.md`. Zeros or frames
-/// of an earlier use follow.
+/// Returns the end of the frames in a log file, whose format is in `docs/formats.md`. Zeros or
+/// frames of an earlier use follow.
 fn end_of_data(bytes: &[u8]) -> usize {
     let word = |at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
     let (mut end, mut sequence, salt) = (64, word(24).unwrap_or(0), word(32).unwrap_or(0));

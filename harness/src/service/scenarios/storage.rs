@@ -193,7 +193,7 @@ fn write_and_wait(world: &mut World<'_>, at: usize) {
 }
 
 /// Returns the newest log file of a machine, and the offset of the last byte of its last batch. See
-/// `docs/host.md` for the format.
+/// `docs/formats.md` for the format.
 pub(super) fn end_of_log(world: &World<'_>, at: usize) -> (PathBuf, u64) {
     let disk = &world.cluster.machines[at].disk;
     let mut logs = disk.names().expect("reads do not fail");

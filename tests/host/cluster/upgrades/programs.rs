@@ -1,5 +1,5 @@
-//! The programs before and after each change in the table of `docs/upgrades.md`. Their commands,
-//! replies and states contain these values.
+//! The programs before and after each change in the table of `docs/upgrade-rules.md`. Their
+//! commands, replies and states contain these values.
 
 use std::fmt::Debug;
 
