@@ -55,7 +55,7 @@ impl OpenDirectory {
         Ok(Self { path, handle })
     }
 
-    /// Opens the file `lock`, so that nobody else can write or delete it.
+    /// Opens the file `lock`, so that no other process can write or delete it.
     pub(super) fn lock(&self) -> io::Result<Option<Lock>> {
         let mut options = fs::File::options();
         options.write(true).create(true).share_mode(FILE_SHARE_READ);
