@@ -37,20 +37,23 @@ pub async fn run(folder: &str, addresses: &[&str]) -> Result {
         }
     }
     eprintln!("{HELP}");
+    let status = host.status();
+    let me = status.name_of(status.replica).unwrap_or(addresses[0]);
     let placement = host.with_timeout(Duration::from_secs(30)).placement();
     while let Some(line) = spawn_blocking(|| io::stdin().lines().next()).await? {
-        println!(
-            "{}",
-            answer(&placement, &line?)
-                .await
-                .unwrap_or_else(|it| format!("error: {it}"))
-        );
+        match answer(&placement, me, &line?).await {
+            Ok(answer) => println!("{answer}"),
+            Err(error) if teller::may_be_applied(&*error) => {
+                println!("error: {error}. Check with `show` before you repeat the transfer")
+            }
+            Err(error) => println!("error: {error}"),
+        }
     }
     host.shutdown().await;
     Ok(())
 }
 
-async fn answer(placement: &Placement, line: &str) -> Result<String> {
+async fn answer(placement: &Placement, me: &str, line: &str) -> Result<String> {
     let refused = |it| format!("refused: {it:?}");
     Ok(match Vec::from_iter(line.split_whitespace())[..] {
         ["transfer", branch, from, to, amount] => {
@@ -63,7 +66,11 @@ async fn answer(placement: &Placement, line: &str) -> Result<String> {
             .map_or_else(refused, |it| {
                 format!("sum {} of {it:?}", it.values().sum::<i64>())
             }),
-        ["split", branch] => split(placement, branch).await?,
+        ["split", branch] => {
+            let range = placement.range_of(PREFIX, &first_key(branch)).await?;
+            teller::lead(placement, &range, me).await?;
+            split(placement, branch).await?
+        }
         ["ranges"] => placement.names().await?.join(" "),
         ["count"] => TRANSFERS.load(Relaxed).to_string(),
         ["load", seed] => {

@@ -1,10 +1,12 @@
 //! Opens a host, and serves the customers of the bank on it.
 
+use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
-use almadia_host::{Host, HostBuilder, OnDisk, Placement, PlacementError, Policy};
+use almadia_host::{CallError, Host, HostBuilder, OnDisk, Placement, PlacementError, Policy};
 use rocksdb::Options;
+use tokio::time::{Duration, sleep};
 
 use crate::Result;
 use crate::bank::{Balances, Handle, Refusal, Transfer, first_key};
@@ -35,6 +37,11 @@ pub async fn transfer(placement: &Placement, transfer: &Transfer) -> Result<Resu
     route(placement, &first_key(&transfer.branch), execute).await
 }
 
+/// Returns whether a transfer that has ended with this error can have taken effect.
+pub fn may_be_applied(error: &(dyn Error + 'static)) -> bool {
+    error.downcast_ref().is_some_and(CallError::may_be_applied)
+}
+
 pub async fn show(placement: &Placement, branch: &str) -> Result<Result<Balances, Refusal>> {
     let query = |range: Handle| async move { Ok(range.query(branch.to_owned()).await??) };
     route(placement, &first_key(branch), query).await
@@ -49,4 +56,16 @@ pub async fn split(range: &Handle, key: &str) -> Result<Handle> {
     let (own, new) = (Change::DropFrom(key.into()), Change::DropBefore(key.into()));
     let name = format!("{PREFIX}{key}");
     Ok(range.split_fenced(fence, &name, own, new).await?)
+}
+
+/// Makes this host, whose name is `me`, the leader of a range. It must have a replica.
+pub async fn lead(placement: &Placement, range: &Handle, me: &str) -> Result {
+    while let Err(error) = range.read_fenced(|_| ()).await {
+        if !error.is_not_leader() {
+            return Err(error.into());
+        }
+        placement.request_leader(range.name(), me).await?;
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
 }

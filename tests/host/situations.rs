@@ -36,6 +36,8 @@ scenarios! {
     a_group_whose_restore_has_failed_late_opens_with_its_backup: "a failed restore has stored its backup",
     a_move_to_a_host_with_a_full_log_ends: "a learner stays barred from leading",
     a_deletion_waits_for_a_host_that_opens_its_group: "a forgotten group is being opened",
+    a_waiting_transaction_lets_no_position_grow: "a host releases single results",
+    a_full_queue_asks_for_the_transactions_that_it_has_dropped: "a full queue drops a transaction",
     a_replaced_replica_is_compared_with_no_other: "a standing concerns another replica",
 }
 

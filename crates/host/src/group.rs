@@ -34,6 +34,6 @@ pub(crate) use self::compaction::{Compaction, CompactionDone};
 pub(crate) use self::groups::{GroupDone, Groups, GroupsView, HostHealth};
 pub(crate) use self::life_cycle::{LifeCycle, LifeDone, LifeEvent, OpenRequest, Opened};
 pub(crate) use self::proposals::{Proposals, WriteNumber, WriteResult};
-pub(crate) use self::running::{OwnCommand, RunningGroup};
+pub(crate) use self::running::{FailedEvaluation, OwnCommand, RunningGroup};
 pub(crate) use self::scrubber::{Scrubbed, Scrubber};
 pub(crate) use self::writes::Writes;

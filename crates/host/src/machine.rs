@@ -85,7 +85,7 @@ pub use self::output::Output;
 pub(crate) use self::recovery::{begin_with_state, replace_log, replay};
 pub(crate) use self::replaced::Replaced;
 pub(crate) use self::replica::{Applied, Replica, ReplicaBackup, Task, first_voters};
-pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId};
+pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId, stored_bytes};
 pub(crate) use self::saving::{Saved, Saving};
 pub use self::service::{
     CheckKind, EncodingMonitor, IsSame, ServiceHooks, ServiceSchedule, Timestamp,

@@ -11,8 +11,10 @@ use crate::log::Options;
 use crate::membership::Features;
 use crate::snapshots::{LARGE_BYTES, SYNC_BYTES};
 use crate::status::published::KeySettings;
-use crate::tuning::MAX_TIMEOUT_FACTOR;
-use crate::tuning::{ELECTION_TICKS, MAX_DEFAULT_FREE_BYTES, MAX_PROBATION_TICKS};
+use crate::tuning::{
+    ELECTION_TICKS, FIRST_SUSPICION_TICKS, KEPT_RESULT_BYTES, MAX_DEFAULT_FREE_BYTES,
+    MAX_FORWARDED_BYTES, MAX_PROBATION_TICKS, MAX_TIMEOUT_FACTOR,
+};
 
 /// The limits that only large hosts reach. The simulator lowers them, so that its small hosts reach
 /// them too.
@@ -56,6 +58,12 @@ pub struct Limits {
     pub meter_ticks: u64,
     /// The longest probation of a host that keeps failing, in ticks.
     pub probation_ticks: u64,
+    /// The first time for which a replica whose evaluations fail declines to lead, in ticks.
+    pub suspicion_ticks: u64,
+    /// A host releases single results of a placed group when they have more than this size.
+    pub unreleased_bytes: usize,
+    /// The size of the requests of transactions that a leader queues for one group.
+    pub request_bytes: usize,
 }
 
 impl Default for Limits {
@@ -78,6 +86,9 @@ impl Default for Limits {
             equal_timers: 100_000,
             meter_ticks: 2 * ELECTION_TICKS,
             probation_ticks: MAX_PROBATION_TICKS,
+            suspicion_ticks: FIRST_SUSPICION_TICKS,
+            unreleased_bytes: KEPT_RESULT_BYTES,
+            request_bytes: MAX_FORWARDED_BYTES,
         }
     }
 }

@@ -392,6 +392,19 @@ pub(crate) const EVALUATION_TIME: Duration = Duration::from_millis(10);
 /// try it again.
 pub(crate) const MAX_EVALUATION_TICKS: u64 = HANGING_TICKS - ELECTION_TICKS;
 
+/// A leader becomes suspect if this number of evaluations fail in a row, over at least this number
+/// of ticks.
+pub(crate) const FAILING_EVALUATIONS: u32 = 5;
+pub(crate) const FAILING_TICKS: u64 = 2 * ELECTION_TICKS;
+/// It then declines the leadership for this number of ticks. Each repetition doubles the time, up
+/// to this factor.
+pub(crate) const FIRST_SUSPICION_TICKS: u64 = 60 * ELECTION_TICKS;
+pub(crate) const MAX_SUSPICION_FACTOR: u64 = 32;
+
+/// Even a full queue of transactions takes this part of its size from each host. So large requests
+/// do not hold back the small ones of other hosts.
+pub(crate) const RESERVED_QUEUE_PARTS: usize = 256;
+
 /// After a read, a leader with leases stays awake for this number of ticks, so that further reads
 /// can use the lease.
 pub(crate) const LEASE_TICKS: u64 = 60;

@@ -28,6 +28,7 @@ pub(super) use crate::flow::OnOverload;
 use crate::host_engine::event::{CallerRequest, Destination};
 use crate::log::GroupId;
 use crate::machine::{Caller, Delivery, Guard, Output, QUEUE_BYTES, WRITE_BYTES, fenced_output};
+use crate::placement::transactional::is_failure;
 
 type WriteOutcome = Result<Delivery, WriteError>;
 
@@ -158,6 +159,7 @@ impl WritePath {
         on_delivery: impl Fn(&Delivery),
     ) -> impl Future<Output = Result<O, WriteError>> {
         let is_fenced = write.guard.is_some();
+        let is_transaction = matches!(write.guard, Some(Guard::Latches));
         // The engine gets the shorter of the two limits. A limit is at least 1 ms.
         let timeout_millis = timeout
             .into_iter()
@@ -182,39 +184,42 @@ impl WritePath {
         let mut stopwatch = Stopwatch::<true>::start(histogram!("almadia_write_seconds"));
         poll_fn(move |context| {
             let written = ready!(Pin::new(&mut write).poll(context));
-
+            let mut has_failed = false;
             let result = match written {
                 Ok(delivery) => {
                     on_delivery(&delivery);
-                    decode_output(delivery, is_fenced)
+                    accept(delivery, is_fenced).and_then(|bytes| {
+                        has_failed = is_transaction && is_failure(&bytes);
+                        O::from_bytes(&bytes).ok_or(WriteError::ResultLost)
+                    })
                 }
                 Err(WriteError::NoSuchGroup) => Err(self.if_unsent),
                 Err(error) => Err(error),
             };
             // Constant labels need no allocation.
             stopwatch.stop(match &result {
-                Ok(_) => counter!("almadia_writes", "outcome" => "ok"),
+                Ok(_) if !has_failed => counter!("almadia_writes", "outcome" => "ok"),
                 Err(error) if error.may_be_applied() => {
                     counter!("almadia_writes", "outcome" => "unknown")
                 }
-                Err(_) => counter!("almadia_writes", "outcome" => "refused"),
+                Ok(_) | Err(_) => counter!("almadia_writes", "outcome" => "refused"),
             });
             Poll::Ready(result)
         })
     }
 }
 
-/// Decodes the result of an applied write. Accepting the delivery also wakes the other callers of
+/// Returns the output of an applied write. Accepting the delivery also wakes the other callers of
 /// the same batch. `is_fenced` means that the write had a guard, so that the replicas may have
 /// refused it.
-fn decode_output<O: Output>(delivery: Delivery, is_fenced: bool) -> Result<O, WriteError> {
+fn accept(delivery: Delivery, is_fenced: bool) -> Result<Bytes, WriteError> {
     let mut bytes = delivery.accept().ok_or(WriteError::ResultLost)?;
     if is_fenced {
         // The result of a guarded write has a prefix byte. It is empty if the replicas have refused
         // the write.
         bytes = fenced_output(bytes).ok_or(WriteError::Fenced)?;
     }
-    O::from_bytes(&bytes).ok_or(WriteError::ResultLost)
+    Ok(bytes)
 }
 
 /// Converts a duration to milliseconds, and saturates at `u32::MAX`.

@@ -7,6 +7,7 @@
 
 mod activity;
 mod coalescing;
+mod evaluations;
 mod facts;
 mod orders;
 mod retention;
@@ -21,6 +22,7 @@ use almadia::{LogId, LogIndex, NoLeader, NodeId, RoleKind, Term};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use self::evaluations::EvaluationHealth;
 use self::retention::Retention;
 use self::services::{LeaderCommand, Verifying};
 use super::raft::Group;
@@ -44,6 +46,7 @@ use crate::tuning::{
 };
 
 pub(crate) use self::activity::{Activity, TickPause, WakeReason};
+pub(crate) use self::evaluations::FailedEvaluation;
 pub(crate) use self::orders::OwnCommand;
 pub(crate) use self::services::Pause;
 
@@ -162,6 +165,7 @@ pub(crate) struct RunningGroup {
     save_failure: Option<Box<SaveFailure>>,
     read_failure: Option<Box<ReadFailure>>,
     refusals: Option<Box<RefusalPeriod>>,
+    evaluations: Option<Box<EvaluationHealth>>,
     pause: Option<Box<Pause>>,
     /// The tick since which the disk is full.
     full_since: Option<Tick>,
@@ -230,6 +234,7 @@ impl RunningGroup {
             save_failure: None,
             read_failure: None,
             refusals: None,
+            evaluations: None,
             has_bad_snapshot: false,
             retentions: LazyBox::default(),
             is_queued: false,
@@ -580,8 +585,8 @@ impl RunningGroup {
     }
 
     /// Runs at each tick of the group. Ends the calls that cannot succeed, and tracks the progress
-    /// of the state machine. Marks the replica as unable to lead if it cannot apply, read or save,
-    /// or if `may_lead` is false because of its host.
+    /// of the state machine. Marks the replica as unable to lead if it cannot apply, read, save
+    /// or evaluate, or if `may_lead` is false because of its host.
     pub(super) fn supervise(&mut self, may_lead: bool, partitions: &PartialPartitions) {
         let now = self.raft.current_tick();
         if self.readers.is_empty() && !self.raft.has_writes() || self.is_machine_stuck() {
@@ -619,7 +624,8 @@ impl RunningGroup {
             .take_if(|period| now - period.last > REFUSAL_TICKS);
         let is_unhealthy =
             self.is_machine_stuck() || self.read_failure.is_some() || self.cannot_save();
-        self.raft.set_ineligible(is_unhealthy || !may_lead);
+        self.raft
+            .set_ineligible(is_unhealthy || self.is_suspect() || !may_lead);
         if may_lead {
             self.host_ineligible_since = None;
         } else if self.host_ineligible_since.is_none() {
@@ -796,6 +802,7 @@ impl RunningGroup {
                     group_name: None,
                 }),
         );
+        problems.extend(self.problem_of_evaluations());
         if let Some(failure) = &self.read_failure {
             problems.push(Problem::Log {
                 error: failure.error.clone(),

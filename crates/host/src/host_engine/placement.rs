@@ -55,7 +55,7 @@ impl PlacementParts {
             reconciler: Reconciler::default(),
             router: Router::new(storage.me(), storage.metadata.starts),
             server: Server::default(),
-            transactions: Transactions::default(),
+            transactions: Transactions::new(storage.event_log.clone()),
             collector: StatusCollector::new(storage.metadata.starts),
             meter: Meter::new(),
             retirements: Retirements::default(),
@@ -485,7 +485,7 @@ impl Engine {
                 .meter
                 .tick(may_report, catalog, &parts.reconciler, groups);
             parts.server.tick(groups, &mut parts.outbox);
-            parts.transactions.tick(groups);
+            parts.transactions.tick(groups, &mut parts.outbox);
             parts.retirements.tick(groups);
             parts
                 .collector

@@ -125,7 +125,7 @@ impl Engine {
                 placement.catalog.snapshots += 1;
             }
             send_results(key.group, writes, groups, &mut placement.outbox);
-            placement.transactions.applied(key.group, writes);
+            placement.transactions.applied(key.group, writes, groups);
             placement.meter.changed(key.group, writes.len(), groups);
         }
         let Some(finished) = groups.done(done, storage, transport) else {

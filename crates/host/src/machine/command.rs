@@ -50,6 +50,9 @@ const TRANSACTION_REQUEST: u8 = 11;
 const TRANSACTION: u8 = 12;
 /// Like [`TRANSACTION`], without data for the state machine.
 const RESPONSE: u8 = 13;
+/// The kind of a command that releases single results. Its number is that of the oldest unfinished
+/// write, and its content has the distance of each released write from it, in 2 bytes.
+const RELEASE: u8 = 14;
 /// The size of the fields before the content of a command, in bytes.
 const HEADER_BYTES: usize = 1 + 8 + 4 + 8 + 4;
 
@@ -103,6 +106,8 @@ pub(crate) enum Content {
     Directive(Directive),
     CompleteSplit,
     Reset(Box<Reset>),
+    /// [`released_distances`] returns its content.
+    Release,
 }
 
 /// Returns whether these bytes are the command of a user's write. Only such commands wait when the
@@ -122,6 +127,12 @@ pub(crate) fn written_data(command: &[u8]) -> &[u8] {
         TRANSACTION | RESPONSE => split_response(content).map_or(&[], |(_, data)| data),
         _ => content,
     }
+}
+
+/// Returns the distances of the writes that a valid release names from the oldest unfinished one.
+pub(super) fn released_distances(command: &[u8]) -> impl Iterator<Item = u16> {
+    let distances = command[HEADER_BYTES..].chunks_exact(2);
+    distances.map(|mut it| it.get_u16_le())
 }
 
 /// Returns the response and the data in the content of an evaluated transaction.
@@ -355,6 +366,16 @@ impl LogCommand {
         )
     }
 
+    /// Like [`release`](Self::release), and also drops the results with these numbers. Send
+    /// it only if the cluster uses `Features::SINGLE_RELEASES`.
+    pub(crate) fn release_each(oldest: RequestId, numbers: impl Iterator<Item = u64>) -> Bytes {
+        // No write is sent that is `MAX_UNFINISHED` or more ahead.
+        let distances = numbers.filter_map(|it| u16::try_from(it.checked_sub(oldest.number)?).ok());
+        let content = Vec::from_iter(distances.flat_map(u16::to_le_bytes));
+        let chunk = &mut BytesMut::new();
+        Self::encode(chunk, RELEASE, oldest, oldest.number, &content)
+    }
+
     /// Encodes the record that ends an upgrade. Like a directive, it belongs to no request. From
     /// this entry on, hosts may store data in these `formats`.
     pub(crate) fn begin_formats(formats: Features) -> Bytes {
@@ -443,6 +464,7 @@ impl LogCommand {
             | Content::ChangeCluster(_)
             | Content::Directive(_)
             | Content::Reset(_)
+            | Content::Release
             | Content::CompleteSplit => return None,
         };
         Some(Self {
@@ -487,6 +509,7 @@ impl Decoded {
             TRANSACTION => Content::FencedWrite(split_response(bytes).and(Period::decode(bytes))?),
             RESPONSE => Content::Response(split_response(bytes).and(Period::decode(bytes))?),
             COMPLETE_SPLIT => Content::CompleteSplit,
+            RELEASE => Content::Release,
             _ => Content::from_json(kind, bytes)?,
         };
         let origin = Origin { replica, start };
@@ -533,6 +556,7 @@ fn the_released_bytes_stay() {
         LogCommand::complete_split(GroupId(5), b"data"),
         LogCommand::reset(&Reset::default()),
         LogCommand::write_of_recovery(5, b"data"),
+        LogCommand::release_each(id, [9, 300].into_iter()),
     ];
     assert!(
         commands

@@ -17,7 +17,7 @@ use almadia::{ConfState, Entries, Entry, LogId, LogIndex, NodeId, Payload, Snaps
 use almadia_proto::Decode;
 use bytes::Bytes;
 
-use super::command::{Content, Decoded, result_of, written_data};
+use super::command::{Content, Decoded, released_distances, result_of, written_data};
 use super::fence::Period;
 use super::group_file::GroupFile;
 use super::group_list::{GroupList, GroupListChanges};
@@ -378,6 +378,11 @@ impl<M: Machine> Replica<M> {
     ) -> Result<(), ReplicaError> {
         let command = Decoded::of(data).ok_or(ReplicaError::UnknownCommand(entry.id))?;
         let id = command.id;
+        if matches!(command.content, Content::Release) {
+            // It has the id of the oldest unfinished write, which must get no result from it.
+            self.state.requests.release(id, released_distances(data));
+            return Ok(());
+        }
         let frozen = self.state.frozen();
         let is_write = matches!(command.content, Content::Write | Content::FencedWrite(_));
         let completes_split = matches!(command.content, Content::CompleteSplit);
@@ -499,6 +504,7 @@ impl<M: Machine> Replica<M> {
                 self.state.reset(*reset, index.0);
                 Bytes::new()
             }
+            Content::Release => unreachable!("`take_command` has applied it"),
             Content::CreateGroup(group) => self.state.create_group(group),
             Content::DeleteGroup(group) => self.state.delete_group(group).into_bytes(),
             Content::Verify => {

@@ -7,14 +7,17 @@
 //! All replicas of a group must have the same [`Requests`]. Their clocks differ, so a replica
 //! cannot use its clock to decide when to delete a result. Instead, each command contains the
 //! number of the oldest write for which its host still waits. When a replica applies the command,
-//! it deletes the results of all earlier writes of that host.
+//! it deletes the results of all earlier writes of that host. While one write waits for long, a
+//! host also releases single later results. The replicas still know that these writes were applied.
 
 use std::collections::VecDeque;
+use std::iter;
 
 use bytes::{Buf, BufMut, Bytes};
 use litemap::{Entry, LiteMap};
 
 use crate::membership::ReplicaId;
+use crate::situations::situation;
 use crate::small::{grow_map, grow_queue};
 use crate::tuning::KEPT_RESULT_BYTES;
 
@@ -25,6 +28,14 @@ pub const MAX_UNFINISHED: u64 = 1 << 16;
 
 /// The number of removed members whose results are kept.
 const MAX_FORMER: usize = 16;
+
+/// In a position, this bit marks the length of a run of released results.
+const RUN: u64 = 1 << 63;
+
+/// Returns the size of a result in a position or a snapshot.
+pub(crate) const fn stored_bytes(result: &Bytes) -> usize {
+    8 + result.len()
+}
 
 /// Identifies one run of a host, from the start of its process to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -98,6 +109,8 @@ enum ResultSlot {
     Unknown,
     Pending,
     Applied(Bytes),
+    /// The write was applied, and its host has the result.
+    Released,
 }
 
 impl Session {
@@ -159,6 +172,7 @@ impl Requests {
                 planted!(SameBatch => return Admission::New);
                 Admission::Pending
             }
+            ResultSlot::Released => Admission::Forgotten,
             unknown @ ResultSlot::Unknown => {
                 *unknown = ResultSlot::Pending;
                 Admission::New
@@ -175,9 +189,35 @@ impl Requests {
             let position = id.number.checked_sub(session.oldest)?;
             session.results.get_mut(position as usize)
         });
-        if let Some(slot) = slot {
+        if let Some(slot) = slot.filter(|it| **it != ResultSlot::Released) {
             *slot = ResultSlot::Applied(result);
         }
+    }
+
+    /// Deletes the results that a host has received: all before the write `oldest`, and those at
+    /// these distances after it. This changes no decision whether a write is applied, except that
+    /// no write before `oldest` is.
+    pub(super) fn release(&mut self, oldest: RequestId, distances: impl Iterator<Item = u16>) {
+        let session = self.origins.get_mut(&oldest.origin.replica);
+        let Some(session) = session.filter(|it| it.start == oldest.origin.start) else {
+            return;
+        };
+        situation("a host releases single results", true);
+        session.finish_before(oldest.number);
+        for distance in distances {
+            // A later command can have overtaken this one.
+            let position = u64::from(distance).checked_sub(session.oldest - oldest.number);
+            let slot = position.and_then(|it| session.results.get_mut(it as usize));
+            if let Some(slot) = slot.filter(|it| **it != ResultSlot::Unknown) {
+                *slot = ResultSlot::Released;
+            }
+        }
+    }
+
+    /// Returns whether any single result was [released](Self::release).
+    pub(super) fn has_released(&self) -> bool {
+        let mut sessions = self.origins.values();
+        sessions.any(|it| it.results.contains(&ResultSlot::Released))
     }
 
     /// Deletes results of removed members, until at most `MAX_FORMER` removed members still have
@@ -206,16 +246,19 @@ impl Requests {
         let position = id.number.checked_sub(session.oldest)?;
         match session.results.get(position as usize)? {
             ResultSlot::Applied(result) if session.start == id.origin.start => Some(result),
-            ResultSlot::Applied(_) | ResultSlot::Pending | ResultSlot::Unknown => None,
+            ResultSlot::Applied(_)
+            | ResultSlot::Released
+            | ResultSlot::Pending
+            | ResultSlot::Unknown => None,
         }
     }
 
     /// Returns the senders of writes whose stored results have more than `KEPT_RESULT_BYTES` in
-    /// their encoding. A sender is a replica, or the router of a host. The encoding adds a length
-    /// of 8 bytes to each result.
+    /// a position. A sender is a replica, or the router of a host.
     pub(super) fn large_origins(&self) -> Vec<ReplicaId> {
         let size = |slot: &ResultSlot| match slot {
-            ResultSlot::Applied(result) => 8 + result.len(),
+            ResultSlot::Applied(result) => stored_bytes(result),
+            ResultSlot::Released => 0,
             ResultSlot::Unknown | ResultSlot::Pending => 8,
         };
         let large = self.origins.iter().filter(|(_, session)| {
@@ -234,19 +277,31 @@ impl Requests {
 
     /// Appends all results to `out`, for a snapshot. All integers are little-endian.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_with(false, out);
+    }
+
+    /// Like [`encode`](Self::encode). With `has_runs`, consecutive released results need only one
+    /// number. Without it, they look like empty results, which their host ignores.
+    pub(super) fn encode_with(&self, has_runs: bool, out: &mut Vec<u8>) {
         out.put_u32_le(self.origins.len() as u32);
         for (&replica, session) in &self.origins {
             out.put_u64_le(replica);
             out.put_u32_le(session.start);
             out.put_u64_le(session.oldest);
             out.put_u32_le(session.results.len() as u32);
-            for result in &session.results {
+            let mut results = session.results.iter().peekable();
+            while let Some(result) = results.next() {
                 // The length plus 1, or 0 for a write that is not applied yet.
                 match result {
                     ResultSlot::Applied(result) => {
                         out.put_u64_le(result.len() as u64 + 1);
                         out.extend_from_slice(result);
                     }
+                    ResultSlot::Released if has_runs => {
+                        let further = iter::from_fn(|| results.next_if_eq(&result)).count();
+                        out.put_u64_le(RUN | (1 + further as u64));
+                    }
+                    ResultSlot::Released => out.put_u64_le(1),
                     ResultSlot::Unknown | ResultSlot::Pending => out.put_u64_le(0),
                 }
             }
@@ -263,8 +318,12 @@ impl Requests {
             let replica = bytes.try_get_u64_le().ok()?;
             let mut session = Session::new(bytes.try_get_u32_le().ok()?);
             session.oldest = bytes.try_get_u64_le().ok()?;
-            for _ in 0..bytes.try_get_u32_le().ok()? {
-                session.results.push_back(read_result(bytes)?);
+            let count = bytes.try_get_u32_le().ok()? as usize;
+            while session.results.len() < count {
+                read_results(bytes, &mut session.results)?;
+            }
+            if session.results.len() > count {
+                return None;
             }
             requests.origins.insert(replica, session);
         }
@@ -272,14 +331,24 @@ impl Requests {
     }
 }
 
-/// Reads one result from the start of `bytes`, and removes it from there. Returns `None` if the
-/// bytes end too early. The format stores the length plus 1, or 0 for a write without a result.
-fn read_result(bytes: &mut Bytes) -> Option<ResultSlot> {
-    let Some(length) = bytes.try_get_u64_le().ok()?.checked_sub(1) else {
-        return Some(ResultSlot::Unknown);
-    };
-    let length = usize::try_from(length).ok()?;
-    (length <= bytes.len()).then(|| ResultSlot::Applied(bytes.split_to(length)))
+/// Moves one result, or one run of released ones, from the start of `bytes` to `results`. Returns
+/// `None` if the bytes are invalid. The format stores the length plus 1, or 0 for a write without a
+/// result.
+fn read_results(bytes: &mut Bytes, results: &mut VecDeque<ResultSlot>) -> Option<()> {
+    match bytes.try_get_u64_le().ok()? {
+        0 => results.push_back(ResultSlot::Unknown),
+        run @ RUN.. => {
+            let end =
+                Some(results.len() as u64 + (run - RUN)).filter(|&it| it <= MAX_UNFINISHED)?;
+            results.resize(end as usize, ResultSlot::Released);
+        }
+        length => {
+            let length = usize::try_from(length - 1).ok();
+            let length = length.filter(|&it| it <= bytes.len())?;
+            results.push_back(ResultSlot::Applied(bytes.split_to(length)));
+        }
+    }
+    Some(())
 }
 
 #[cfg(test)]
@@ -362,6 +431,30 @@ mod tests {
         assert_eq!(requests.admit(id(2, 4), 0), Admission::New);
         requests.applied(id(1, 4), result("b"));
         assert_eq!(requests.admit(id(2, 4), 0), Admission::Pending);
+    }
+
+    #[test]
+    fn a_released_write_takes_no_room_and_is_not_applied_again() {
+        let mut requests = Requests::default();
+        for number in 6..1000 {
+            requests.admit(id(1, number), 5);
+            requests.applied(id(1, number), result("a result"));
+        }
+        // The last write is still being applied. Write 5 is not in the log yet.
+        requests.admit(id(1, 1000), 5);
+        requests.release(id(2, 5), 0..2000);
+        assert!(!requests.has_released(), "another run has other writes");
+        requests.release(id(1, 3), (0..2000).filter(|&it| it != 7));
+        requests.applied(id(1, 1000), result("a result"));
+        for has_runs in [true, false] {
+            let mut bytes = Vec::new();
+            requests.encode_with(has_runs, &mut bytes);
+            assert_eq!(bytes.len() < 100, has_runs);
+            let mut copy = Requests::decode(bytes.into()).unwrap();
+            assert_eq!(copy.result(id(1, 10)), Some(&result("a result")));
+            let is_new = |&number: &u64| copy.admit(id(1, number), 5) == Admission::New;
+            assert_eq!(Vec::from_iter((0..1002).filter(is_new)), [5, 1001]);
+        }
     }
 
     #[test]

@@ -7,7 +7,8 @@
 //! in a row: the members, the groups, and [`Extras`]. Older releases ignore the third value.
 //!
 //! Only the position, which a state machine on a disk stores with each transaction, can have
-//! version 2. It lists no groups, and refers to [their file](super::group_file) instead.
+//! version 2 or 3. Version 2 lists no groups, and refers to [their file](super::group_file).
+//! Version 3 has runs of released results. Only placed groups have these, and they list no groups.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -35,6 +36,7 @@ const MAGIC: [u8; 8] = *b"almadia\0";
 /// The version of the snapshot format.
 const VERSION: u64 = 1;
 const VERSION_WITH_FILE: u64 = 2;
+const VERSION_WITH_RUNS: u64 = 3;
 /// The maximum size of the results of writes in a snapshot, in bytes. The list of members has the
 /// same limit.
 const MAX_PART_BYTES: u64 = 1 << 32;
@@ -288,10 +290,12 @@ impl ReplicatedState {
     /// Returns the encoded position that a state machine with its own disk stores with each
     /// transaction. In addition to the log position, it contains all other data in `self`.
     pub(crate) fn position(&self) -> Bytes {
+        let file = self.groups.file_prefix();
+        let has_runs = file.is_none() && self.requests.has_released();
         let position = Snapshot {
             last_included: self.last_applied,
             conf_state: self.replicas.clone(),
-            data: self.encode(self.groups.file_prefix()).into(),
+            data: self.encode(file, has_runs).into(),
         };
         position.encode()
     }
@@ -299,21 +303,22 @@ impl ReplicatedState {
     /// Returns the first part of a snapshot, which contains the data in `self`. The data of the
     /// state machine follows it.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        self.encode(None)
+        self.encode(None, false)
     }
 
     /// Encodes the data of the host: a header, the results of writes, and then the members, the
     /// groups and `Extras` as JSON. With `file`, the encoding refers to that prefix of the file
     /// `groups` instead of listing the groups.
-    fn encode(&self, file: Option<FilePrefix>) -> Vec<u8> {
+    fn encode(&self, file: Option<FilePrefix>, has_runs: bool) -> Vec<u8> {
         let (version, ids) = match file {
             Some(_) => (VERSION_WITH_FILE, &NO_IDS),
+            None if has_runs => (VERSION_WITH_RUNS, self.groups.ids()),
             None => (VERSION, self.groups.ids()),
         };
         let mut requests = Vec::new();
         planted!(
             SnapshotResults => Requests::default().encode(&mut requests),
-            else self.requests.encode(&mut requests)
+            else self.requests.encode_with(has_runs, &mut requests)
         );
         let mut members = serde_json::to_vec(&*self.members).expect("all keys are text");
         let numbers = |voters: &[NodeId]| Vec::from_iter(voters.iter().map(|it| it.get()));
@@ -361,7 +366,7 @@ impl ReplicatedState {
             io::Result::Ok(u64::from_le_bytes(bytes))
         };
         let version = number()?;
-        if magic != MAGIC || ![VERSION, VERSION_WITH_FILE].contains(&version) {
+        if magic != MAGIC || ![VERSION, VERSION_WITH_FILE, VERSION_WITH_RUNS].contains(&version) {
             return Err(ReplicaError::UnknownSnapshot);
         }
         let last_applied = LogId::new(number()?, number()?);
@@ -462,5 +467,8 @@ fn the_released_bytes_stay() {
     state.requests.applied(id, "result".into());
     state.create_group(GroupId(8));
     samples::pin_json::<(Members, FirstVoters, Extras)>("state-parts");
-    samples::pin_bytes("state", &[state.to_bytes(), state.position().into()]);
+    let (snapshot, position) = (state.to_bytes(), state.position());
+    let oldest = super::RequestId { number: 6, ..id };
+    state.requests.release(oldest, [1].into_iter());
+    samples::pin_bytes("state", &[snapshot.into(), position, state.position()]);
 }

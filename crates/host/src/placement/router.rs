@@ -4,6 +4,7 @@
 //! A route sends only as much as the connection to its leader and the budget of flow control allow.
 //! The rest waits for the next turn of the route.
 
+mod received;
 mod route;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -14,7 +15,7 @@ use self::route::SendLimits;
 use self::route::{FinishedWrites, ReadNumber, Route};
 use super::copy::CatalogCopy;
 use super::record::Record;
-use super::relay::{ReadRequest, Relay, RelayOutbox};
+use super::relay::{Outgoing, ReadRequest, Relay, RelayOutbox};
 use super::request::AnswerSender;
 use crate::clock::Tick;
 use crate::error::WriteError;
@@ -22,7 +23,7 @@ use crate::flow::{GroupState, Priority, Sender};
 use crate::group::{GroupsView, Writes};
 use crate::log::GroupId;
 use crate::machine::{Caller, LogCommand, Origin, answer};
-use crate::membership::{HostId, ROUTE, ReplicaId};
+use crate::membership::{Features, HostId, ROUTE, ReplicaId};
 use crate::small::{IdMap, SortedMap};
 use crate::status::problem::Problem;
 use crate::transport::Transport;
@@ -41,6 +42,15 @@ pub(crate) struct Router {
     /// The bytes that the send queue to each host still takes, during one call of
     /// [`send`](Self::send).
     lane_bytes: SortedMap<HostId, u64>,
+}
+
+/// Returns the message that releases single results of a route, if one is due. Before the end of an
+/// upgrade, the command is dropped.
+fn release(id: GroupId, route: &mut Route, groups: &GroupsView) -> Option<Outgoing> {
+    let (leader, command) = route.release(groups.settings.limits.unreleased_bytes)?;
+    let formats = groups.wanted().roles().formats;
+    let calls = Relay::Calls(leader, vec![command], Vec::new());
+    (formats.has(Features::SINGLE_RELEASES)).then_some((leader.host(), id, calls))
 }
 
 impl Router {
@@ -205,6 +215,7 @@ impl Router {
                 continue;
             };
             if let Some(route) = self.routes.get_mut(&id) {
+                outbox.extend(release(id, route, groups));
                 let send = |to: ReplicaId, relay| outbox.push_back((to.host(), id, relay));
                 // Only a known leader on another host limits the messages. Each route gets the room
                 // that the earlier ones have left in the send queue.

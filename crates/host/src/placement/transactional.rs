@@ -84,6 +84,9 @@ pub trait Transactional: Placeable {
     /// An error or a panic ends only this request, with [`CallError::Evaluation`]. So does a run of
     /// more than four election timeouts. The host cannot interrupt it, so the group waits until it
     /// returns, or until another host leads.
+    ///
+    /// Return errors only for faults, and refusals in the response. If all evaluations fail for two
+    /// election timeouts, the leader assumes that its storage engine is broken, and hands over.
     fn evaluate(&self, request: Self::Request) -> io::Result<(Option<Bytes>, Self::Response)>;
 }
 
@@ -169,12 +172,25 @@ impl Evaluation {
     /// Returns an evaluation without a command, whose response carries the shortened reason to the
     /// caller.
     pub(super) fn failure(reason: &str) -> Self {
-        let text = String::from_iter(reason.chars().take(MAX_FAILURE_CHARS));
         Self {
             command: None,
-            response: [&[FAILURE], text.as_bytes()].concat(),
+            response: [&[FAILURE], shorten(reason).as_bytes()].concat(),
         }
     }
+
+    pub(super) fn reason_of_failure(&self) -> Option<&str> {
+        let text = self.response.strip_prefix(&[FAILURE])?;
+        std::str::from_utf8(text).ok()
+    }
+}
+
+pub(super) fn shorten(reason: &str) -> String {
+    reason.chars().take(MAX_FAILURE_CHARS).collect()
+}
+
+/// Returns whether a response has the text of a failure in place of a value of the user.
+pub(crate) fn is_failure(response: &[u8]) -> bool {
+    response.first() == Some(&FAILURE)
 }
 
 /// [`evaluate`] for the type of a kind.
@@ -184,30 +200,47 @@ pub(crate) type Evaluate = fn(&dyn Any, &[u8], bool) -> io::Result<Option<Evalua
 /// the request needs other latches than its caller has named, which can happen between two programs
 /// during an upgrade. With `has_all_latches`, the request has latched the whole group, so its keys
 /// do not matter.
+///
+/// Only the code of the user returns an error. A request or a response that breaks a rule gives an
+/// evaluation with a failure.
 pub(crate) fn evaluate<M: Transactional + 'static>(
     machine: &dyn Any,
     mut request: &[u8],
     has_all_latches: bool,
 ) -> io::Result<Option<Evaluation>> {
     let named = Keys::take_from(&mut request);
-    let request = reading::query(request).map_err(io::Error::other)?;
+    let request = match reading::query(request) {
+        Ok(request) => request,
+        Err(reason) => return Ok(Some(Evaluation::failure(&reason))),
+    };
     if !has_all_latches && named != Some(M::keys(&request)) {
         return Ok(None);
     }
     let machine: &M = machine.downcast_ref().expect("the kind has opened it");
     let (command, value) = machine.evaluate(request)?;
+    let evaluation = encode_evaluation::<M>(command, &value);
+    Ok(Some(
+        evaluation.unwrap_or_else(|it| Evaluation::failure(&it)),
+    ))
+}
+
+/// Encodes a response, and checks that it comes back equal and fits into an entry with its command.
+fn encode_evaluation<M: Transactional>(
+    command: Option<Bytes>,
+    value: &M::Response,
+) -> Result<Evaluation, String> {
     let mut response = vec![SUCCESS];
-    format::encode(&value, &mut response).map_err(io::Error::other)?;
-    if reading::reply::<M::Response>(&response[1..]).map_err(io::Error::other)? != value {
-        return Err(io::Error::other(
-            "its response changes when it is encoded and decoded. Avoid NaN, skipped fields, and untagged variants that look alike",
-        ));
+    format::encode(value, &mut response)?;
+    if reading::reply::<M::Response>(&response[1..])? != *value {
+        return Err(
+            "its response changes when it is encoded and decoded. Avoid NaN, skipped fields, and untagged variants that look alike".to_owned(),
+        );
     }
     match response.len() + command.as_ref().map_or(0, Bytes::len) {
-        0..=MAX_WRITE_BYTES => Ok(Some(Evaluation { command, response })),
-        size => Err(io::Error::other(format!(
+        0..=MAX_WRITE_BYTES => Ok(Evaluation { command, response }),
+        size => Err(format!(
             "its command and its response have {size} bytes, but the maximum is {MAX_WRITE_BYTES}. Use smaller transactions"
-        ))),
+        )),
     }
 }
 
@@ -274,9 +307,7 @@ fn a_response_that_would_change_fails_its_request() {
     }
     for is_made in [true, false] {
         let request = encode_request::<Payment>(&is_made).unwrap();
-        assert_eq!(
-            evaluate::<Payment>(&Payment::Made(0), &request, true).is_ok(),
-            is_made
-        );
+        let evaluation = evaluate::<Payment>(&Payment::Made(0), &request, true);
+        assert_eq!(is_failure(&evaluation.unwrap().unwrap().response), !is_made);
     }
 }

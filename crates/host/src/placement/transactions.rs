@@ -17,32 +17,38 @@
 //!
 //! A period ends with the term of the leader, and with each step of a split. The fence of an entry
 //! names its period, and the replicas refuse the entry in any other one.
+//!
+//! A full queue drops requests. Their hosts are told to send them again when half of it is free.
 
 mod latches;
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use almadia::LogIndex;
 use bytes::Bytes;
+use metrics::counter;
 
 use self::latches::Latches;
 use super::reconciler::Reconciler;
-use super::relay::RelayOutbox;
+use super::relay::{Relay, RelayOutbox};
 use super::server::send_results;
-use super::transactional::{Evaluate, Evaluation, Keys};
+use super::transactional::{Evaluate, Evaluation, Keys, shorten};
 use crate::error::MAX_WRITE_BYTES;
-use crate::group::{Groups, GroupsView, RunningGroup};
+use crate::event_log::{EventLog, LogLine};
+use crate::group::{FailedEvaluation, Groups, GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
 use crate::machine::{
     Applied, Applier, Origin, Period, RequestId, TransactionRequest, WRITE_BYTES, applied_result,
     guarded,
 };
+use crate::membership::HostId;
+use crate::situations::situation;
 use crate::transport::report_undecodable;
-use crate::tuning::{EVALUATION_TIME, MAX_EVALUATION_TICKS, MAX_EVALUATIONS, MAX_FORWARDED_BYTES};
+use crate::tuning::{EVALUATION_TIME, MAX_EVALUATION_TICKS, MAX_EVALUATIONS, RESERVED_QUEUE_PARTS};
 
 const UNREGISTERED: &str = "its program must register the kind with `transactional_kind`";
 const TOO_SLOW: &str = "it takes longer than four election timeouts. Use smaller transactions";
@@ -66,14 +72,21 @@ struct Transaction {
     entry_bytes: Option<usize>,
 }
 
+/// What a leader knows about the router of one host.
+#[derive(Default)]
+struct RequestSource {
+    /// No caller waits for the requests with lower numbers.
+    oldest: u64,
+    request_bytes: usize,
+}
+
 /// The unfinished transactions of a leader in one period.
 struct Table {
     period: Period,
     evaluate: Option<Evaluate>,
     open: BTreeMap<RequestId, Transaction>,
     latches: Latches<RequestId>,
-    /// No caller waits for the requests with lower numbers.
-    oldest: BTreeMap<Origin, u64>,
+    sources: BTreeMap<Origin, RequestSource>,
     job: Option<RunningEvaluation>,
     request_bytes: usize,
     entry_bytes: usize,
@@ -81,6 +94,9 @@ struct Table {
 
 enum EvaluationOutcome {
     Done(Evaluation),
+    /// The code of the user has returned an error, or has panicked.
+    Failed(FailedEvaluation),
+    Duplicate,
     NeedsAllLatches,
     /// The state machine cannot be read before it has applied this entry.
     Unreadable(LogIndex),
@@ -95,9 +111,11 @@ pub(crate) struct Evaluated {
     attempts: Vec<(RequestId, EvaluationOutcome)>,
 }
 
-#[derive(Default)]
 pub(crate) struct Transactions {
     tables: BTreeMap<GroupId, Table>,
+    /// For each group with a full queue, the hosts whose requests it has dropped.
+    turned_away: BTreeMap<GroupId, BTreeSet<HostId>>,
+    event_log: EventLog,
     pub(crate) jobs: Jobs<Evaluated>,
 }
 
@@ -109,7 +127,28 @@ fn leading_period(group: &RunningGroup) -> Option<Period> {
         .then(|| Period::new(group.term(), group.split()))
 }
 
+/// Returns the memory that a request counts for. `WRITE_BYTES` also limits the empty ones.
+fn charge(request: &TransactionRequest) -> usize {
+    WRITE_BYTES + request.content().len()
+}
+
+/// Counts and logs a request that ends with `CallError::Evaluation`.
+fn report_failure(id: GroupId, reason: &str, event_log: &EventLog) {
+    counter!("almadia_failed_evaluations").increment(1);
+    let line = LogLine::warn("the evaluation of a transaction has failed").group(id);
+    event_log.record_with(line, &reason);
+}
+
 impl Transactions {
+    pub(crate) fn new(event_log: EventLog) -> Self {
+        Self {
+            tables: BTreeMap::new(),
+            turned_away: BTreeMap::new(),
+            event_log,
+            jobs: Jobs::new(),
+        }
+    }
+
     /// Returns the open transactions of a group, or `None` if it has none. Drops a table that is
     /// empty, or that is from before a change of the leader or a step of a split. The replicas
     /// refuse the entries of such an outdated table, and the server makes the calling hosts retry.
@@ -126,9 +165,9 @@ impl Transactions {
         None
     }
 
-    /// Queues requests of transactions for a group that this host leads. Drops them if the disk is
-    /// full or the memory limit is reached, and their hosts then retry. Returns `None` if no job
-    /// was started, which is not an error.
+    /// Queues requests of transactions for a group that this host leads. Drops them if the disk or
+    /// the queue is full, and their hosts then retry. Returns `None` if no job was started, which
+    /// is not an error.
     pub(crate) fn add(
         &mut self,
         id: GroupId,
@@ -141,19 +180,26 @@ impl Transactions {
         let group = groups.get(id).filter(|it| !it.is_disk_full())?;
         let period = leading_period(group)?;
         let kind = reconciler.kind_of(reconciler.metadata_of(id)?)?;
-        let table = self.tables.entry(id).or_insert_with(|| Table {
-            period,
-            evaluate: kind.evaluate,
-            open: BTreeMap::new(),
-            latches: Latches::new(),
-            oldest: BTreeMap::new(),
-            job: None,
-            request_bytes: 0,
-            entry_bytes: 0,
-        });
+        let table = self
+            .tables
+            .entry(id)
+            .or_insert_with(|| Table::new(period, kind.evaluate));
+        let limit = groups.settings.limits.request_bytes;
         for request in requests {
-            if table.add(request, group.committed()).is_none() {
+            let request = TransactionRequest::decode(request);
+            let keys = (request.as_ref()).and_then(|it| Keys::take_from(&mut it.content()));
+            let Some((request, keys)) = request.zip(keys) else {
                 report_undecodable("transaction", None);
+                continue;
+            };
+            // The queue stays closed until `tick` opens it. Otherwise the hosts that keep sending
+            // would take all room from those that wait.
+            let is_full = table.request_bytes >= limit || self.turned_away.contains_key(&id);
+            let share = is_full.then_some(limit / RESERVED_QUEUE_PARTS);
+            let host = request.id.origin.replica_id().host();
+            if !table.add(request, keys, group.committed(), share) {
+                situation("a full queue drops a transaction", true);
+                self.turned_away.entry(id).or_default().insert(host);
             }
         }
         self.advance(id, groups)
@@ -162,7 +208,10 @@ impl Transactions {
     /// Ends the transactions whose entries are among the applied `writes`, and releases their
     /// latches. A transaction that this leader has not logged yet stays open. Its evaluation then
     /// finds that it is a duplicate.
-    pub(crate) fn applied(&mut self, id: GroupId, writes: &[Applied]) {
+    pub(crate) fn applied(&mut self, id: GroupId, writes: &[Applied], groups: &mut Groups) {
+        if let Some(group) = groups.get_mut(id) {
+            group.compare_evaluations(writes);
+        }
         if let Some(table) = self.tables.get_mut(&id) {
             writes.iter().for_each(|it| table.finish(it.id));
         }
@@ -172,19 +221,42 @@ impl Transactions {
     /// of a replica. Returns `None` if no job was started.
     pub(crate) fn advance(&mut self, id: GroupId, groups: &mut Groups) -> Option<()> {
         let table = self.table(id, groups)?;
-        // The leader must have applied an entry of its term, and no split may be stopping its
-        // writes.
+        // The leader must have applied an entry of its term, and neither a split nor a transfer may
+        // be stopping its writes.
         let group = groups
             .get_mut(id)
-            .filter(|it| it.is_current() && !it.is_frozen())?;
+            .filter(|it| it.is_current() && !it.is_frozen() && !it.is_handing_over())?;
         let job = table.next_job(group)?;
         group.queries += 1;
+        group.set_evaluating(true);
         self.jobs.push(job);
         Some(())
     }
 
-    /// Fails the evaluations that take too long, by logging a failure as their result.
-    pub(crate) fn tick(&mut self, groups: &mut Groups) {
+    /// Fails the evaluations that take too long, continues after a transfer that has failed, and
+    /// asks for the requests that a full queue has dropped.
+    pub(crate) fn tick(&mut self, groups: &mut Groups, outbox: &mut RelayOutbox) {
+        self.fail_slow_evaluations(groups);
+        for id in Vec::from_iter(self.tables.keys().copied()) {
+            self.advance(id, groups);
+        }
+        let half = groups.settings.limits.request_bytes / 2;
+        self.turned_away.retain(|&id, hosts| {
+            // The server informs the hosts of another leader.
+            let Some(group) = groups.get(id).filter(|it| it.is_leader()) else {
+                return false;
+            };
+            let is_full = (self.tables.get(&id)).is_some_and(|it| it.request_bytes > half);
+            for &host in hosts.iter().filter(|_| !is_full) {
+                outbox.push_back((host, id, Relay::Dropped(group.replica_id())));
+                outbox.push_back((host, id, Relay::Leads(group.replica_id())));
+            }
+            is_full
+        });
+    }
+
+    /// Logs a failure as the result of each evaluation that has just reached its time limit.
+    fn fail_slow_evaluations(&mut self, groups: &mut Groups) {
         for (&id, table) in &mut self.tables {
             let Some(request) = table.expire() else {
                 continue;
@@ -193,6 +265,7 @@ impl Transactions {
                 .touch(id)
                 .filter(|it| leading_period(it) == Some(table.period))
             {
+                report_failure(id, TOO_SLOW, &self.event_log);
                 table.log(request, &Evaluation::failure(TOO_SLOW), group);
             }
         }
@@ -207,7 +280,11 @@ impl Transactions {
         outbox: &mut RelayOutbox,
     ) -> Option<()> {
         // The group is scheduled, so that the engine collects the new entries.
-        groups.touch(done.group)?.note_query_job_ended();
+        let group = groups.touch(done.group)?;
+        group.note_query_job_ended();
+        group.set_evaluating(false);
+        let event_log = self.event_log.clone();
+        let suspicion_ticks = groups.settings.limits.suspicion_ticks;
         let table = self
             .table(done.group, groups)
             .filter(|it| it.period == done.period)?;
@@ -224,6 +301,10 @@ impl Transactions {
             let transaction = table.open.get_mut(&id).expect("it has no entry yet");
             match attempt {
                 EvaluationOutcome::Done(evaluation) => {
+                    match evaluation.reason_of_failure() {
+                        Some(reason) => report_failure(done.group, reason, &event_log),
+                        None => group.evaluation_succeeded(),
+                    }
                     planted!(RefusalUnlogged => if evaluation.command.is_none() {
                         table.remove(id);
                         let result = Some(applied_result(&evaluation.response));
@@ -232,6 +313,15 @@ impl Transactions {
                     });
                     table.log(id, &evaluation, group);
                     planted!(LatchReleasedEarly => table.latches.release(id));
+                }
+                EvaluationOutcome::Failed(failure) => {
+                    report_failure(done.group, &failure.error, &event_log);
+                    table.log(id, &Evaluation::failure(&failure.error), group);
+                    group.evaluation_failed(failure, suspicion_ticks);
+                }
+                // The entry of a duplicate only makes the leader send the first result again.
+                EvaluationOutcome::Duplicate => {
+                    table.log(id, &Evaluation::failure("it is a duplicate"), group);
                 }
                 EvaluationOutcome::NeedsAllLatches => {
                     // The caller has named other keys than this program finds. So the request waits
@@ -255,31 +345,49 @@ impl Transactions {
 }
 
 impl Table {
+    const fn new(period: Period, evaluate: Option<Evaluate>) -> Self {
+        Self {
+            period,
+            evaluate,
+            open: BTreeMap::new(),
+            latches: Latches::new(),
+            sources: BTreeMap::new(),
+            job: None,
+            request_bytes: 0,
+            entry_bytes: 0,
+        }
+    }
+
     /// Queues a request for its latches. It is evaluated only when the entry `after` is applied.
-    /// Drops a duplicate, and any request above the memory limit. Returns `None` if the request is
-    /// invalid.
-    fn add(&mut self, request: Bytes, after: LogIndex) -> Option<()> {
-        let request = TransactionRequest::decode(request)?;
-        let keys = Keys::take_from(&mut request.content())?;
+    /// Drops a duplicate. Returns false if the request is dropped because its host would have more
+    /// than `share` bytes in the queue.
+    fn add(
+        &mut self,
+        request: TransactionRequest,
+        keys: Keys,
+        after: LogIndex,
+        share: Option<usize>,
+    ) -> bool {
         // Each request names the oldest one for which its host still waits. `drop_abandoned` drops
         // those before it.
-        let oldest = self.oldest.entry(request.id.origin).or_default();
-        *oldest = request.oldest.max(*oldest);
-        if self.request_bytes >= MAX_FORWARDED_BYTES {
-            return Some(());
+        let source = self.sources.entry(request.id.origin).or_default();
+        source.oldest = request.oldest.max(source.oldest);
+        let Entry::Vacant(new) = self.open.entry(request.id) else {
+            return true;
+        };
+        let bytes = charge(&request);
+        if share.is_some_and(|it| source.request_bytes + bytes > it) {
+            return false;
         }
-        if let Entry::Vacant(new) = self.open.entry(request.id) {
-            // `WRITE_BYTES` is a flat charge for each request, which also limits the number of
-            // empty ones.
-            self.request_bytes += WRITE_BYTES + request.content().len();
-            self.latches.request(request.id, keys);
-            new.insert(Transaction {
-                request,
-                after,
-                entry_bytes: None,
-            });
-        }
-        Some(())
+        source.request_bytes += bytes;
+        self.request_bytes += bytes;
+        self.latches.request(request.id, keys);
+        new.insert(Transaction {
+            request,
+            after,
+            entry_bytes: None,
+        });
+        true
     }
 
     /// Proposes the entry with the command and the response of a transaction. It keeps its latches
@@ -325,7 +433,10 @@ impl Table {
     /// Frees the memory and the latches of a transaction that has ended.
     fn release(&mut self, id: RequestId, transaction: &Transaction) {
         self.entry_bytes -= transaction.entry_bytes.unwrap_or(0);
-        self.request_bytes -= WRITE_BYTES + transaction.request.content().len();
+        let bytes = charge(&transaction.request);
+        let source = self.sources.get_mut(&id.origin);
+        source.expect("`add` has noted it").request_bytes -= bytes;
+        self.request_bytes -= bytes;
         self.latches.release(id);
     }
 
@@ -336,7 +447,7 @@ impl Table {
             .latches
             .granted
             .front()
-            .filter(|it| it.number < self.oldest[&it.origin])
+            .filter(|it| it.number < self.sources[&it.origin].oldest)
         {
             self.latches.granted.pop_front();
             self.remove(id);
@@ -418,11 +529,10 @@ struct Evaluator {
 }
 
 impl Evaluator {
-    /// Evaluates one request on the state machine. An error or a panic becomes a failure response.
+    /// Evaluates one request on the state machine.
     fn attempt(&self, request: &TransactionRequest) -> EvaluationOutcome {
         if self.applier.replica.has_result(request.id) {
-            // The entry of a duplicate only makes the leader send the first result again.
-            return EvaluationOutcome::Done(Evaluation::failure("it is a duplicate"));
+            return EvaluationOutcome::Duplicate;
         }
         let Some(evaluate) = self.evaluate else {
             return EvaluationOutcome::Done(Evaluation::failure(UNREGISTERED));
@@ -433,14 +543,39 @@ impl Evaluator {
         self.applier
             .replica
             .inspect_in(self.period, &mut |machine| {
-                attempt = match guarded(|| {
-                    evaluate(machine, request.content(), self.has_all_latches)
-                }) {
-                    Ok(evaluation) => evaluation
-                        .map_or(EvaluationOutcome::NeedsAllLatches, EvaluationOutcome::Done),
-                    Err(error) => EvaluationOutcome::Done(Evaluation::failure(&error.to_string())),
-                }
+                attempt =
+                    match guarded(|| evaluate(machine, request.content(), self.has_all_latches)) {
+                        Ok(evaluation) => evaluation
+                            .map_or(EvaluationOutcome::NeedsAllLatches, EvaluationOutcome::Done),
+                        Err(error) => {
+                            let error = shorten(&error.to_string());
+                            EvaluationOutcome::Failed(FailedEvaluation {
+                                response: Evaluation::failure(&error).response.into(),
+                                request: crc32fast::hash(request.content()),
+                                error,
+                            })
+                        }
+                    }
             });
         attempt
     }
+}
+
+#[cfg(test)]
+#[test]
+fn a_full_queue_takes_a_small_share_from_each_host() {
+    use crate::machine::{Guard, LogCommand};
+    let mut table = Table::new(Period::new(almadia::Term(1), None), None);
+    let mut add = |replica, number, share| {
+        let origin = Origin { replica, start: 1 };
+        let (id, chunk) = (RequestId { origin, number }, &mut bytes::BytesMut::new());
+        let command = LogCommand::write_in(Some(&Guard::Latches), chunk, id, 0, &[]);
+        let request = TransactionRequest::decode(command).unwrap();
+        table.add(request, Keys::all(), LogIndex(0), share)
+    };
+    let share = Some(2 * WRITE_BYTES);
+    assert!((0..10).all(|number| add(1, number, None)));
+    assert!(add(1, 3, share), "a duplicate needs no retry");
+    assert!(!add(1, 10, share));
+    assert_eq!([0, 1, 2].map(|it| add(2, it, share)), [true, true, false]);
 }

@@ -429,6 +429,8 @@ pub enum Operation {
     Snapshot,
     /// Making the transactions of a [`DiskStateMachine`](crate::DiskStateMachine) durable.
     Flush,
+    /// [Evaluating](crate::Transactional::evaluate) transactions.
+    Evaluate,
 }
 
 /// What a [change of the members](crate::PendingChange) waits for. `Display` also says what to do.

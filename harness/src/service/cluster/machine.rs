@@ -94,6 +94,8 @@ impl ClusterConfig {
                 scrub_bytes: 16 << 10,
                 // Five election timeouts. Each run has many failures, and has to heal in time.
                 probation_ticks: 100,
+                // Even the longest suspicion ends within the time for healing.
+                suspicion_ticks: 60,
                 ..Limits::default()
             },
             has_low_limits: false,
@@ -130,6 +132,8 @@ impl ClusterConfig {
             // Each other host needs two lanes.
             accepted: 3 * machines,
             receiving: 1,
+            unreleased_bytes: 0,
+            request_bytes: 4 << 10,
             ..self.limits
         };
         if self.limits.step_bytes <= 4 << 10 {

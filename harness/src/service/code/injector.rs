@@ -93,6 +93,8 @@ pub(crate) struct FaultInjector {
     /// The files that cannot be read until they are replaced.
     bad_files: Mutex<BTreeSet<String>>,
     pub(crate) read_bytes: AtomicU64,
+    /// The size of the largest position that a state machine has got.
+    pub(crate) largest_position: AtomicU64,
     /// The number of the errors that state machines with disks, or readers of snapshots, have
     /// returned without a defect.
     pub(crate) disk_errors: AtomicU64,

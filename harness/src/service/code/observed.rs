@@ -200,6 +200,7 @@ impl Observed {
         if !self.has_disk {
             return;
         }
+        (self.injector.largest_position).fetch_max(given.len() as u64, Relaxed);
         if let Some(crashing) = self.injector.crashing().as_mut() {
             crashing.disk.begin();
             crashing.transactions -= 1;

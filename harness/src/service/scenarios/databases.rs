@@ -1,16 +1,23 @@
 //! The scenarios about the calls of a database: fenced writes, local reads, and snapshots without a
 //! file.
 
-use almadia_host::State;
-use almadia_host::log::Files;
+use std::sync::atomic::Ordering::Relaxed;
 
-use super::placement::{begin_with_group, leader_and_followers, restart, split_now, use_group};
+use almadia_host::log::Files;
+use almadia_host::{Operation, Problem, State};
+
+use super::placement::{
+    begin_with_group, leader_and_followers, leader_of, restart, set_paused, split_now, use_group,
+};
 use super::transport::one_transfer_is_enough;
 use crate::Dice;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
+use crate::service::cluster::{FIRST, FOREVER, SECOND, Time, name};
 use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::transactions::{self, LOCAL_READ};
 use crate::service::world::World;
+
+/// In ticks.
+const TEN_SECONDS: u64 = 200;
 
 fn begin_database(world: &mut World<'_>) -> (u64, [usize; 3]) {
     world.cluster.config.is_database = true;
@@ -36,13 +43,35 @@ fn read_local(world: &mut World<'_>, at: usize, group: u64) {
     world.operate(|operator, console| transactions::read_local(operator, console, (at, group)));
 }
 
-fn let_lead(world: &mut World<'_>, id: u64, at: usize) {
+/// Begins a transaction that names all its keys.
+fn execute(world: &mut World<'_>, at: usize, id: u64, keys: u8) {
+    world.operate(|operator, console| {
+        transactions::execute(
+            operator,
+            console,
+            (at, id),
+            keys,
+            FOREVER,
+            &mut Dice::new(1),
+        )
+    });
+}
+
+fn responses(world: &World<'_>) -> u64 {
+    world.totals().transactions + world.totals().declined_transactions
+}
+
+fn request_leader(world: &mut World<'_>, id: u64, at: usize) {
     let group = world.operator.placed.known[&id].name.clone();
     let requested = world.complete(
         0,
         |it| async move { it.request_leader(&group, &name(at)).await },
     );
     requested.expect("the host has a replica");
+}
+
+fn let_lead(world: &mut World<'_>, id: u64, at: usize) {
+    request_leader(world, id, at);
     world.pass(5 * SECOND);
     assert_eq!(leader_and_followers(world, id)[0], at);
 }
@@ -99,26 +128,136 @@ pub(super) fn transactions_outlast_splits_and_leaders(world: &mut World<'_>) {
         world.pass(SECOND / 100);
     }
     world.wait_for_calls("write");
-    assert_eq!(
-        world.totals().transactions + world.totals().declined_transactions,
-        300
-    );
+    assert_eq!(responses(world), 300);
 }
 
-/// The request would hang on each next leader too.
-pub(super) fn an_endless_evaluation_fails_its_request(world: &mut World<'_>) {
+/// Begins a request that would hang on each replica for 20 seconds.
+fn begin_endless_evaluation(world: &mut World<'_>) -> (u64, [usize; 3]) {
     let (id, hosts) = begin_database(world);
+    // Under a paused planner, a new leader needs a move, which waits for the state machine.
+    set_paused(world, false);
     let hangs = Defect::new(Hook::Answer, FailureMode::Hangs, world.now() + 20 * SECOND);
     hosts
         .iter()
         .for_each(|&at| world.cluster.machines[at].add_defect(hangs));
-    world.operate(|operator, console| {
-        transactions::execute(operator, console, (0, id), 1, FOREVER, &mut Dice::new(1))
-    });
+    execute(world, 0, id, 1);
+    (id, hosts)
+}
+
+fn wait_for_failure(world: &mut World<'_>) {
     world.wait_until("the request does not fail", 15 * SECOND, |it| {
         !it.is_calling("write")
     });
     assert_eq!(world.totals().declined_transactions, 1);
+}
+
+pub(super) fn an_endless_evaluation_fails_its_request(world: &mut World<'_>) {
+    begin_endless_evaluation(world);
+    wait_for_failure(world);
+}
+
+pub(super) fn an_endless_evaluation_stops_one_replica_although_the_leader_moves(
+    world: &mut World<'_>,
+) {
+    let (id, hosts) = begin_endless_evaluation(world);
+    world.pass(SECOND / 2);
+    request_leader(world, id, hosts[1]);
+    wait_for_failure(world);
+    world.pass(6 * SECOND);
+    let hangs = |at| world.has_problem(at, |it| matches!(it, Problem::MachineHanging { .. }));
+    assert_eq!(hosts.map(hangs), [true, false, false]);
+    assert_eq!(leader_of(world, id), Some(hosts[1]));
+}
+
+fn break_evaluations(world: &mut World<'_>, hosts: &[usize]) {
+    let failure_mode = [FailureMode::Fails, FailureMode::Panics][world.dice.position(2)];
+    for &at in hosts {
+        world.cluster.machines[at].add_defect(Defect::new(Hook::Answer, failure_mode, FOREVER));
+    }
+}
+
+fn cannot_evaluate(world: &World<'_>, at: usize) -> bool {
+    world.has_problem(
+        at,
+        |it| matches!(it, Problem::Machine { operation, .. } if *operation == Operation::Evaluate),
+    )
+}
+
+/// Begins four transactions in each second of this time. Returns the leader for each of them.
+fn leaders_under_load(world: &mut World<'_>, id: u64, time: Time) -> Vec<usize> {
+    let leaders = (0..4 * time / SECOND).filter_map(|_| {
+        execute(world, 0, id, 1);
+        world.pass(SECOND / 4);
+        leader_of(world, id)
+    });
+    leaders.collect()
+}
+
+/// The catalog wants the broken replica to lead, so the leadership returns to it.
+pub(super) fn a_leader_with_a_broken_engine_is_replaced_each_time(world: &mut World<'_>) {
+    world.cluster.config.limits.suspicion_ticks = TEN_SECONDS;
+    let (id, hosts) = begin_database(world);
+    break_evaluations(world, &hosts[..1]);
+    for seconds in [8, 20] {
+        let leaders = leaders_under_load(world, id, seconds * SECOND);
+        let failing = leaders.iter().filter(|&&it| it == hosts[0]).count();
+        assert!((1..=16).contains(&failing), "{leaders:?}");
+        let reports = hosts.map(|at| cannot_evaluate(world, at));
+        assert_eq!(reports, [true, false, false]);
+    }
+}
+
+pub(super) fn errors_on_all_replicas_move_the_leader_only_at_first(world: &mut World<'_>) {
+    world.cluster.config.limits.suspicion_ticks = TEN_SECONDS;
+    let (id, hosts) = begin_database(world);
+    // The same error on each replica stands for wrong requests.
+    break_evaluations(world, &hosts);
+    let mut leaders = leaders_under_load(world, id, 40 * SECOND);
+    assert!(
+        leaders[4 * 16..].iter().all(|&it| it == hosts[0]),
+        "{leaders:?}"
+    );
+    leaders.dedup();
+    assert!(leaders.len() <= 5, "{leaders:?}");
+    // Various requests fail, so the operator has to know.
+    let reports = hosts.map(|at| cannot_evaluate(world, at));
+    assert_eq!(reports, [true, false, false]);
+}
+
+/// The connections work, so the hosts would not send the requests again for a minute.
+pub(super) fn a_full_queue_asks_for_the_transactions_that_it_has_dropped(world: &mut World<'_>) {
+    world.cluster.config.limits.request_bytes = 4 << 10;
+    let (id, _) = begin_database(world);
+    (0..40).for_each(|number| execute(world, number % 4, id, 1));
+    world.wait_until("a dropped request waits", 15 * SECOND, |it| {
+        !it.is_calling("write")
+    });
+    assert_eq!(responses(world), 40);
+}
+
+/// One request of machine 0 waits behind a crowd, while its later ones get their responses.
+pub(super) fn a_waiting_transaction_lets_no_position_grow(world: &mut World<'_>) {
+    world.cluster.config.limits.unreleased_bytes = 256;
+    let (id, [leader, follower, other]) = begin_database(world);
+    (0..200).for_each(|_| execute(world, other, id, 1));
+    for round in 0..150 {
+        let goal = responses(world) + 4;
+        if round == 5 {
+            execute(world, 0, id, 1);
+        } else if round == 100 {
+            restart(world, follower);
+        }
+        (0..3).for_each(|_| execute(world, 0, id, 0));
+        while responses(world) < goal && world.is_calling("write") {
+            world.step(FOREVER);
+        }
+    }
+    let injector = &world.cluster.machines[other].injector;
+    let size = injector.largest_position.load(Relaxed);
+    assert!(size < 1500, "a position has {size} bytes");
+    // This replica may start from a position with released results.
+    restart(world, leader);
+    world.wait_for_calls("write");
 }
 
 pub(super) fn one_of_two_fenced_splits_is_refused(world: &mut World<'_>) {

@@ -27,6 +27,11 @@ scenarios! {
     databases::a_split_outdates_a_fence: Placement, ALL;
     databases::transactions_outlast_splits_and_leaders: Placement, BOTH;
     databases::an_endless_evaluation_fails_its_request: Placement, BOTH;
+    databases::an_endless_evaluation_stops_one_replica_although_the_leader_moves: Placement, BOTH;
+    databases::a_leader_with_a_broken_engine_is_replaced_each_time: Placement, BOTH;
+    databases::errors_on_all_replicas_move_the_leader_only_at_first: Placement, BOTH;
+    databases::a_full_queue_asks_for_the_transactions_that_it_has_dropped: Placement, BOTH;
+    databases::a_waiting_transaction_lets_no_position_grow: Placement, DISK;
     databases::one_of_two_fenced_splits_is_refused: Placement, ALL;
     databases::a_new_leader_fences_writes_while_a_member_is_lost: Hosts(3), ALL;
     databases::followers_read_their_own_replicas: Placement, ALL;

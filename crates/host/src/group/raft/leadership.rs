@@ -44,6 +44,9 @@ impl<F: Files> Group<F> {
     /// Logs and requests a transfer of leadership. A refusal is ignored, and a transfer that is
     /// under way goes on.
     pub(super) fn hand_over(&mut self, to: NodeId, reason: &'static str) {
+        if self.delays_transfer(to, reason) {
+            return;
+        }
         self.log_hand_over(to, reason);
         drop(self.node.transfer_leader(to));
     }

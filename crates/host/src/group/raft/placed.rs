@@ -35,6 +35,9 @@ pub(super) struct PlacedState {
     next_transfer: Tick,
     /// The command that completes a split. It waits for the timestamp of a service.
     split_completion: Option<Box<Bytes>>,
+    /// Whether a job evaluates transactions, and the transfer that waits for it, with its reason.
+    is_evaluating: bool,
+    delayed_transfer: Option<Box<(NodeId, &'static str)>>,
 }
 
 impl PlacedState {
@@ -76,6 +79,32 @@ impl<F: Files> Group<F> {
             self.timestamping.begin_again();
         }
         has_changed
+    }
+
+    /// Records whether a job evaluates transactions. Its end begins the transfer that has waited.
+    pub(crate) fn set_evaluating(&mut self, is_evaluating: bool) {
+        let placed = self.placed.get_or_insert_default();
+        placed.is_evaluating = is_evaluating;
+        if let Some((to, reason)) = placed.delayed_transfer.take().map(|it| *it) {
+            if self.node.role() == RoleKind::Leader {
+                self.try_hand_over(to, reason);
+            }
+        }
+    }
+
+    /// Lets a transfer wait for the running evaluation, unless this leader cannot work. Returns
+    /// whether it waits.
+    ///
+    /// The evaluation may never return, and the successor would begin it again. This leader logs
+    /// its failure first, and hands over when its state machine counts as hanging.
+    pub(super) fn delays_transfer(&mut self, to: NodeId, reason: &'static str) -> bool {
+        let may_wait = self.node.role() == RoleKind::Leader && !self.has_to_yield();
+        let placed = self.placed.as_deref_mut();
+        let Some(placed) = placed.filter(|it| it.is_evaluating) else {
+            return false;
+        };
+        placed.delayed_transfer = may_wait.then(|| Box::new((to, reason)));
+        may_wait
     }
 
     /// Returns the last split in which this group has taken part, as the parent or as the child.

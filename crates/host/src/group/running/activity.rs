@@ -114,6 +114,7 @@ impl RunningGroup {
         let has_failed = self.save_failure.is_some()
             || self.read_failure.is_some()
             || self.refusals.is_some()
+            || self.evaluation_error().is_some()
             || self.has_bad_snapshot;
         let has_timer = |it: &Checks| self.is_leader() || it.timer_fault().is_some();
         let differs = |it: &Checks| it.differences().next().is_some();

@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 
+use super::received::ReceivedResults;
 use crate::clock::Tick;
 use crate::error::WriteError;
 use crate::flow::reliable_delay_ticks;
 use crate::group::Writes;
 use crate::jobs::reply;
-use crate::machine::{Caller, LogCommand};
+use crate::machine::{Caller, Guard, LogCommand};
 use crate::membership::{HostId, ReplicaId};
 use crate::placement::relay::{ReadRequest, Relay, RpcId};
 use crate::placement::request::AnswerSender;
@@ -79,7 +80,7 @@ pub(super) struct Route {
     next_search: Tick,
     search_backoff: u64,
     pub(super) writes: Writes<(Bytes, Caller)>,
-
+    received: ReceivedResults,
     /// Whether any write has left this route.
     has_sent: bool,
     /// Whether the last writes have ended with an error.
@@ -108,7 +109,7 @@ pub(super) struct Route {
 }
 
 impl Route {
-    pub(super) const fn new(
+    pub(super) fn new(
         writes: Writes<(Bytes, Caller)>,
         leader: Option<ReplicaId>,
         now: Tick,
@@ -118,7 +119,7 @@ impl Route {
             next_search: now,
             search_backoff: 0,
             writes,
-
+            received: ReceivedResults::default(),
             has_sent: false,
             has_failed: false,
             reads: BTreeMap::new(),
@@ -254,9 +255,25 @@ impl Route {
         self.search_backoff = 0;
         self.has_failed = false;
         let leader = self.leader.map_or(HostId::NONE, ReplicaId::host);
-        let taken =
-            results.filter_map(|(number, result)| Some(((self.take(number)?, leader), result)));
-        finished.extend(taken);
+        finished.extend(results.filter_map(|(number, result)| {
+            let caller = self.take(number)?;
+            let is_transaction = matches!(caller.guard.as_deref(), Some(Guard::Latches));
+            let may_stay = is_transaction || number > self.writes.numbers().start;
+            if let Some(result) = result.as_ref().filter(|_| may_stay) {
+                self.received.add(number, result);
+            }
+            Some(((caller, leader), result))
+        }));
+        if self.writes.is_empty() {
+            self.received.clear();
+        }
+    }
+
+    /// Returns the leader and the command that releases the received results, if they have more
+    /// than `limit` bytes.
+    pub(super) fn release(&mut self, limit: usize) -> Option<(ReplicaId, Bytes)> {
+        let (leader, oldest) = (self.leader?, self.writes.id(self.writes.numbers().start));
+        Some((leader, self.received.release(oldest, limit)?))
     }
 
     /// Passes an answer to the caller of a long poll or another read request, and resets the

@@ -280,6 +280,7 @@ impl fmt::Display for Problem {
                     Operation::Apply => "apply commands",
                     Operation::Restore => "restore a snapshot",
                     Operation::Snapshot => "write a snapshot",
+                    Operation::Evaluate => "evaluate transactions",
                     Operation::Flush => "make its state durable",
                 };
                 write!(f, "{group} cannot {operation}: {error}")
