@@ -231,7 +231,7 @@ pub use crate::message::{
 };
 pub use crate::progress::{Inflight, Progress, ProgressState, Window};
 pub use crate::raw_node::{ElectionKind, RawNode, SnapshotStatus};
-pub use crate::ready::{ReadState, Ready, ReadyParts};
+pub use crate::ready::{ReadState, Ready, ReadyParts, ReadyPool};
 pub use crate::status::{BasicStatus, RoleKind, Status, Timers};
 pub use crate::storage::{
     Acknowledged, EntriesRequest, InitialState, MemStorage, MemStorageError, Purpose, Storage,

@@ -29,7 +29,7 @@ use crate::membership::{ConfState, MembershipChange};
 use crate::message::Message;
 use crate::quiet::Quiet;
 use crate::raft::{FastPath, Raft};
-use crate::ready::Ready;
+use crate::ready::{Ready, ReadyPool};
 use crate::storage::{Purpose, Storage};
 use crate::types::{LogId, LogIndex};
 
@@ -485,6 +485,20 @@ impl<S: Storage> RawNode<S> {
     /// [`persisted`](Self::persisted) and [`applied`](Self::applied).
     pub fn recycle(&mut self, ready: Box<Ready>) {
         self.raft.core.recycle(ready);
+    }
+
+    /// Takes the memory for the next `Ready` from a pool, unless the node has some. Call this
+    /// before `step`, `tick` and `ready`, and [`return_buffers`](Self::return_buffers) afterwards.
+    /// Neither call changes what the node does.
+    pub fn borrow_buffers(&mut self, pool: &mut ReadyPool) {
+        let core = &mut self.raft.core;
+        core.next_ready.borrow_from(pool, core.origin);
+    }
+
+    /// Moves the memory for the next `Ready` to a pool, unless it contains output. The node has
+    /// this memory after [`recycle`](Self::recycle) and [`advance`](Self::advance).
+    pub fn return_buffers(&mut self, pool: &mut ReadyPool) {
+        self.raft.core.next_ready.return_to(pool);
     }
 
     /// Frees the unused memory of the node. Call this before its group sleeps. A node that gets

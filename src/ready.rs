@@ -236,6 +236,15 @@ impl Hash for Origin {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
+/// The memory of unused [`Ready`]s, which the nodes of one thread can share.
+///
+/// Each working node otherwise keeps a `Ready` with its buffers. With thousands of nodes, these are
+/// rarely in the cache of the processor. See
+/// [`RawNode::borrow_buffers`](crate::RawNode::borrow_buffers).
+#[derive(Debug, Default)]
+#[expect(clippy::vec_box, reason = "the nodes take and return the boxes")]
+pub struct ReadyPool(Vec<Box<Ready>>);
+
 /// All parts of a [`Ready`], as [`Ready::parts`] returns them. You can move the parts out, or
 /// change them in place.
 ///
@@ -471,6 +480,20 @@ impl NextReady {
             ready.snapshot_wanted = open.snapshot_wanted;
         }
         self.0 = Some(ready);
+    }
+
+    /// Takes the memory for the next `Ready` from the pool, unless this node has some.
+    pub(crate) fn borrow_from(&mut self, pool: &mut ReadyPool, origin: Origin) {
+        if self.0.is_none() {
+            self.0 = pool.0.pop();
+            self.0.iter_mut().for_each(|ready| ready.origin = origin);
+        }
+    }
+
+    /// Moves the memory to the pool if there is no content.
+    pub(crate) fn return_to(&mut self, pool: &mut ReadyPool) {
+        let unused = self.0.take_if(|ready| !ready.holds_anything());
+        pool.0.extend(unused.filter(|_| pool.0.len() < KEPT));
     }
 
     /// Frees the memory if there is no content.

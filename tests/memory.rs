@@ -101,3 +101,26 @@ fn a_store_keeps_the_room_that_its_log_uses_and_no_more() {
 fn the_settings_stay_small() {
     assert!(size_of::<almadia::Config>() <= 144);
 }
+
+/// Nodes that share a pool need one `Ready` together, and keep their own output.
+#[test]
+fn nodes_share_the_memory_of_their_output() {
+    let mut pool = almadia::ReadyPool::default();
+    let mut nodes = [(); 2].map(|()| open(settings(1), disk(3, &[])));
+    let mut places = Vec::new();
+    for node in &mut nodes {
+        node.borrow_buffers(&mut pool);
+        node.campaign().unwrap();
+        node.return_buffers(&mut pool);
+        let ready = node.ready().unwrap().expect("it asks for votes");
+        assert_eq!(ready.messages.len() + ready.messages_after_persist.len(), 2);
+        places.push(std::ptr::from_ref(&*ready));
+        if let Some(hard_state) = ready.hard_state {
+            node.storage_mut().set_hard_state(hard_state);
+        }
+        // A node refuses the `Ready` of another one, but not one that it has borrowed.
+        node.advance(ready).unwrap();
+        node.return_buffers(&mut pool);
+    }
+    assert_eq!(places[0], places[1]);
+}

@@ -82,7 +82,7 @@ pub(crate) struct Core<S> {
     /// The last hard state that the embedder has received to persist.
     pub(crate) handed_out: HardState,
     pub(crate) next_ready: NextReady,
-    pub(super) origin: Origin,
+    pub(crate) origin: Origin,
     /// Ticks since this node heard from a leader, granted a vote or started an election. On a
     /// leader: ticks since the last quorum check. This is the only clock of the node, and most
     /// deadlines are values of this clock. Only requests that wait for an answer count their own

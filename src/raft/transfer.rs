@@ -58,7 +58,8 @@ pub(super) enum Target {
 /// node may have changed since the request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Transfers {
-    awaited: Option<Awaited>,
+    /// Boxed, because a node rarely has one.
+    awaited: Option<Box<Awaited>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -83,11 +84,11 @@ impl Transfers {
         if earlier.is_some_and(|it| it.transferee == transferee && it.term == term) {
             return None;
         }
-        let earlier = self.awaited.replace(Awaited {
+        let earlier = self.awaited.replace(Box::new(Awaited {
             transferee,
             term,
             ticks_left,
-        });
+        }));
         earlier.map(|earlier| TransferOutcome {
             transferee: earlier.transferee,
             result: Err(TransferFailure::Superseded),

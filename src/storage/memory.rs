@@ -32,13 +32,43 @@ pub struct MemStorage {
     /// The membership that the storage returns when a node starts from it. This is the membership
     /// at the start of the log, until [`set_conf_state`](Self::set_conf_state) replaces it with the
     /// membership of the applied state.
-    conf_state: ConfState,
+    conf_state: CompactConfState,
     /// The position before the first entry of the log. The entry at this position and all earlier
     /// entries were removed.
     before_first: LogId,
     entries: Runs,
     /// Boxed, because the storage of an idle group usually has no snapshot.
     snapshot: Option<Box<Snapshot>>,
+}
+
+/// A [`ConfState`] in a sixth of its size. Most groups have only voters, and so need one list.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum CompactConfState {
+    Voters(Box<[NodeId]>),
+    Other(Box<ConfState>),
+}
+
+impl From<ConfState> for CompactConfState {
+    fn from(mut conf_state: ConfState) -> Self {
+        let voters = take(&mut conf_state.voters);
+        if conf_state == ConfState::default() {
+            return Self::Voters(voters.into());
+        }
+        conf_state.voters = voters;
+        Self::Other(Box::new(conf_state))
+    }
+}
+
+impl CompactConfState {
+    fn expanded(&self) -> ConfState {
+        match self {
+            Self::Voters(voters) => ConfState {
+                voters: voters.to_vec(),
+                ..ConfState::default()
+            },
+            Self::Other(conf_state) => ConfState::clone(conf_state),
+        }
+    }
 }
 
 /// Usually, an answer can contain entries from several writes. But if the first of these writes has
@@ -87,7 +117,7 @@ impl MemStorage {
     pub fn new() -> Self {
         Self {
             hard_state: HardState::default(),
-            conf_state: ConfState::default(),
+            conf_state: ConfState::default().into(),
             before_first: LogId::ZERO,
             entries: Runs::starting_at(LogIndex::ZERO.next()),
             snapshot: None,
@@ -99,7 +129,7 @@ impl MemStorage {
     #[must_use]
     pub fn with_voters(voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
-            conf_state: ConfState::of_voters(voters),
+            conf_state: ConfState::of_voters(voters).into(),
             ..Self::new()
         }
     }
@@ -118,7 +148,7 @@ impl MemStorage {
                 voted_for: None,
                 commit_index: snapshot.last_included.index,
             },
-            conf_state: snapshot.conf_state.clone(),
+            conf_state: snapshot.conf_state.clone().into(),
             before_first: snapshot.last_included,
             entries: Runs::starting_at(snapshot.last_included.index.next()),
             snapshot: Some(Box::new(snapshot)),
@@ -143,7 +173,7 @@ impl MemStorage {
     /// method whenever you save the applied state. If you restore the state machine from a saved
     /// snapshot before the node starts, pass the membership of that snapshot.
     pub fn set_conf_state(&mut self, conf_state: ConfState) {
-        self.conf_state = conf_state;
+        self.conf_state = conf_state.into();
     }
 
     /// Returns the last snapshot that was saved or installed, if there is one.
@@ -230,7 +260,7 @@ impl MemStorage {
         self.entries.restart_at(last.index.next());
         self.before_first = last;
         self.hard_state.commit_index = self.hard_state.commit_index.max(last.index);
-        self.conf_state = snapshot.conf_state.clone();
+        self.conf_state = snapshot.conf_state.clone().into();
         self.snapshot = Some(Box::new(snapshot));
         Ok(())
     }
@@ -290,7 +320,7 @@ impl fmt::Debug for MemStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MemStorage")
             .field("hard_state", &self.hard_state)
-            .field("conf_state", &self.conf_state)
+            .field("conf_state", &self.conf_state.expanded())
             .field("before_first", &self.before_first)
             .field("entries", &self.entries.iter().collect::<Vec<_>>())
             .field("snapshot", &self.snapshot)
@@ -332,7 +362,7 @@ impl Storage for MemStorage {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         Ok(InitialState {
             hard_state: self.hard_state,
-            conf_state: self.conf_state.clone(),
+            conf_state: self.conf_state.expanded(),
         })
     }
 
