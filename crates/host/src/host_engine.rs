@@ -20,7 +20,7 @@
 //! 2. admit    Engine::admit          host_engine/flow.rs     sends, queues or sheds the write
 //! 3. number   RunningGroup::write    group/running.rs        assigns the id that detects retries
 //! 4. round    Engine::process_group  host_engine/round.rs    finds out how much room the log has
-//! 5. ready    Group::ready_loop      group/raft.rs           runs step 6, fills the WAL batch
+//! 5. ready    Group::ready_loop      group/raft/output.rs    runs step 6, fills the WAL batch
 //! 6. propose  Group::send_writes     group/raft/requests.rs  proposes, or forwards to the leader
 //! 7. fsync    LogWriter::write       storage/writer.rs       a job: one fsync for all groups
 //! 8. durable  Engine::written        host_engine/results.rs  leads to RawNode::persisted
@@ -54,7 +54,7 @@
 //! 1. submit  Replicated::read            api/replicated.rs     sends the request, and waits
 //! 2. pass    Engine::call                host_engine/calls.rs  schedules the group for the round
 //! 3. number  RunningGroup::read          group/running.rs      remembers the caller
-//! 4. index   Group::ready_loop           group/raft.rs         gets the read index from the leader
+//! 4. index   Group::ready_loop           group/raft/output.rs  gets the read index from the leader
 //! 5. grant   RunningGroup::answer_reads  group/running.rs      answers once that index is applied
 //! 6. read    Replicated::read            api/replicated.rs     runs the closure on the local state
 //! ```
@@ -281,6 +281,7 @@ impl Engine {
     /// Ends all calls and all work. The last job makes the remaining changes durable.
     fn stop(&mut self) {
         self.is_stopped = true;
+        self.groups.answer_callers();
         self.flush_event_log();
         // The waiting jobs can own state machines or their readers, which they then drop.
         let mut jobs = Vec::new();

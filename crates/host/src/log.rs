@@ -291,8 +291,12 @@ impl<F> SharedLog<F> {
     /// Updates the index in memory with the changes of a batch, which is durable at `place`.
     /// Returns `None` if the bytes are not a valid batch.
     fn apply(&self, batch: &[u8], place: Place) -> Option<()> {
+        // The entries of a group are usually followed by its hard state.
+        let mut last: Option<(GroupId, Arc<RwLock<GroupIndex>>)> = None;
         read_batch(batch, |id, record| {
-            self.group(id).write().apply(record, place)
+            last.take_if(|(group, _)| *group != id);
+            let (_, index) = last.get_or_insert_with(|| (id, self.group(id)));
+            index.write().apply(record, place)
         })
     }
 }

@@ -62,7 +62,7 @@ use std::io::{self, Read};
 use almadia::LogIndex;
 
 pub(crate) use self::applier::{
-    Applier, ApplyScope, MachineReport, SaveReason, SaveReport, TrialEncoding,
+    Answerer, Applier, ApplyScope, MachineReport, SaveReason, SaveReport, TrialEncoding,
 };
 pub(crate) use self::callers::{
     Caller, Callers, Delivery, QUEUE_BYTES, Reader, WRITE_BYTES, Waiter, answer,

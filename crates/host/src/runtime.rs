@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
 use self::connector::{Backlog, Connector};
-use self::driver::Driver;
+use self::driver::{Driver, InlineWork};
 use self::mailbox::Mailbox;
 use self::network::Sockets;
 use self::standby::Standby;
@@ -55,19 +55,25 @@ fn run_engine<'a>(driver: Driver<'a>, runtime: &Runtime, workers: &Workers) {
     let standby = Standby::new();
     let take_turns = |mut own: Option<Driver<'a>>| {
         while let Some(mut driver) = own.or_else(|| standby.wait()) {
-            let start = |job| workers.start_or_claim(job, || standby.is_ready());
+            let may_leave = || standby.is_ready();
+            let start = |job| workers.start_or_claim(job, may_leave);
             // Tokio would postpone writes beyond its budget, and forget them when `block_on`
             // returns.
-            let drive = tokio::task::unconstrained(driver.drive(start, Some(&workers.appliers)));
+            let drive = driver.drive(start, Some(&workers.appliers), may_leave);
+            let drive = tokio::task::unconstrained(drive);
             // After a panic, the engine tells its callers when it is dropped.
             let driven = catch_unwind(AssertUnwindSafe(|| runtime.block_on(drive)));
-            // Without a claimed job, the engine has finished or panicked. `end` lets the other
+            // Without inline work, the engine has finished or panicked. `end` lets the other
             // thread return too.
-            let Ok(Some(job)) = driven else {
+            let Ok(Some(work)) = driven else {
                 standby.end();
                 return driver.close();
             };
-            own = standby.during(driver, || drop(catch_unwind(AssertUnwindSafe(job))));
+            let run = || match work {
+                InlineWork::Claimed(job) => job(),
+                InlineWork::ShortJobs => workers.run_short_jobs(),
+            };
+            own = standby.during(driver, || drop(catch_unwind(AssertUnwindSafe(run))));
         }
     };
     thread::scope(|threads| {
@@ -164,7 +170,7 @@ impl Environment for Blocking {
             let events = mailbox.sender.clone();
             let network = Sockets::new(runtime.handle().clone(), events, tls, connector.clone());
             let mut driver = Driver::new(process, &mut mailbox.events, &network, &runtime);
-            runtime.block_on(driver.drive(|_| None::<()>, None));
+            runtime.block_on(driver.drive(|_| None::<()>, None, || false));
             connector.map_or(Ok(()), |it| it.check_attempts())
         };
         // The caller can be inside another runtime.

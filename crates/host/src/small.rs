@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use litemap::LiteMap;
 
 pub(crate) use self::id_map::{Id, IdMap, IdSet};
-pub(crate) use self::lazy_box::LazyBox;
+pub(crate) use self::lazy_box::{Collection, LazyBox};
 pub(crate) use self::sort::{sort_by, sort_by_key};
 pub(crate) use self::sorted_map::SortedMap;
 

@@ -204,9 +204,12 @@ impl Parts {
         let lived = run(life_cycle.jobs.drain(..));
         let reports = run(storage.jobs(Default::default));
         let has_worked = applied.len() + lived.len() + reports.len() > 0;
-        applied
-            .into_iter()
-            .for_each(|it| drop(groups.done(it, storage, transport)));
+        for done in applied {
+            if let Some(finished) = groups.done(done, storage, transport) {
+                groups.touch(finished.id);
+            }
+        }
+        groups.answer_callers();
         lived
             .into_iter()
             .for_each(|it| life_cycle.done(it, groups, storage));
@@ -220,7 +223,15 @@ impl Parts {
 
     fn note(&mut self, written: Written) {
         match written {
-            Written::Ready(key, number) => self.groups.written(key, number),
+            Written::Ready(key, number) => {
+                let hosts = Liveness::default();
+                if self
+                    .groups
+                    .written(key, number, &hosts, &mut self.transport)
+                {
+                    self.groups.touch(key.group);
+                }
+            }
             Written::Start(id, start) => {
                 self.life_cycle
                     .find_voters(id, start, &self.groups, &self.storage)

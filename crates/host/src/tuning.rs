@@ -216,6 +216,11 @@ pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
 pub(crate) const INLINE_APPLY_TIME: Duration = Duration::from_micros(200);
 pub(crate) const MAX_NEEDED_FAST_TASKS: u8 = 64;
 
+/// The thread of the engine runs the short jobs of a round while they take this time on average,
+/// beyond a grace period. Passing a job to another thread takes about as long.
+pub(crate) const SHORT_JOB_TIME: Duration = Duration::from_micros(5);
+pub(crate) const SHORT_JOBS_GRACE: Duration = Duration::from_micros(50);
+
 /// The numbers of ticks between two digest reports of a busy and of an idle group.
 pub(crate) const BUSY_REPORT_TICKS: u64 = 5;
 pub(crate) const IDLE_REPORT_TICKS: u64 = ELECTION_TICKS;

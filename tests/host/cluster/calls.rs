@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::pin::pin;
 use std::sync::{Mutex, mpsc};
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::thread;
 
 use almadia_host::{Command, Obstacle, StateMachine, WriteError};
@@ -128,5 +128,38 @@ fn a_host_continues_while_a_fast_state_machine_suddenly_hangs() {
             allow.send(()).unwrap();
             assert_eq!(write.join().unwrap(), Ok(true));
         });
+    }
+}
+
+/// The thread of the engine runs the jobs of several fast state machines in a row.
+#[test]
+fn a_fast_state_machine_that_hangs_keeps_back_no_write_of_its_round() {
+    let directory = TempDir::new().unwrap();
+    let gate = || {
+        let ((report, applies), (allow, allowed)) = (mpsc::channel(), mpsc::channel());
+        (Gate(report, Mutex::new(allowed)), applies, allow)
+    };
+    let host = alone(&directory).open(gate().0).unwrap();
+    let groups = [2, 3, 4].map(|id| {
+        let (machine, applies, allow) = gate();
+        (block_on(host.group(id, machine)).unwrap(), applies, allow)
+    });
+    let mut context = Context::from_waker(Waker::noop());
+    for round in 1..=200 {
+        let hanging = (round % 50 == 0).then_some(&groups[1].2);
+        for (at, (.., allow)) in groups.iter().enumerate() {
+            if at != 1 || hanging.is_none() {
+                allow.send(()).unwrap();
+            }
+        }
+        let mut writes = groups.each_ref().map(|it| Box::pin(it.0.write("x")));
+        let polled = writes.each_mut().map(|it| it.as_mut().poll(&mut context));
+        let mut result = |at: usize| match polled[at] {
+            Poll::Ready(result) => result,
+            Poll::Pending => block_on(&mut writes[at]),
+        };
+        assert_eq!([result(0), result(2)], [Ok(true); 2]);
+        hanging.inspect(|allow| allow.send(()).unwrap());
+        assert_eq!(result(1), Ok(true), "the others have waited for this group");
     }
 }

@@ -433,7 +433,7 @@ impl Compaction {
                             )
                             .group(id),
                         );
-                        group.has_bad_snapshot = true;
+                        group.saving.has_bad_snapshot = true;
                         groups.wake(id);
                     }
                 }

@@ -6,8 +6,9 @@
 //! 1. [`Groups::step`] passes a message to its Raft node, or [`Groups::tick`] a tick. `scheduler`
 //!    knows which groups need ticks. `sleep` wakes groups after failures, and `waking` limits how
 //!    many wake at once.
-//! 2. [`Groups::run_ready_loop`] adds its new entries to the batch of the log, and sends its
-//!    messages within the `budgets` of the links. `fetching` reads older entries from the disk.
+//! 2. [`Groups::run_ready_loop`] in `output` adds its new entries to the batch of the log, and
+//!    sends its messages within the `budgets` of the links. `fetching` reads older entries from the
+//!    disk.
 //! 3. `applying` passes the committed entries to the state machine in a job, and [`Groups::done`]
 //!    takes the results.
 //! 4. `consistency` compares these results with those of the other replicas, and `status` publishes
@@ -20,6 +21,7 @@ mod budgets;
 mod consistency;
 mod fetching;
 mod messages;
+mod output;
 mod scheduler;
 mod sleep;
 mod status;
@@ -36,10 +38,11 @@ use std::time::Instant;
 
 use almadia::{AppendEntries, Entries, EntriesRequest, LogId, StorageError, Term};
 
-use self::applying::PostponedTasks;
+use self::applying::Applying;
 use self::budgets::Budgets;
 use self::consistency::held_version;
 use self::fetching::Fetching;
+use self::output::OutputBuffers;
 use self::scheduler::TickScheduler;
 use self::usage::Usage;
 use crate::clock::Tick;
@@ -57,7 +60,7 @@ use crate::status::problem::Problem;
 use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
 use crate::tuning::RECENT_TICKS;
 
-pub(crate) use self::messages::GroupOutput;
+pub(crate) use self::output::GroupOutput;
 pub(crate) use self::scheduler::HostHealth;
 pub(crate) use self::view::GroupsView;
 
@@ -91,7 +94,8 @@ pub(crate) struct Groups {
     /// only such group.
     last_busy: GroupId,
     only_busy_from: Tick,
-    postponed: PostponedTasks,
+    buffers: OutputBuffers,
+    applying: Applying,
     fetching: Fetching,
     budgets: Budgets,
     /// How often the wanted members have changed.
@@ -152,7 +156,8 @@ impl Groups {
             touched: BTreeSet::new(),
             scheduler: TickScheduler::default(),
             further_leaders: None,
-            postponed: PostponedTasks::default(),
+            buffers: OutputBuffers::default(),
+            applying: Applying::default(),
             fetching: Fetching::default(),
             budgets: Budgets::default(),
             member_changes: 0,
@@ -182,10 +187,14 @@ impl Groups {
 
     /// Returns the group that has recently been busy, unless others have been so too.
     pub(crate) fn only_busy(&self) -> Option<&RunningGroup> {
-        if self.view.now < self.only_busy_from {
+        if self.has_several_busy() {
             return None;
         }
         self.get(self.last_busy)
+    }
+
+    fn has_several_busy(&self) -> bool {
+        self.view.now < self.only_busy_from
     }
 
     /// Records activity of a group. After a change of the active group, `only_busy` returns none
@@ -218,7 +227,7 @@ impl Groups {
         let id = target.map_or(FIRST_GROUP, |it| it.group);
         let group = current(&mut self.view.running, id, self.view.now)
             .filter(|it| target.is_none_or(|key| it.key() == key))?;
-        match group.activity {
+        match group.ticks.activity {
             // An idle group only skips ticks. The others sleep, and the scheduler wakes only a
             // limited number of them at a time.
             Activity::Awake | Activity::Idle => drop(self.touched.insert(id)),
@@ -228,13 +237,6 @@ impl Groups {
             }
         }
         Some(group)
-    }
-
-    /// Returns whether to collect the output of a touched group at once, and then no longer counts
-    /// it as touched. A group that coalesces its ticks has little to batch, and is in the cache of
-    /// the processor now.
-    pub(crate) fn take_if_coalescing(&mut self, id: GroupId) -> bool {
-        self.get(id).is_some_and(RunningGroup::coalesces_ticks) && self.touched.remove(&id)
     }
 
     pub(crate) fn next_touched(&mut self) -> Option<GroupId> {

@@ -88,7 +88,7 @@ impl Opener {
         }
         // So a host that restarts knows its replicas and its routes without a leader.
         raft.stores_commits = is_catalog;
-        raft.omits_unapplied_retries = settings.features.has(Features::FLOW);
+        raft.writing.omits_unapplied_retries = settings.features.has(Features::FLOW);
         // If the log records a recovery from the loss of a quorum, the replica enters its term and
         // waits for it. The term 0 has no effect.
         raft.freeze_for_recovery(Term(freeze.map_or(0, |it| it.term)));

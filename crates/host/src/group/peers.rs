@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use almadia::{ConfState, LogIndex, NodeId};
+use almadia::{LogIndex, Membership, NodeId};
 use litemap::LiteMap;
 
 use crate::clock::Tick;
@@ -68,11 +68,10 @@ impl Peers {
 
     /// Records the commit index at the tick `now`, and updates the list of members. Only the leader
     /// calls this.
-    pub(crate) fn tick(&mut self, replicas: &ConfState, commit_index: LogIndex, now: Tick) {
-        let voters = || replicas.voters.iter().chain(&replicas.voters_outgoing);
-        let members = || voters().chain(&replicas.learners);
-        self.heard.retain(|id, _| members().any(|it| it == id));
-        for &member in members() {
+    pub(crate) fn tick(&mut self, members: &Membership, commit_index: LogIndex, now: Tick) {
+        self.heard.retain(|&id, _| members.contains(id));
+        let voters = members.incoming().iter().chain(members.outgoing());
+        for &member in voters.chain(members.learners()) {
             self.heard.entry(member).or_insert(now);
         }
         if self.commits.len() > CAUGHT_UP_TICKS {
@@ -138,7 +137,8 @@ mod tests {
 
     #[test]
     fn the_sleep_of_a_leader_counts_as_time_to_know_its_peers() {
-        let replicas = ConfState::of_voters([1, 2].into_iter().filter_map(NodeId::new));
+        let voters = almadia::ConfState::of_voters([1, 2].into_iter().filter_map(NodeId::new));
+        let replicas = Membership::try_from(&voters).unwrap();
         let mut peers = Peers::default();
         peers.tick(&replicas, LogIndex(4), Tick::after_start(1));
         peers.tick(&replicas, LogIndex(5), Tick::after_start(2));

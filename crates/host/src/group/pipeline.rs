@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use almadia::{HardState, LogIndex, Message, NodeId, Ready};
+use almadia::{HardState, LogIndex, Message, NodeId, Ready, Snapshot};
 use bytes::Bytes;
 
 use crate::clock::Tick;
@@ -17,7 +17,8 @@ use crate::small::{append, grow_queue};
 use crate::storage::group::write;
 use crate::tuning::HANGING_TICKS;
 
-const MAX_UNWRITTEN: usize = 1024;
+/// The number of `Ready`s whose output may wait for a disk that hangs.
+const MAX_UNWRITTEN: u64 = 1024;
 
 /// The work that a host has to do for a group, in addition to writing the changes of the log.
 #[derive(Debug, Default)]
@@ -40,10 +41,22 @@ pub struct Work {
     pub wants_snapshot: bool,
 }
 
-/// The queue for the output of a Raft node. Each `Ready` stays in the queue until its writes are
-/// durable.
+impl Work {
+    /// Moves the messages and the tasks of `other` behind those of this work.
+    pub(super) fn append(&mut self, other: &mut Self) {
+        append(&mut self.messages, &mut other.messages);
+        append(&mut self.tasks, &mut other.tasks);
+    }
+
+    pub(super) fn has_messages_or_tasks(&self) -> bool {
+        !self.messages.is_empty() || !self.tasks.is_empty()
+    }
+}
+
+/// The queue for the output of a Raft node that waits for a write.
 #[derive(Debug)]
 pub(crate) struct Pipeline {
+    /// Each `Ready` that waits has at least one element. Their numbers never fall.
     unwritten: VecDeque<Unwritten>,
     /// A hard state in which only the commit index is new. It needs no fsync of its own, so it is
     /// written together with the next data.
@@ -52,12 +65,28 @@ pub(crate) struct Pipeline {
 
 #[derive(Debug)]
 struct Unwritten {
-    ready: Box<Ready>,
+    /// The number of the `Ready` whose write has to be durable.
+    number: u64,
     /// The tick at which the write began.
     since: Tick,
-    /// The tasks for the state machine that have to wait until the snapshot in this `Ready` is
-    /// restored. Empty if this `Ready` contains no snapshot.
-    then: Vec<Task>,
+    output: Withheld,
+}
+
+#[derive(Debug)]
+enum Withheld {
+    Nothing,
+    Message(Message),
+    /// The restore of a snapshot, or a task that has to follow one.
+    Task(Task),
+}
+
+impl Unwritten {
+    fn snapshot(&self) -> Option<&Snapshot> {
+        match &self.output {
+            Withheld::Task(Task::Restore(snapshot)) => Some(snapshot),
+            Withheld::Nothing | Withheld::Message(_) | Withheld::Task(Task::Apply(_)) => None,
+        }
+    }
 }
 
 impl Pipeline {
@@ -76,42 +105,74 @@ impl Pipeline {
         }
     }
 
-    /// Adds the writes of a `Ready` to `batch`. Adds to `work` the output that need not wait for
-    /// these writes.
+    /// Takes the output from a `Ready`. Adds its writes to `batch`, and the output that need not
+    /// wait for a write to `work`.
     ///
-    /// To get the rest of the output, call [`written`](Self::written). If this method returns true,
-    /// first wait until the writes of this `Ready` and of all earlier ones are durable. If it
-    /// returns false, call `written` immediately.
+    /// Returns true if something waits. In this case, call [`written`](Self::written) when the
+    /// writes of this `Ready` and of all earlier ones are durable.
     pub(crate) fn begin(
         &mut self,
-        mut ready: Box<Ready>,
+        ready: &mut Ready,
         now: Tick,
         (group, batch): (GroupId, &mut Batch),
         work: &mut Work,
     ) -> bool {
-        append(&mut work.messages, &mut ready.messages);
+        work.messages.append(&mut ready.messages);
         planted!(EarlyMessage => work.messages.append(&mut ready.messages_after_persist));
         work.wants_snapshot |= ready.snapshot_wanted.is_some();
         if ready.applies_to().is_some() && ready.snapshot.is_none() {
             let mut runs = Vec::new();
             append(&mut runs, &mut ready.committed_entries);
-            let task = Task::Apply(runs);
-            let mut unwritten = self.unwritten.iter_mut().rev();
-            match unwritten.find(|it| it.ready.snapshot.is_some()) {
-                Some(restoring) => restoring.then.push(task),
-                None => work.tasks.push(task),
-            }
+            self.add_task(Task::Apply(runs), work);
         }
-        self.defer_commit_index(&mut ready);
+        self.defer_commit_index(ready);
         let snapshot = ready.snapshot.as_deref();
         let has_writes = write(batch, group, snapshot, &ready.entries, ready.hard_state);
-        let has_to_wait = has_writes || !self.unwritten.is_empty();
-        grow_queue(&mut self.unwritten).push_back(Unwritten {
-            ready,
-            since: now,
-            then: Vec::new(),
-        });
+        let needs_earlier_writes = ready.must_sync || !ready.messages_after_persist.is_empty();
+        let has_to_wait = has_writes || needs_earlier_writes && !self.unwritten.is_empty();
+        if has_to_wait {
+            self.withhold(ready, now);
+        } else {
+            work.messages.append(&mut ready.messages_after_persist);
+        }
         has_to_wait
+    }
+
+    /// Adds a task to `work`, unless it has to follow the restore of a snapshot that is not durable
+    /// yet.
+    fn add_task(&mut self, task: Task, work: &mut Work) {
+        let restore = self.unwritten.iter().rfind(|it| it.snapshot().is_some());
+        let Some(&Unwritten { number, since, .. }) = restore else {
+            return work.tasks.push(task);
+        };
+        let end = self.unwritten.partition_point(|it| it.number <= number);
+        let waiting = Unwritten {
+            number,
+            since,
+            output: Withheld::Task(task),
+        };
+        self.unwritten.insert(end, waiting);
+    }
+
+    /// Queues the messages and the snapshot of a `Ready` until its write is durable.
+    fn withhold(&mut self, ready: &mut Ready, since: Tick) {
+        let number = ready.number;
+        let mut push = |output| {
+            grow_queue(&mut self.unwritten).push_back(Unwritten {
+                number,
+                since,
+                output,
+            });
+        };
+        if ready.messages_after_persist.is_empty() && ready.snapshot.is_none() {
+            return push(Withheld::Nothing);
+        }
+        for message in ready.messages_after_persist.drain(..) {
+            push(Withheld::Message(message));
+        }
+        if let Some(snapshot) = ready.snapshot.take() {
+            push(Withheld::Task(Task::Restore(snapshot)));
+        }
     }
 
     /// Removes the hard state from a `Ready` if only the commit index is new. The next write that
@@ -129,15 +190,12 @@ impl Pipeline {
 
     /// Returns whether this node has received a snapshot from the leader that is not durable yet.
     pub(super) fn has_snapshot(&self) -> bool {
-        self.unwritten.iter().any(|it| it.ready.snapshot.is_some())
+        self.unwritten.iter().any(|it| it.snapshot().is_some())
     }
 
     /// Returns the last index of the newest snapshot from the leader that is not durable yet.
     pub(super) fn snapshot_index(&self) -> Option<LogIndex> {
-        let snapshots = self
-            .unwritten
-            .iter()
-            .filter_map(|it| it.ready.snapshot.as_ref());
+        let snapshots = self.unwritten.iter().filter_map(Unwritten::snapshot);
         snapshots.map(|it| it.last_included.index).max()
     }
 
@@ -146,22 +204,16 @@ impl Pipeline {
         self.deferred.take()
     }
 
-    /// Removes and returns the oldest `Ready`, if its writes are durable. Adds to `work` the output
-    /// that had to wait for these writes.
-    ///
-    /// `number` is the number of the last `Ready` whose writes are durable.
-    pub(crate) fn written(&mut self, number: u64, work: &mut Work) -> Option<Box<Ready>> {
-        let is_durable = self.unwritten.front()?.ready.number <= number;
-        planted!(LaterWrite => let is_durable = true);
-        if !is_durable {
-            return None;
+    /// Adds the output to `work` that has waited for the writes up to the `Ready` with this number.
+    pub(crate) fn written(&mut self, number: u64, work: &mut Work) {
+        planted!(LaterWrite => let number = u64::MAX);
+        while self.unwritten.front().is_some_and(|it| it.number <= number) {
+            match self.unwritten.pop_front().map(|it| it.output) {
+                Some(Withheld::Message(message)) => work.messages.push(message),
+                Some(Withheld::Task(task)) => work.tasks.push(task),
+                Some(Withheld::Nothing) | None => {}
+            }
         }
-        let mut done = self.unwritten.pop_front()?;
-        let ready = &mut done.ready;
-        append(&mut work.messages, &mut ready.messages_after_persist);
-        work.tasks.extend(ready.snapshot.take().map(Task::Restore));
-        work.tasks.extend(done.then);
-        Some(done.ready)
     }
 
     pub(crate) fn shrink_to_fit(&mut self) {
@@ -175,10 +227,10 @@ impl Pipeline {
 
     /// Returns whether so much output has waited for so long that the disk may never answer.
     pub(crate) fn is_clogged(&self, now: Tick) -> bool {
-        self.unwritten.len() >= MAX_UNWRITTEN
-            && self
-                .waits_since()
-                .is_some_and(|it| now - it > HANGING_TICKS)
+        let ends = self.unwritten.front().zip(self.unwritten.back());
+        ends.is_some_and(|(first, last)| {
+            last.number - first.number + 1 >= MAX_UNWRITTEN && now - first.since > HANGING_TICKS
+        })
     }
 
     /// Returns the tick at which the oldest unfinished write began, if there is one.

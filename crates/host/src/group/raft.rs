@@ -1,8 +1,8 @@
 //! One Raft group on one host: its Raft node, and the unfinished writes and reads of callers.
 //!
-//! This file passes ticks and messages to the Raft node, and collects its output. The submodules
-//! decide about requests, members, leadership, compaction and sleep. The state machine is not part
-//! of this code, because another thread applies the entries: see `machine/replica.rs`.
+//! This file passes ticks and messages to the Raft node, and `output` runs its Ready loop. The
+//! other submodules decide about requests, members, leadership, compaction and sleep. The state
+//! machine is not part of this code, because a job applies the entries: see `machine/replica.rs`.
 //!
 //! An idle node gets only some of the ticks, and a sleeping node gets none.
 
@@ -11,6 +11,7 @@ mod fetching;
 mod flow;
 mod leadership;
 mod membership;
+mod output;
 mod partitions;
 mod placed;
 mod recovery;
@@ -21,120 +22,45 @@ mod stalls;
 use std::sync::Arc;
 
 use almadia::{
-    AcknowledgeError, Body, ChangeError, Config, Entry, Halted, LogId, LogIndex, Message, NodeId,
-    Payload, RawNode, Ready, RoleKind, SnapshotStatus, StartError, StepError, Storage, Term,
+    AcknowledgeError, Body, Config, Entry, Halted, LogId, LogIndex, Message, NodeId, Payload,
+    RawNode, RoleKind, SnapshotStatus, StartError, StepError, Storage, Term,
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
+use self::compaction::CompactionLimits;
+use self::flow::DiskState;
+use self::leadership::Eligibility;
+use self::membership::Roster;
 use self::placed::PlacedState;
-use self::requests::{Forwarded, Timestamping};
-use self::sleep::PeerContact;
-use self::stalls::Stall;
-use super::idle_clock::IdleClock;
+use self::requests::WriteState;
+use self::sleep::SleepState;
 use super::observer::GroupEventLog;
 use super::peers::Peers;
 use super::pipeline::{Pipeline, Work};
 use super::reads::Reads;
-use super::writes::Writes;
 use crate::clock::Tick;
 use crate::event_log::LogLine;
-use crate::flow::Unapplied;
-use crate::log::{Batch, Directory, Files};
-use crate::machine::{Applied, Origin, is_write, reset_in};
-use crate::membership::{Liveness, Member, Members, Roles};
-use crate::small::{LazyBox, SortedMap};
+use crate::log::{Directory, Files};
+use crate::machine::{Applied, Origin, is_write};
+use crate::membership::{Liveness, Members};
 use crate::storage::GroupStorage;
 use crate::tuning::{AWAKE_TICKS, REQUESTED_TICKS};
 
-/// A Raft group on one host.
+/// A Raft group on one host. Each submodule has the state of its own subject.
 #[derive(Debug)]
-// Each tick reads the fields up to `node`, of thousands of groups. So they are next to each other.
-// The small fields stand together, because `repr(C)` would pad each of them.
+// Each tick and each write read the fields up to `node`, of thousands of groups. So they are next
+// to each other.
 #[repr(C)]
 pub struct Group<F: Files = Directory> {
     /// The number of ticks since this group was opened.
     now: Tick,
-    idle_clock: IdleClock,
-    /// Whether the Raft node gets fewer ticks while the group is idle.
-    slows_when_idle: bool,
-    /// Whether the disk of the leader is full. Such a leader accepts no new commands, and
-    /// replicates only entries that are already in its log. This node stores these entries even if
-    /// its own disk is full too. For this, it uses a part of its reserved disk space.
-    is_leader_full: bool,
-    /// Whether this replica cannot work, for example because its state machine fails.
-    is_ineligible: bool,
-    /// Whether the disk finishes writes. A write that waits for long is then only in a queue.
-    pub(super) is_disk_working: bool,
-    /// Whether this follower learns of each lost command.
-    pub(super) has_reliable_leader: bool,
-    /// While the state machine has a long apply lag: the number of ticks without a leader.
-    pub(super) apply_lag_ticks: Option<u8>,
-    /// Whether the last campaign could not begin, possibly because entries had to be read first.
-    awaits_scan: bool,
-    /// Whether this host is about to stop, and therefore transfers leadership to other hosts.
-    is_leaving: bool,
-    /// The last term in which a leader has asked this replica to take over.
-    transfer_term: Term,
-    /// Whether the leader has reported that this replica was removed. Becomes false when the
-    /// replica hears from a leader again.
-    is_removed: bool,
-    contact: PeerContact,
-    /// The number of rivals to which this replica does not yield, because it was chosen to replace
-    /// a leader.
-    precedence: u8,
-    /// Whether only a single request has woken the node since it has last fallen asleep.
-    is_briefly_awake: bool,
-    /// The number of ticks that this follower has had since it has heard a leader, or has searched
-    /// for one.
-    unheard_ticks: u32,
-    /// The tick at which this replica has learned of its leader.
-    led_since: Tick,
-    stall: Option<Box<Stall>>,
-    /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
-    sleeping_followers: Option<Vec<NodeId>>,
+    applied: LogIndex,
     /// The tick from which leases are valid. The Raft node has missed ticks, so it would
     /// overestimate an earlier lease.
     leases_from: Tick,
-    /// A leader does not sleep before this tick.
-    awake_until: Tick,
-    /// The tick at which the node has last fallen asleep.
-    slept_at: Tick,
-    writes: Writes,
-    forwarded: Option<Box<Forwarded>>,
-    reads: Reads,
-    pipeline: Pipeline,
-    node: RawNode<GroupStorage<F>>,
-    /// A block of memory for the encoded commands of the next writes.
-    chunk: BytesMut,
-    /// The leader to which the writes were sent last, and its term.
-    sent_to: Option<(NodeId, Term)>,
-    applied: LogIndex,
-    /// The term of the entry or the snapshot from which the Raft node last got all its members.
-    members_term: Term,
-    /// The wanted members of the cluster, and the names of its replicas.
-    members: Arc<Members>,
-    /// The replicas that have ever been members of this group, including removed ones.
-    past: Arc<Members>,
-    /// The number of the last `Ready` that has committed the reset of a recovery, until its commit
-    /// index is durable.
-    unstored_reset: Option<u64>,
-    /// A member can be replaced after it has sent nothing for this number of ticks.
-    replace_after: u64,
-    peers: Peers,
-    /// Until this tick, the leader sends each new commit index immediately, because callers on
-    /// other hosts may wait for it. Afterwards, it sends the commit index only with entries or
-    /// heartbeats, which saves half of all messages.
-    broadcasts_commits_until: Tick,
-    /// The last entry in the latest snapshot that [`compact`](Self::compact) has used to shorten
-    /// the log. If `compact` later receives an older snapshot, it ignores that snapshot. The group
-    /// stores this entry itself, because the storage returns a new snapshot only after the snapshot
-    /// is durable. [`compact_durable`](Self::compact_durable) treats its position like a snapshot.
-    saved: LogId,
-    /// The work that the next call of [`work`](Self::work) returns.
-    work: Option<Box<Work>>,
-    /// Whether the disk of this host is full. The log then has only its reserved space, for
-    /// elections and for compaction.
-    is_disk_full: bool,
+    pub(super) disks: DiskState,
+    /// Whether the followers with full disks get no entries now, and can sleep without them.
+    pub(super) spares_full_disks: bool,
     /// Whether the group began with data that no log entry contains, for example a part of the
     /// state of another group.
     has_first_state: bool,
@@ -142,23 +68,21 @@ pub struct Group<F: Files = Directory> {
     pub(super) stores_commits: bool,
     /// Whether a leader has sent an entry that contradicts a committed one.
     pub(super) has_other_history: bool,
-    /// Whether a leader omits the writes in `unapplied`.
-    pub(super) omits_unapplied_retries: bool,
-    /// Whether the followers with full disks get no entries now, and can sleep without them.
-    pub(super) spares_full_disks: bool,
-    timestamping: Timestamping,
-    unapplied: Unapplied<Origin>,
-    /// `None` outside of an engine.
-    event_log: Option<Arc<GroupEventLog>>,
-    /// The replicas that must not become the leader, and the tick until which this is assumed.
-    ineligible_until: LazyBox<SortedMap<NodeId, Tick>>,
-    /// The last entry that compaction may remove, while another replica catches up from a snapshot.
-    retained_after: Option<LogIndex>,
-    /// The name and the address that this replica has to record for itself.
-    renamed: Option<Box<Member>>,
-    roles: Option<Arc<Roles>>,
     /// `None` for a group on all hosts.
     placed: Option<Box<PlacedState>>,
+    /// The output that the next Ready loop returns.
+    work: Option<Box<Work>>,
+    sleep: SleepState,
+    pub(super) eligibility: Eligibility,
+    pipeline: Pipeline,
+    reads: Reads,
+    pub(super) writing: WriteState,
+    node: RawNode<GroupStorage<F>>,
+    peers: Peers,
+    roster: Roster,
+    compaction: CompactionLimits,
+    /// `None` outside of an engine.
+    event_log: Option<Arc<GroupEventLog>>,
 }
 
 impl<F: Files> Group<F> {
@@ -203,59 +127,29 @@ impl<F: Files> Group<F> {
         let pipeline = Pipeline::new(stored, node.commit_index());
         let applied = node.last_applied();
         Ok(Self {
-            node,
-            writes: Writes::new(origin, 0),
-            chunk: BytesMut::new(),
-            reads: Reads::default(),
             now: Tick::START,
-            sent_to: None,
             applied,
-            members_term,
-            past: Arc::clone(&members),
-            members,
-            is_removed: false,
-            unstored_reset: None,
-            replace_after,
-            idle_clock: IdleClock::new(id.0),
-            slows_when_idle: false,
-            contact: PeerContact::ToAsk,
-            precedence: 0,
-            led_since: Tick::START,
-            unheard_ticks: 0,
-            sleeping_followers: None,
             leases_from: Tick::START,
-            awake_until: Tick::START,
-            slept_at: Tick::START,
-            is_briefly_awake: false,
-            peers: Peers::default(),
-            broadcasts_commits_until: Tick::START,
-            pipeline,
-            saved: saved.map_or(LogId::ZERO, |it| it.last_included),
-            work: None,
-            is_disk_full: false,
-            is_leader_full: false,
-            is_leaving: false,
-            transfer_term: Term(0),
+            disks: DiskState::default(),
+            spares_full_disks: false,
             has_first_state: false,
             stores_commits: false,
             has_other_history: false,
-            forwarded: None,
-            timestamping: Timestamping::default(),
-            is_ineligible: false,
-            is_disk_working: false,
-            has_reliable_leader: false,
-            apply_lag_ticks: None,
-            omits_unapplied_retries: false,
-            unapplied: Unapplied::Empty,
-            spares_full_disks: false,
-            event_log,
-            stall: None,
-            awaits_scan: false,
-            ineligible_until: LazyBox::default(),
-            retained_after: None,
-            renamed: None,
-            roles: None,
             placed: None,
+            work: None,
+            sleep: SleepState::new(id),
+            eligibility: Eligibility::default(),
+            pipeline,
+            reads: Reads::default(),
+            writing: WriteState::new(origin),
+            node,
+            peers: Peers::default(),
+            roster: Roster::new(members, members_term, replace_after),
+            compaction: CompactionLimits {
+                saved: saved.map_or(LogId::ZERO, |it| it.last_included),
+                retained_after: None,
+            },
+            event_log,
         })
     }
 
@@ -265,7 +159,7 @@ impl<F: Files> Group<F> {
     /// leader come too late for the followers.
     #[must_use]
     pub const fn resting_when_idle(mut self) -> Self {
-        self.slows_when_idle = true;
+        self.sleep.slows_when_idle = true;
         self
     }
 
@@ -298,7 +192,7 @@ impl<F: Files> Group<F> {
     /// except heartbeats.
     #[must_use]
     pub const fn is_idle(&self) -> bool {
-        self.idle_clock.is_idle(self.now)
+        self.sleep.idle_clock.is_idle(self.now)
     }
 
     /// Marks the group as busy for some time. The Raft node of a busy group gets every tick, but
@@ -306,18 +200,18 @@ impl<F: Files> Group<F> {
     /// sleeping again for `AWAKE_TICKS`.
     pub(crate) fn wake(&mut self) {
         self.end_sleep();
-        self.is_briefly_awake = false;
-        self.awake_until = self.awake_until.max(self.now + AWAKE_TICKS);
-        self.idle_clock.wake(self.now);
+        self.sleep.is_briefly_awake = false;
+        self.sleep.awake_until = self.sleep.awake_until.max(self.now + AWAKE_TICKS);
+        self.sleep.idle_clock.wake(self.now);
     }
 
     /// Records that a caller on another host waits for a new commit index. For some time, the
     /// leader sends each new commit index immediately.
     fn broadcast_commits(&mut self) {
-        if self.now >= self.broadcasts_commits_until {
+        if self.now >= self.writing.broadcasts_commits_until {
             self.node.set_skip_commit_broadcast(false);
         }
-        self.broadcasts_commits_until = self.now + REQUESTED_TICKS;
+        self.writing.broadcasts_commits_until = self.now + REQUESTED_TICKS;
     }
 
     /// Records whether the disk of this host is full.
@@ -325,13 +219,13 @@ impl<F: Files> Group<F> {
     /// While it is full, this host accepts no new commands, but its Raft node still votes and
     /// answers reads.
     pub const fn set_disk_full(&mut self, is_disk_full: bool) {
-        self.is_disk_full = is_disk_full;
+        self.disks.is_full = is_disk_full;
     }
 
     /// Returns whether the disk of this host is full.
     #[must_use]
     pub const fn is_disk_full(&self) -> bool {
-        self.is_disk_full
+        self.disks.is_full
     }
 
     /// Returns the index of the last entry that was removed from the log, or 0 if no entry was
@@ -356,11 +250,12 @@ impl<F: Files> Group<F> {
     /// If the storage cannot be read.
     pub fn tick(&mut self, ticks: u32, hosts: &Liveness) -> Result<bool, Halted> {
         self.now += u64::from(ticks);
-        self.is_leader_full = self.node.leader().is_some_and(|it| hosts.is_full(it));
+        self.disks.is_leader_full = self.node.leader().is_some_and(|it| hosts.is_full(it));
         if self.awaits_disk() || !self.is_due(hosts) {
             return Ok(false);
         }
-        if self.now >= self.broadcasts_commits_until && !self.node.config().skip_commit_broadcast()
+        if self.now >= self.writing.broadcasts_commits_until
+            && !self.node.config().skip_commit_broadcast()
         {
             self.node.set_skip_commit_broadcast(true);
         }
@@ -376,8 +271,10 @@ impl<F: Files> Group<F> {
             }
             RoleKind::Follower | RoleKind::PreCandidate | RoleKind::Candidate => {
                 if self.node.leader().is_some() {
-                    self.writes
-                        .tick(self.now, self.has_reliable_leader && !self.is_leader_full);
+                    self.writing.writes.tick(
+                        self.now,
+                        self.writing.has_reliable_leader && !self.disks.is_leader_full,
+                    );
                 }
                 self.peers.forget();
             }
@@ -406,11 +303,11 @@ impl<F: Files> Group<F> {
             }
             self.wake();
         }
-        if !self.slows_when_idle {
+        if !self.sleep.slows_when_idle {
             return true;
         }
         let is_busy = self.is_busy();
-        let is_due = self.idle_clock.is_due(self.now);
+        let is_due = self.sleep.idle_clock.is_due(self.now);
         // The clock of the leader limits how fast the members change.
         if is_busy || is_due && self.node.role() == RoleKind::Leader && !self.is_complete() {
             self.wake();
@@ -437,11 +334,11 @@ impl<F: Files> Group<F> {
     /// Returns the number of ticks until the Raft node of an idle group gets its next tick, if
     /// nothing else happens. Returns `None` if the group needs every tick.
     pub(crate) fn tick_pause(&self, hosts: &Liveness) -> Option<u64> {
-        let is_idle = self.slows_when_idle
+        let is_idle = self.sleep.slows_when_idle
             && self.is_idle()
             && !self.is_busy()
             && !self.has_lost_leader(hosts);
-        is_idle.then(|| self.idle_clock.until_due(self.now))
+        is_idle.then(|| self.sleep.idle_clock.until_due(self.now))
     }
 
     /// Returns whether the Raft node can miss a few ticks. It cannot if it uses leases, knows no
@@ -483,14 +380,15 @@ impl<F: Files> Group<F> {
         if self.has_first_state && is_empty_candidate(&message) {
             return Ok(());
         }
-        if self.is_disk_full && !self.is_leader_full && has_new_writes(&message) {
+        if self.disks.is_full && !self.disks.is_leader_full && has_new_writes(&message) {
             // The leader sends these entries again.
             return Ok(());
         }
         let body = &message.body;
         // A leader that has woken for a single request expects these answers. They must not keep it
         // awake afterwards.
-        let is_expected = self.is_briefly_awake && matches!(body, Body::AppendEntriesResponse(_));
+        let is_expected =
+            self.sleep.is_briefly_awake && matches!(body, Body::AppendEntriesResponse(_));
         if !is_expected && !matches!(body, Body::Heartbeat(_) | Body::HeartbeatResponse(_)) {
             self.wake();
         }
@@ -504,7 +402,7 @@ impl<F: Files> Group<F> {
             self.log_hand_over(transferee, "a caller has requested it");
         }
         if matches!(message.body, Body::TimeoutNow) {
-            self.transfer_term = Term(message.term.0.saturating_add(1));
+            self.eligibility.transfer_term = Term(message.term.0.saturating_add(1));
         }
         // This replica was chosen to replace a lost leader. It repeats its own campaign instead of
         // granting the pre-vote of a rival.
@@ -518,14 +416,14 @@ impl<F: Files> Group<F> {
         let leader = self.node.leader();
         let refused = self.node.step(message).err();
         if self.node.leader() != leader {
-            self.led_since = self.now;
+            self.sleep.led_since = self.now;
         }
         self.has_other_history |= matches!(refused, Some(StepError::ConflictsWithCommitted { .. }));
         let reply = refused.and_then(StepError::into_reply);
         if let Some(reply) = reply {
             self.work.get_or_insert_default().messages.push(reply);
         }
-        self.is_removed &= self.node.leader().is_none();
+        self.roster.is_removed &= self.node.leader().is_none();
         self.halted()
     }
 
@@ -535,99 +433,6 @@ impl<F: Files> Group<F> {
         self.node.report_snapshot(to, status);
     }
 
-    /// Returns the work that is due now, and adds the changes of the log to `batch`.
-    ///
-    /// If each call gets a new batch, write these batches to the disk in the order of the calls.
-    ///
-    /// # Errors
-    ///
-    /// If the storage cannot be read.
-    pub fn work(&mut self, batch: &mut Batch) -> Result<Work, Halted> {
-        self.ready_loop(batch, &mut { u64::MAX })
-    }
-
-    /// The Ready loop: proposes the waiting writes and reads, and processes each `Ready` of the
-    /// Raft node until it has no further one.
-    ///
-    /// Like [`work`](Self::work), but appends or forwards users' writes only while `room` is above
-    /// zero. Subtracts their bytes from `room`.
-    pub(super) fn ready_loop(&mut self, batch: &mut Batch, room: &mut u64) -> Result<Work, Halted> {
-        let mut work = self.work.take().map(|it| *it).unwrap_or_default();
-        loop {
-            self.send_writes(&mut work, room);
-            self.request_read_index();
-            let Some(mut ready) = self.node.ready()? else {
-                break;
-            };
-            for read in &ready.read_states {
-                if let Ok(number) = (*read.context).try_into() {
-                    let index = read.outcome.as_ref().ok().copied();
-                    self.reads.answered(u64::from_le_bytes(number), index);
-                }
-            }
-            self.note_unapplied(&ready);
-            let number = ready.number;
-            if self.apply_changes(&ready)? {
-                // The Raft node sees only a command in a reset. Without this commit index, it would
-                // ask the lost members for votes after a restart.
-                ready.must_sync = true;
-                self.unstored_reset = Some(number);
-            }
-            ready.must_sync |= self.stores_commits && ready.hard_state.is_some();
-            let out = (self.node.storage().id(), &mut *batch);
-            let has_to_wait = self.pipeline.begin(ready, self.now, out, &mut work);
-            if has_to_wait {
-                work.written = Some(number);
-            } else {
-                self.finish(number, &mut work)?;
-            }
-        }
-        work.reads = self.reads.take_ready(self.applied);
-        Ok(work)
-    }
-
-    /// Passes one request for all new reads to the Raft node.
-    fn request_read_index(&mut self) {
-        let may_use_lease = self.now >= self.leases_from;
-        planted!(SleepLease => let may_use_lease = true);
-        let node = &mut self.node;
-        self.reads.request(|number, needs_majority| {
-            let context = number.to_le_bytes().to_vec();
-            if may_use_lease && !needs_majority {
-                node.lease_read(context).is_ok()
-            } else {
-                node.read_index(context).is_ok()
-            }
-        });
-    }
-
-    /// Records that changes of the log are durable. `number` is the value of [`Work::written`] that
-    /// was returned together with these changes.
-    ///
-    /// The next call of [`work`](Self::work) returns the work that had to wait for them.
-    ///
-    /// # Errors
-    ///
-    /// If the storage cannot be read.
-    pub fn written(&mut self, number: u64) -> Result<(), Halted> {
-        let mut work = self.work.take().unwrap_or_default();
-        let finished = self.finish(number, &mut work);
-        self.work = Some(work);
-        finished
-    }
-
-    /// Reports the `Ready`s up to `number` as persisted, and adds the output that has waited for
-    /// them to `work`.
-    fn finish(&mut self, number: u64, work: &mut Work) -> Result<(), Halted> {
-        // This can only fail because the node has halted, since the number comes from a `Ready`.
-        drop(self.node.persisted(number));
-        self.unstored_reset.take_if(|it| *it <= number);
-        while let Some(ready) = self.pipeline.written(number, work) {
-            self.node.recycle(ready);
-        }
-        self.halted()
-    }
-
     fn log(&self, line: LogLine) {
         self.event_log.iter().for_each(|it| it.record(line));
     }
@@ -635,33 +440,6 @@ impl<F: Files> Group<F> {
     /// Returns the error that has stopped the Raft node for good, if there is one.
     fn halted(&self) -> Result<(), Halted> {
         self.node.halted().cloned().map_or(Ok(()), Err)
-    }
-
-    /// Applies the membership changes among the committed entries. Returns whether one was the
-    /// reset of a recovery, which replaces all voters.
-    fn apply_changes(&mut self, ready: &Ready) -> Result<bool, Halted> {
-        let mut has_reset = false;
-        if let Some(snapshot) = &ready.snapshot {
-            self.members_term = snapshot.last_included.term;
-        }
-        for entry in ready.committed_entries.iter().flatten() {
-            if let Payload::Data(data) = &entry.payload {
-                if let Some(reset) = reset_in(data) {
-                    has_reset = true;
-                    self.apply_reset(&reset, entry.id)?;
-                }
-            } else if let Payload::Change(change) = &entry.payload {
-                // Any other error means that the change is impossible on every node, so it has no
-                // effect.
-                if let Err(ChangeError::Halted(halted)) = self.node.apply_conf_change(change) {
-                    return Err(halted);
-                }
-                // If this leader fails before the others know the change, they may need members
-                // that are gone.
-                self.broadcast_commits();
-            }
-        }
-        Ok(has_reset)
     }
 
     /// Records that messages to this node cannot be delivered now.
@@ -687,11 +465,13 @@ impl<F: Files> Group<F> {
     ) -> Result<Vec<(u64, Option<Bytes>)>, AcknowledgeError> {
         self.node.applied(index.max(self.node.last_applied()))?;
         self.applied = self.applied.max(index);
-        self.past = Arc::clone(members);
-        if self.writes.is_empty() {
+        if !Arc::ptr_eq(&self.roster.past, members) {
+            self.roster.past = Arc::clone(members);
+        }
+        if self.writing.writes.is_empty() {
             return Ok(Vec::new());
         }
-        let is_awaited = |write: &Applied| self.writes.finish(write.id, self.now).is_some();
+        let is_awaited = |write: &Applied| self.writing.writes.finish(write.id, self.now).is_some();
         let finished = writes.into_iter().filter(is_awaited);
         Ok(finished.map(|it| (it.id.number, it.result)).collect())
     }

@@ -197,12 +197,12 @@ impl Scrubber {
                     // This flag makes the group save a new snapshot at its next tick. It is cleared
                     // when the file is written.
                     *is_asked = true;
-                    group.has_bad_snapshot = true;
+                    group.saving.has_bad_snapshot = true;
                     groups.wake(id);
                     return true;
                 }
                 // The new snapshot can have the name of the old one.
-                !*is_asked || group.has_bad_snapshot
+                !*is_asked || group.saving.has_bad_snapshot
             }
         });
         let files = self.damaged.keys().filter_map(|it| match *it {

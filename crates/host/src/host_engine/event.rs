@@ -74,6 +74,9 @@ pub struct Job {
     /// Whether the job will probably end soon, and the engine can wait for it. If its queue is
     /// empty, the thread of the engine may then run it, which saves waking two threads.
     pub is_inline: bool,
+    /// Whether the job will probably end soon, even if its round has further jobs. The thread of
+    /// the engine may run such jobs in a row, after it has started the others.
+    pub is_short: bool,
 }
 
 impl Job {
@@ -95,6 +98,7 @@ impl Job {
             queue: job.queue,
             run: Box::new(run),
             is_inline: job.is_inline,
+            is_short: job.is_inline,
         }
     }
 }

@@ -149,7 +149,9 @@ impl Engine {
                 }
             }
             Frame::SleepSignal(id, signal) => {
-                groups.receive_sign((id, from), signal, &neighbors.hosts, transport)
+                if groups.receive_sign((id, from), signal, &neighbors.hosts, transport) {
+                    self.process_group(id);
+                }
             }
             Frame::Relay(id, content) => self.receive_relay(from, id, &content),
             Frame::HealthCheck(content) => self.receive_health_message(from, &content),

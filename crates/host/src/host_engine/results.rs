@@ -74,10 +74,7 @@ impl Engine {
         let (transport, life_cycle) = (&mut self.transport, &mut self.life_cycle);
         match report {
             Written::Ready(key, number) => {
-                groups.written(key, number);
-                // A group with a continuous flow of writes has little to batch, so its output is
-                // processed before the next round.
-                if groups.take_if_coalescing(key.group) {
+                if groups.written(key, number, &self.neighbors.hosts, transport) {
                     self.process_group(key.group);
                 }
             }
@@ -158,7 +155,7 @@ impl Engine {
         placement.server.applied(id, &placement.reconciler, groups);
         (placement.announcer).applied(id, &placement.reconciler, groups);
         // These callers will probably write again, and the next round can wait briefly for them.
-        self.linger.answered(results.len(), groups.instant);
+        self.linger.answered(finished.answered, groups.instant);
         if !results.is_empty() {
             let target = if id == FIRST_GROUP {
                 None
@@ -167,6 +164,10 @@ impl Engine {
             };
             self.writes_finished(Destination::Local(target));
         }
+        if id == FIRST_GROUP || id == CATALOG {
+            // The parts that follow these groups can add requests to them.
+            self.groups.touch(id);
+        }
         if id == FIRST_GROUP {
             self.follow_first_group(finished.summary);
             let (members, catalog) = (&mut self.members, &self.placement.catalog);
@@ -174,7 +175,7 @@ impl Engine {
             self.end_upgrade();
         } else if id == CATALOG {
             self.placement.catalog.follow(results);
-        } else if self.groups.take_if_coalescing(id) {
+        } else if self.groups.review_output(id, &self.neighbors.hosts) {
             self.process_group(id);
         }
     }

@@ -11,6 +11,9 @@ impl Engine {
     /// jobs as actions. All groups share one write of the WAL.
     pub(super) fn round(&mut self) {
         self.linger.round_begins();
+        // These callers can prepare their next writes during the round.
+        let answered = self.groups.answer_callers();
+        self.linger.answered(answered, self.groups.instant);
         // Receipts let the peers send further data. They are held back while the queue of the disk
         // is full.
         self.transport

@@ -4,8 +4,10 @@
 //! A job that hangs blocks only its own queue: its thread stops counting, so another one takes its
 //! place.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::collections::hash_map::Entry;
+
+use rustc_hash::{FxBuildHasher, FxHashMap};
 
 pub(crate) struct JobSchedule<T> {
     /// The number of threads that work at the same time.
@@ -14,8 +16,10 @@ pub(crate) struct JobSchedule<T> {
     max_threads: usize,
     /// The jobs that can begin now, with their queues.
     ready: VecDeque<(u64, T)>,
-    /// The further jobs of each queue that has a ready or a running job.
-    later: BTreeMap<u64, VecDeque<T>>,
+    /// Jobs that could begin now, but are kept for the thread that has added them.
+    short: VecDeque<(u64, T)>,
+    /// The further jobs of each queue that has a ready, a short or a running job.
+    later: FxHashMap<u64, VecDeque<T>>,
     /// The number of calls of [`age`](Self::age), and the numbers of running jobs that have seen
     /// none, one, and more of them.
     period: u64,
@@ -34,7 +38,8 @@ impl<T> JobSchedule<T> {
             threads,
             max_threads,
             ready: VecDeque::new(),
-            later: BTreeMap::new(),
+            short: VecDeque::new(),
+            later: FxHashMap::with_hasher(FxBuildHasher),
             period: 0,
             by_age: [0; 3],
         }
@@ -61,13 +66,45 @@ impl<T> JobSchedule<T> {
     /// Adds a job. It is ready at once if its queue is idle, and otherwise waits for the earlier
     /// jobs of that queue.
     pub(crate) fn add(&mut self, queue: u64, job: T) {
+        if let Some(job) = self.wait_unless_idle(queue, job) {
+            self.ready.push_back((queue, job));
+        }
+    }
+
+    /// Like `add`, but keeps the job for `take_short` if its queue is idle.
+    pub(crate) fn add_short(&mut self, queue: u64, job: T) {
+        if let Some(job) = self.wait_unless_idle(queue, job) {
+            self.short.push_back((queue, job));
+        }
+    }
+
+    /// Puts a job behind the earlier ones of its queue. If there are none, reserves the queue, and
+    /// returns the job.
+    fn wait_unless_idle(&mut self, queue: u64, job: T) -> Option<T> {
         match self.later.entry(queue) {
-            Entry::Occupied(later) => later.into_mut().push_back(job),
+            Entry::Occupied(later) => {
+                later.into_mut().push_back(job);
+                None
+            }
             Entry::Vacant(free) => {
                 free.insert(VecDeque::new());
-                self.ready.push_back((queue, job));
+                Some(job)
             }
         }
+    }
+
+    pub(crate) fn has_short(&self) -> bool {
+        !self.short.is_empty()
+    }
+
+    /// Takes the oldest short job, with its queue. Later jobs of the queue wait until `release`.
+    pub(crate) fn take_short(&mut self) -> Option<(u64, T)> {
+        self.short.pop_front()
+    }
+
+    /// Makes the remaining short jobs ready for all threads.
+    pub(crate) fn share_short(&mut self) {
+        self.ready.append(&mut self.short);
     }
 
     /// Reserves an idle queue, so that the caller can run a job itself. Later jobs of the queue

@@ -1,8 +1,8 @@
 //! The jobs of a state machine: applying entries, restoring snapshots, and saving the state.
 //!
-//! The engine adds tasks to an [`Applier`], and starts a job for them. The job sends the results
-//! directly to the callers. If the disk of the state machine fails, the task stays in the queue
-//! until the engine starts another attempt.
+//! The engine adds tasks to an [`Applier`], and starts a job for them. The job usually sends the
+//! results directly to the callers. If the disk of the state machine fails, the task stays in the
+//! queue until the engine starts another attempt.
 
 use std::collections::VecDeque;
 use std::hash::Hasher;
@@ -28,6 +28,7 @@ use crate::files::AnyFiles;
 use crate::flow::WorkTimes;
 use crate::log::GroupId;
 use crate::membership::ReplicaKey;
+use crate::small::grow_queue;
 use crate::snapshots::Snapshots;
 use crate::status::problem::Operation;
 use crate::tuning::{INLINE_APPLY_TIME, MAX_NEEDED_FAST_TASKS, SLICE_TIME};
@@ -54,6 +55,14 @@ pub(crate) enum ApplyScope {
     All,
     /// All of them, after a failure of the disk.
     Retry,
+}
+
+/// Who sends the results of a job to the callers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Answerer {
+    Job,
+    /// The engine sends them together with those of other groups.
+    Engine,
 }
 
 /// The result of a job that saves a state.
@@ -155,17 +164,14 @@ impl Applier {
 
     /// Queues tasks for the next job. Merges small adjacent batches of entries, so that they can
     /// share one transaction.
-    pub(crate) fn add(&self, tasks: Vec<Task>) {
+    pub(crate) fn add(&self, tasks: impl IntoIterator<Item = Task>) {
         let mut waiting = self.tasks.lock();
-        if waiting.is_empty() && tasks.len() == 1 {
-            return *waiting = tasks.into();
-        }
         for task in tasks {
             match (waiting.back_mut(), task) {
                 (Some(Task::Apply(runs)), Task::Apply(more)) if are_few(runs) && are_few(&more) => {
                     runs.extend(more)
                 }
-                (_, task) => waiting.push_back(task),
+                (_, task) => grow_queue(&mut waiting).push_back(task),
             }
         }
     }
@@ -268,6 +274,7 @@ impl Applier {
     pub(crate) fn run(
         &self,
         scope: ApplyScope,
+        answerer: Answerer,
         clock: &dyn Fn() -> Instant,
         report: &dyn Fn(MachineReport),
     ) {
@@ -302,7 +309,7 @@ impl Applier {
                 self.next_task(&mut tasks, progress.slice)
             };
             let start = clock();
-            match self.perform(task.as_ref(), report) {
+            match self.perform(task.as_ref(), answerer, report) {
                 Ok(()) => {
                     progress.is_stuck = false;
                     progress.is_incomplete = false;
@@ -388,6 +395,7 @@ impl Applier {
     fn perform(
         &self,
         task: Option<&Task>,
+        answerer: Answerer,
         report: &dyn Fn(MachineReport),
     ) -> Result<(), ReplicaError> {
         let group = self.key.group;
@@ -416,7 +424,10 @@ impl Applier {
             // An error does no harm, because the next snapshot also removes these files.
             drop(snapshots.remove_replaced(group, snapshot.last_included));
         }
-        let taken = self.callers.take(&writes);
+        let mut taken = Vec::new();
+        if answerer == Answerer::Job {
+            self.callers.take_into(&writes, &mut taken);
+        }
         let has_restored = restored.is_some();
         // The engine gets its report before any later call of these callers.
         report(MachineReport::Applied(writes, summary, has_restored));

@@ -1,7 +1,8 @@
 //! The callers on this host that wait for the results of their calls.
 //!
 //! Owns the mapping from writes to callers. The thread that applies a write also sends the result
-//! to the caller. So the result does not have to pass through another thread.
+//! to the caller. So the result does not have to pass through another thread. Only short jobs of
+//! many groups leave this to the engine.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -140,12 +141,11 @@ impl Callers {
         is_abandoned
     }
 
-    /// Removes the callers of these applied writes from `waiting`. Returns each removed caller with
-    /// its result, which is `None` if the replicas no longer have it. Pass these pairs to
-    /// [`answer`].
-    pub(crate) fn take(&self, writes: &[Applied]) -> Vec<(Caller, Option<Bytes>)> {
+    /// Removes the callers of these applied writes from `waiting`. Adds each removed caller to
+    /// `taken` with its result, which is `None` if the replicas no longer have it. Pass these pairs
+    /// to [`answer`].
+    pub(crate) fn take_into(&self, writes: &[Applied], taken: &mut Vec<(Caller, Option<Bytes>)>) {
         let mut waiting = self.waiting.lock();
-        let mut taken = Vec::with_capacity(writes.len().min(waiting.callers.len()));
         // The list also has the writes that any host has routed to this group, and their numbers
         // are independent.
         let is_own = |write: &&Applied| {
@@ -159,11 +159,13 @@ impl Callers {
             };
             let caller = waiting.callers.get_mut(position as usize);
             if let Some(caller) = caller.and_then(Option::take) {
+                if taken.is_empty() {
+                    taken.reserve_exact(writes.len());
+                }
                 taken.push((caller, write.result.clone()));
             }
             waiting.trim();
         }
-        taken
     }
 
     /// Sends this error to all waiting callers. Their writes may still be applied later.

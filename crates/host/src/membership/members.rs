@@ -124,6 +124,12 @@ impl Members {
             && are(&members.learners, learners.iter().collect())
     }
 
+    /// Returns whether each wanted member has exactly one of these replicas.
+    pub(crate) fn are_wanted(&self, replicas: &[NodeId]) -> bool {
+        let has_replica = |name| replicas.iter().any(|&id| self.name(id) == Some(name));
+        replicas.len() == self.wanted.len() && self.wanted.iter().all(has_replica)
+    }
+
     /// Returns the voters and the learners that a group on all hosts should have. Returns `None`
     /// until this host knows the name of each current replica.
     ///

@@ -32,6 +32,13 @@ async fn serve_connections() {
     yield_now().await;
 }
 
+/// Work for the thread of the engine, for which [`Driver::drive`] returns.
+pub(super) enum InlineWork<T> {
+    Claimed(T),
+    /// The short jobs that wait in the pool of the appliers.
+    ShortJobs,
+}
+
 pub(super) struct Driver<'a> {
     process: &'a mut dyn Process,
     events: &'a mut UnboundedReceiver<Event>,
@@ -64,12 +71,14 @@ impl<'a> Driver<'a> {
 
     /// Drives the process until it is finished. `start` gets its jobs, and interrupts this call by
     /// returning a value. `appliers` is the pool of threads that apply commands, if the process has
-    /// one. Returns `None` when the process is finished.
+    /// one. Their short jobs interrupt this call too, if `may_leave` returns true. Returns `None`
+    /// when the process is finished.
     pub(super) async fn drive<T>(
         &mut self,
         start: impl Fn(Job) -> Option<T>,
         appliers: Option<&ThreadPool<Job>>,
-    ) -> Option<T> {
+        may_leave: impl Fn() -> bool,
+    ) -> Option<InlineWork<T>> {
         if self.skipped_turns >= MAX_SKIPPED_TURNS {
             self.skipped_turns = 0;
             serve_connections().await;
@@ -88,10 +97,14 @@ impl<'a> Driver<'a> {
                     Action::Run(job) => {
                         if let Some(value) = start(job) {
                             self.skipped_turns += 1;
-                            return Some(value);
+                            return Some(InlineWork::Claimed(value));
                         }
                     }
                 }
+            }
+            if appliers.is_some_and(ThreadPool::has_short_jobs) && may_leave() {
+                self.skipped_turns += 1;
+                return Some(InlineWork::ShortJobs);
             }
             // `start` has only queued their jobs, so that the threads are woken once for all of
             // them.

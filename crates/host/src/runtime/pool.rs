@@ -108,10 +108,44 @@ impl<T: Send + 'static> ThreadPool<T> {
         self.0.state.lock().schedule.add(queue, job);
     }
 
-    /// Wakes one idle thread for each job that can begin.
+    /// Like `add`, but keeps the job for [`run_short_jobs`](Self::run_short_jobs) until the next
+    /// `wake`.
+    pub(super) fn add_short(&self, queue: u64, job: T) {
+        self.0.state.lock().schedule.add_short(queue, job);
+    }
+
+    pub(super) fn has_short_jobs(&self) -> bool {
+        self.0.state.lock().schedule.has_short()
+    }
+
+    /// Wakes one idle thread for each job that can begin, including the short ones.
     pub(super) fn wake(&self) {
-        let count = self.0.state.lock().schedule.ready_jobs();
+        let mut state = self.0.state.lock();
+        state.schedule.share_short();
+        self.wake_for_ready_jobs(state);
+    }
+
+    fn wake_for_ready_jobs(&self, state: MutexGuard<'_, PoolState<T>>) {
+        let count = state.schedule.ready_jobs();
+        drop(state);
         (0..count).for_each(|_| _ = self.0.is_changed.notify_one());
+    }
+
+    /// Runs short jobs on the calling thread while `goes_on` returns true, and leaves the rest to
+    /// the pool. The jobs stay in the pool until their turn. So if one of them hangs or panics, a
+    /// `wake` from another thread starts the others.
+    pub(super) fn run_short_jobs(&self, mut goes_on: impl FnMut() -> bool) {
+        self.wake_for_ready_jobs(self.0.state.lock());
+        let mut state = self.0.state.lock();
+        while let Some((queue, job)) = state.schedule.take_short() {
+            MutexGuard::unlocked(&mut state, || (self.0.run)(job));
+            state.schedule.release(queue);
+            if !goes_on() {
+                break;
+            }
+        }
+        drop(state);
+        self.wake();
     }
 
     /// Reserves a queue, and returns a function that runs the job on the calling thread and then
@@ -133,6 +167,7 @@ impl<T> Drop for ThreadPool<T> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.is_closed = true;
+        state.schedule.share_short();
         let handles = std::mem::take(&mut state.handles);
         drop(state);
         self.0.is_changed.notify_all();

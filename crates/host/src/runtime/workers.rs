@@ -11,7 +11,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::pool::ThreadPool;
 use crate::host_engine::event::{Event, Job, JobContext};
 use crate::jobs::Queue;
-use crate::tuning::{MAX_APPLIERS, MAX_HANGING_CALLS};
+use crate::tuning::{MAX_APPLIERS, MAX_HANGING_CALLS, SHORT_JOB_TIME, SHORT_JOBS_GRACE};
 
 pub(super) const APPLY_THREAD: &str = "almadia-apply";
 pub(super) const SAVE_THREAD: &str = "almadia-save";
@@ -92,12 +92,19 @@ impl Workers {
             }
         };
         let is_one_of_many = matches!(job.queue, Queue::Apply(_));
+        let is_short = is_one_of_many && job.is_short;
         let claimed = if job.is_inline && may_claim() {
             pool.claim(queue, job)
         } else {
             Err(job)
         };
-        let claimed = claimed.map_err(|job| pool.add(queue, job));
+        let claimed = claimed.map_err(|job| {
+            if is_short {
+                pool.add_short(queue, job)
+            } else {
+                pool.add(queue, job)
+            }
+        });
         // `add` wakes no thread. The caller wakes the appliers once, after it has added all their
         // jobs.
         if !is_one_of_many {
@@ -106,5 +113,15 @@ impl Workers {
         // The caller will now be busy with the claimed job, so the apply jobs that it has already
         // added must start.
         claimed.inspect(|_| self.appliers.wake()).ok()
+    }
+
+    /// Runs the short jobs of a round on the calling thread, as long as they take less time than
+    /// passing them to other threads would.
+    pub(super) fn run_short_jobs(&self) {
+        let mut end = Instant::now() + SHORT_JOBS_GRACE;
+        self.appliers.run_short_jobs(|| {
+            end += SHORT_JOB_TIME;
+            Instant::now() < end
+        });
     }
 }

@@ -11,14 +11,13 @@
 
 mod checksums;
 mod clocks;
+mod decoding;
 mod settling;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod timestamps;
 mod versions;
-
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use almadia::{Membership, NodeId};
 use bytes::Bytes;
@@ -28,17 +27,16 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::checksums::Checksum;
 use self::checksums::{ChecksumRuns, DataHashes};
 pub(crate) use self::clocks::{ClockSample, Clocks};
+pub(crate) use self::decoding::CheckResult;
+use self::decoding::{CheckSubject, DecodedCheck};
 use self::settling::Settling;
-use self::stream::{
-    ComparisonState, DifferingItems, ItemPair, ItemRequest, ItemResponse, ItemStream, Span,
-    SpanDigest,
-};
+use self::stream::{ComparisonState, ItemRequest, ItemResponse, ItemStream, Span, SpanDigest};
 pub(crate) use self::timestamps::InternalCommand;
 pub(crate) use self::versions::{KindVersion, LeaderProgress};
 use super::own_types::decode_own;
 use super::value::Value;
 use crate::clock::Tick;
-use crate::machine::{CheckKind, IsSame, Items, Losses, ServiceHooks, ServiceSchedule};
+use crate::machine::{CheckKind, Items, Losses, ServiceHooks, ServiceSchedule};
 use crate::membership::{Features, HostId, ReplicaId};
 use crate::settings::{Divergence, Settings};
 use crate::situations::situation;
@@ -66,8 +64,8 @@ enum Note {
     Response(CheckKind, u32, ItemResponse),
     /// All results that a sleeping follower keeps.
     Digest(SpanDigest),
-    /// All members have the same results up to this index. The flag asks for a pause before the
-    /// next digest.
+    /// All members have the same results up to this index. The flag asks for a long pause before
+    /// the next digest.
     Settled(u64, bool),
     /// What the sender has read for the comparison at this index.
     Checksum(u64, Result<u32, String>),
@@ -171,58 +169,6 @@ impl PeerReport {
             last_state: report.offers[CheckKind::States as usize].span.last,
             agreed: thirds.map(|(&id, it)| (id, it.map(agreed))).collect(),
             tick,
-        }
-    }
-}
-
-/// Items whose bytes differ. A job decodes them, because this runs code of the user.
-pub(crate) struct DecodedCheck {
-    subject: CheckSubject,
-    differing: DifferingItems,
-    is_same: Option<IsSame>,
-    is_other_version: bool,
-}
-
-#[derive(Clone, Copy)]
-struct CheckSubject {
-    peer: NodeId,
-    start: u32,
-    kind: CheckKind,
-}
-
-/// The result of a [`DecodedCheck`].
-pub(crate) struct CheckResult {
-    subject: CheckSubject,
-    last: u64,
-    difference: Option<u64>,
-    is_compared: bool,
-}
-
-impl DecodedCheck {
-    /// Decodes the items whose bytes differ, and finds the first one whose value differs too.
-    /// Without a service, different bytes are already a difference.
-    pub(crate) fn run(self) -> CheckResult {
-        let mut is_compared = true;
-        let differs = |ItemPair { own, other, .. }: &&ItemPair| {
-            self.is_same.as_ref().is_none_or(|is_same| {
-                let compare = || is_same(self.subject.kind, own, other, self.is_other_version);
-                // A comparison that panics proves nothing.
-                let is_same = catch_unwind(AssertUnwindSafe(compare)).ok().flatten();
-                is_compared &= is_same.is_some();
-                is_same == Some(false)
-            })
-        };
-        let difference = self
-            .differing
-            .pairs
-            .iter()
-            .find(differs)
-            .map(|pair| pair.index);
-        CheckResult {
-            subject: self.subject,
-            last: self.differing.last,
-            difference,
-            is_compared,
         }
     }
 }

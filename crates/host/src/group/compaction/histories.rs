@@ -45,7 +45,7 @@ impl Compaction {
         ReplacementReasons {
             is_upgrade_undone: is_undone,
             is_over_limit: self.is_over_limit(),
-            is_history_lost: group.has_bad_snapshot,
+            is_history_lost: group.saving.has_bad_snapshot,
         }
     }
 
@@ -54,7 +54,7 @@ impl Compaction {
         let keeps = group
             .loss_summary()
             .is_some_and(|it| it.keeps_history(self.replacement_reasons(group)));
-        keeps || group.is_unsavable
+        keeps || group.saving.is_unsavable
     }
 
     /// Estimates the part of its kept history that a leader has not committed. Without a limit on

@@ -160,8 +160,9 @@ impl Compaction {
             return true;
         };
         // A group that has only uncommitted entries needs further ones to commit them. Its leader
-        // limits their size.
-        let room = if group.committed().0 > group.raft.log_start() {
+        // limits their size. Only a group with a demand has less room than the log.
+        let has_demand = self.demands.contains_key(&id);
+        let room = if has_demand && group.committed().0 > group.raft.log_start() {
             self.room_of(id, groups, storage)
         } else {
             storage.room_of(id)

@@ -256,7 +256,7 @@ impl Compaction {
                 // streamed instead of being encoded in memory.
                 let monitor = EncodingMonitor::streaming(self.settings.limits.large_state_bytes);
                 // The save also tests the encoding, so the state needs no separate trial.
-                group.is_untried = false;
+                group.saving.is_untried = false;
                 let queue = match group.service() {
                     Some(_) => self.queue_for_copy(),
                     None => Queue::Background,
@@ -364,7 +364,7 @@ impl Compaction {
         let Some(group) = groups.get_mut(id).filter(|it| it.key() == key) else {
             return;
         };
-        group.is_unsavable = is_unsavable;
+        group.saving.is_unsavable = is_unsavable;
         let batch = &mut storage.batch;
         // The snapshot files that end before `before` become obsolete. With `blocks_saves`, the
         // next save waits for their removal, because its file could get the same name.

@@ -95,7 +95,7 @@ impl Compaction {
                 continue;
             };
             // A snapshot is a trial too, and it is retried after a failure.
-            if std::mem::take(&mut group.is_untried) && group.unsaved().is_none() {
+            if std::mem::take(&mut group.saving.is_untried) && group.unsaved().is_none() {
                 if self.is_large(id) {
                     self.try_large(group, now)
                 } else {
@@ -158,7 +158,7 @@ impl Compaction {
                 }
                 Err(error) if matches!(flaw, Some(EncodingFlaw::Unsavable)) => {
                     group.save_failed(SaveReason::Log, Operation::Snapshot, error.to_string());
-                    group.is_unsavable = true;
+                    group.saving.is_unsavable = true;
                     groups.wake(key.group);
                     groups.has_new_problem = true;
                 }

@@ -2,6 +2,10 @@
 //!
 //! Each job wakes two threads, and can be a transaction on a disk. So a busy host postpones and
 //! batches the tasks for which none of its callers waits.
+//!
+//! While several groups are busy, the short jobs of a round share more. The thread of the engine
+//! can run them in a row, and the next round answers all their callers together. Each job still has
+//! the queue of its group, and reports at once. So one that hangs keeps back no other group.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -9,26 +13,31 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use almadia::Entries;
-
+use bytes::Bytes;
 use metrics::counter;
 
-use super::{GroupDone, Groups};
+use super::{GroupDone, Groups, current};
 use crate::event_log::LogLine;
 use crate::group::proposals::{WriteNumber, WriteResult};
 use crate::group::running::RunningGroup;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
-use crate::machine::{Applied, Applier, ApplyScope, CheckKind, MachineReport, StateSummary, Task};
+use crate::machine::{
+    Answerer, Applied, Applier, ApplyScope, Caller, CheckKind, MachineReport, StateSummary, Task,
+    answer,
+};
 use crate::membership::ReplicaKey;
 use crate::storage::Storage;
 use crate::transport::Transport;
 use crate::tuning::APPLY_PERIOD;
 
 #[derive(Default)]
-pub(super) struct PostponedTasks {
-    /// The groups with tasks that have no job yet.
-    groups: BTreeSet<GroupId>,
+pub(super) struct Applying {
+    /// The groups with tasks that have no job yet, and the earliest time for these jobs.
+    postponed: BTreeSet<GroupId>,
     not_before: Option<Instant>,
+    /// The callers that the next round answers, with their results.
+    answers: Vec<(Caller, Option<Bytes>)>,
 }
 
 /// What a task of a state machine means for other parts.
@@ -36,13 +45,23 @@ pub(crate) struct FinishedTask {
     pub(crate) id: GroupId,
     pub(crate) summary: StateSummary,
     pub(crate) results: Vec<WriteResult>,
+    /// The number of these results that do not wait for [`Groups::answer_callers`].
+    pub(crate) answered: usize,
     /// Whether a split has reached another stage.
     pub(crate) has_split_changed: bool,
 }
 
 /// Creates the job that runs the queued tasks of a state machine. Returns `None` if a pending job
 /// will do that.
-pub(super) fn apply_job(applier: &Arc<Applier>, scope: ApplyScope) -> Option<TypedJob<GroupDone>> {
+fn apply_job(applier: &Arc<Applier>, scope: ApplyScope) -> Option<TypedJob<GroupDone>> {
+    job_answered_by(Answerer::Job, applier, scope)
+}
+
+fn job_answered_by(
+    answerer: Answerer,
+    applier: &Arc<Applier>,
+    scope: ApplyScope,
+) -> Option<TypedJob<GroupDone>> {
     if scope == ApplyScope::Slice && !applier.takes_job() {
         return None;
     }
@@ -50,49 +69,84 @@ pub(super) fn apply_job(applier: &Arc<Applier>, scope: ApplyScope) -> Option<Typ
     let queue = Queue::Apply(applier.key.group.0);
     Some(TypedJob::new(queue, move |worker| {
         let report = |it| (worker.report)(GroupDone::Machine(applier.key, it));
-        applier.run(scope, worker.now, &report);
+        applier.run(scope, answerer, worker.now, &report);
     }))
 }
 
-impl PostponedTasks {
-    /// Queues tasks for the state machine of a group, and adds a job for them. A follower on which
-    /// no caller waits postpones that job to batch more entries, unless it restores a snapshot or
-    /// has fallen asleep.
+/// Like `apply_job`, for entries. If the state machine is fast, the thread of the engine may run
+/// this job itself, which saves waking two threads. `is_shared` means that other groups are busy.
+fn entries_job(applier: &Arc<Applier>, is_shared: bool) -> Option<TypedJob<GroupDone>> {
+    let is_inline = applier.is_fast();
+    let answerer = if is_inline && is_shared {
+        Answerer::Engine
+    } else {
+        Answerer::Job
+    };
+    let job = job_answered_by(answerer, applier, ApplyScope::Slice)?;
+    Some(TypedJob { is_inline, ..job })
+}
+
+/// Passes the entries that have waited for a tick to the state machine. Returns whether there were
+/// any, which then need a job.
+fn queue_late_entries(group: &mut RunningGroup) -> bool {
+    let has_entries = !group.machine.late_entries.is_empty();
+    if has_entries {
+        let runs = mem::take(&mut group.machine.late_entries);
+        group.applier.add([Task::Apply(runs)]);
+    }
+    has_entries
+}
+
+/// Starts the jobs that have waited for a tick of a group: that of a follower that coalesces its
+/// ticks, and the retry of a failed task after its backoff.
+pub(super) fn start_tasks_of_tick(group: &mut RunningGroup, jobs: &mut Jobs<GroupDone>) {
+    if queue_late_entries(group) {
+        jobs.extend(entries_job(&group.applier, true));
+    }
+    if group.takes_retry() {
+        jobs.extend(apply_job(&group.applier, ApplyScope::Retry));
+    }
+}
+
+impl Applying {
+    /// Takes the tasks for the state machine of a group, and adds a job for them. A follower on
+    /// which no caller waits postpones that job to batch more entries, unless it restores a
+    /// snapshot or has fallen asleep. `is_shared` means that other groups are busy too.
     pub(super) fn queue_tasks(
         &mut self,
         group: &mut RunningGroup,
-        tasks: Vec<Task>,
+        tasks: &mut Vec<Task>,
+        is_shared: bool,
         jobs: &mut Jobs<GroupDone>,
     ) {
-        let id = group.id();
-        let has_new = !tasks.is_empty();
+        let last = tasks.last().and_then(|task| match task {
+            Task::Apply(runs) => runs.last().and_then(Entries::last_id),
+            Task::Restore(snapshot) => Some(snapshot.last_included),
+        });
+        group.handed = last.map_or(group.handed, |it| it.index);
         let restores = tasks.iter().any(|it| matches!(it, Task::Restore(_)));
-        if let Some(task) = tasks.last() {
-            let last = match task {
-                Task::Apply(runs) => runs.last().and_then(Entries::last_id),
-                Task::Restore(snapshot) => Some(snapshot.last_included),
-            };
-            group.handed = last.map_or(group.handed, |it| it.index);
-            group.applier.add(tasks);
-        }
-        // No further task follows those of a group that has fallen asleep. A busy follower that
-        // skips ticks starts the job at its next tick (`has_late_tasks`). Any other one waits for
-        // `start_postponed_tasks`.
-        if group.is_passive_follower() && !restores && !group.raft.is_asleep() {
-            if has_new {
-                group.has_late_tasks = group.can_apply_late();
-                if !group.has_late_tasks {
-                    self.groups.insert(id);
+        // No further task follows those of a group that has fallen asleep.
+        let can_wait = group.is_passive_follower() && !restores && !group.raft.is_asleep();
+        if can_wait && (tasks.is_empty() || group.can_apply_late()) {
+            for task in tasks.drain(..) {
+                if let Task::Apply(mut runs) = task {
+                    group.machine.late_entries.append(&mut runs);
                 }
             }
-        } else if mem::take(&mut group.has_late_tasks) | self.groups.remove(&id) || has_new {
-            let Some(mut job) = apply_job(&group.applier, ApplyScope::Slice) else {
-                return;
-            };
-            // The thread of the engine may run an inline job itself, which saves waking two
-            // threads.
-            job.is_inline = !restores && group.applier.is_fast();
-            jobs.push(job);
+            return;
+        }
+        let has_tasks = queue_late_entries(group) || !tasks.is_empty();
+        if !tasks.is_empty() {
+            group.applier.add(tasks.drain(..));
+        }
+        if can_wait {
+            self.postponed.insert(group.id());
+        } else if self.postponed.remove(&group.id()) || has_tasks {
+            jobs.extend(if restores {
+                apply_job(&group.applier, ApplyScope::Slice)
+            } else {
+                entries_job(&group.applier, is_shared)
+            });
         }
     }
 }
@@ -100,19 +154,19 @@ impl PostponedTasks {
 impl Groups {
     /// Returns when the postponed tasks have to begin.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let PostponedTasks { groups, not_before } = &self.postponed;
-        if groups.is_empty() { None } else { *not_before }
+        let has_tasks = !self.applying.postponed.is_empty();
+        self.applying.not_before.filter(|_| has_tasks)
     }
 
     pub(crate) fn has_due_tasks(&self) -> bool {
-        !self.postponed.groups.is_empty() && self.postponed.not_before <= Some(self.view.instant)
+        !self.applying.postponed.is_empty() && self.applying.not_before <= Some(self.view.instant)
     }
 
     /// Starts the jobs for all postponed tasks, at most once in each `APPLY_PERIOD`.
     pub(crate) fn start_postponed_tasks(&mut self) {
         if self.has_due_tasks() {
-            self.postponed.not_before = Some(self.view.instant + APPLY_PERIOD);
-            let due = mem::take(&mut self.postponed.groups);
+            self.applying.not_before = Some(self.view.instant + APPLY_PERIOD);
+            let due = mem::take(&mut self.applying.postponed);
             for group in due.iter().filter_map(|id| self.view.running.get(id)) {
                 self.jobs
                     .extend(apply_job(&group.applier, ApplyScope::Slice));
@@ -130,12 +184,23 @@ impl Groups {
 
     /// Lets the state machine of a group finish its queued tasks before any later job uses it.
     pub(crate) fn apply_all(&mut self, id: GroupId) {
-        if let Some(group) = self.view.running.get(&id) {
+        if let Some(group) = self.view.running.get_mut(&id) {
+            queue_late_entries(group);
             self.jobs.extend(apply_job(&group.applier, ApplyScope::All));
         }
     }
 
+    /// Sends the results that jobs have left to the engine, and returns their number. A thread with
+    /// many callers so wakes only once.
+    pub(crate) fn answer_callers(&mut self) -> usize {
+        let answers = mem::take(&mut self.applying.answers);
+        let count = answers.len();
+        answer(answers, Caller::deliver);
+        count
+    }
+
     /// Processes the result of a job. Returns the outcome if a state machine has finished a task.
+    /// The caller must then touch the group, or [review its output](Self::review_output).
     pub(crate) fn done(
         &mut self,
         done: GroupDone,
@@ -197,7 +262,14 @@ impl Groups {
         mut summary: StateSummary,
         is_restored: bool,
     ) -> Option<FinishedTask> {
-        let group = self.touch_run(key)?;
+        let group = current(&mut self.view.running, key.group, self.view.now);
+        let group = group.filter(|it| it.key() == key)?;
+        let earlier_answers = self.applying.answers.len();
+        if group.raft.has_writes() {
+            let callers = &group.applier.callers;
+            callers.take_into(&writes, &mut self.applying.answers);
+        }
+        let unanswered = self.applying.answers.len() - earlier_answers;
         let index = summary.last_applied.index;
         let results = match group.raft.applied(index, writes, &summary.members) {
             Ok(results) => {
@@ -212,13 +284,12 @@ impl Groups {
         group.applied(index);
         if is_restored {
             counter!("almadia_snapshots_restored").increment(1);
-            group.has_bad_snapshot = false;
+            group.saving.has_bad_snapshot = false;
         }
         group.take_internal_results(&results);
         let directed = summary.directed.take();
         let has_split_changed = directed.is_some_and(|it| group.raft.set_directed(it));
         self.applied_entries += count;
-        let group = self.view.running.get_mut(&key.group)?;
         if is_restored {
             let line = LogLine::info("this replica has installed a snapshot")
                 .group(key.group)
@@ -234,6 +305,7 @@ impl Groups {
         Some(FinishedTask {
             id: key.group,
             summary,
+            answered: results.len().saturating_sub(unanswered),
             results,
             has_split_changed,
         })

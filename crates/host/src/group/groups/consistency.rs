@@ -60,9 +60,9 @@ impl Groups {
         // since it was planned, so it is planned again.
         while let Some(id) = self.scheduler.take_timer(self.clocks.horizon()) {
             if let Some(group) = self.view.running.get_mut(&id) {
-                group.planned_timer = None;
+                group.ticks.planned_timer = None;
                 self.scheduler.set_timer(group, self.clocks.horizon());
-                if group.has_near_timer && group.is_leader() {
+                if group.ticks.has_near_timer && group.is_leader() {
                     self.scheduler.queue_to_wake(group, WakeReason::Callers);
                 }
             }
@@ -112,7 +112,7 @@ impl Groups {
         if is_news && group.is_leader() {
             situation(
                 "a kind rises before its leader sleeps",
-                group.activity == Activity::Awake && !group.is_checking,
+                group.ticks.activity == Activity::Awake && !group.is_checking,
             );
             // A group that is awake is not queued to wake, and its next tick could otherwise let it
             // sleep.
@@ -172,7 +172,7 @@ impl Groups {
         };
         let tick = group.raft.current_tick();
         let from = group.raft.replica_on(host);
-        let mut needs_plan = group.activity == Activity::Asleep;
+        let mut needs_plan = group.ticks.activity == Activity::Asleep;
         if let Some(checks) = &mut group.checks {
             let members = group.raft.node().membership();
             let due = checks.until_due(tick);
@@ -199,8 +199,8 @@ impl Groups {
             }
             // Such a group gets a tick only when its checks are due, and that time may have
             // changed.
-            needs_plan |=
-                (is_earlier || !group.is_checking) && group.activity == Activity::AsleepUntilCheck;
+            needs_plan |= (is_earlier || !group.is_checking)
+                && group.ticks.activity == Activity::AsleepUntilCheck;
         }
         if !group.is_checking && group.is_done() {
             self.pause_ticks_at_once(id, hosts);
@@ -245,8 +245,8 @@ impl Groups {
                 self.with_losses.push(id);
             }
             group.is_checking |= has_news;
-            group.needs_tick |= has_news;
-            if !mem::replace(&mut group.is_untried, true) {
+            group.ticks.needs_tick |= has_news;
+            if !mem::replace(&mut group.saving.is_untried, true) {
                 self.untried.push_back(id);
             }
         }
@@ -371,7 +371,7 @@ impl Groups {
         }
         send_notes(id, group.checks.as_mut()?, transport);
         group.answer_verifications();
-        if group.diverged.is_some() {
+        if group.has_diverged() {
             return None;
         }
         let checks = group.checks.as_ref()?;
@@ -384,7 +384,7 @@ impl Groups {
                 first: span.after + 1,
                 last: span.last,
             };
-            group.diverged = Some(Box::new(range));
+            group.note_divergence(range);
             if stops {
                 let stored = Some((range.first, range.last));
                 planted!(ServiceDivergedStarts => let stored = None);

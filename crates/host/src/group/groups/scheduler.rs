@@ -26,7 +26,8 @@ use crate::transport::SleepPoint;
 #[derive(Default)]
 pub(super) struct TickScheduler {
     pub(super) awake: BTreeSet<GroupId>,
-    /// The groups that skip ticks, by their next tick. Some of them may have woken up or ended.
+    /// The groups that skip ticks, by their next tick. Some of them may have woken up, have ended,
+    /// or have got another tick.
     pub(super) idle: SortedMap<Tick, Vec<GroupId>>,
     pub(super) waking: WakeLimiter,
     /// The number of the groups that have gone idle right after their work. Each tick halves it.
@@ -77,14 +78,14 @@ impl TickScheduler {
 
     /// Wakes a group at once, and keeps it awake at least until its next tick.
     pub(super) fn wake(&mut self, group: &mut RunningGroup) {
-        group.needs_tick = true;
+        group.ticks.needs_tick = true;
         self.wake_for_work(group);
     }
 
     /// Wakes a group without a slot. Unlike after `wake`, it may go idle again before its next
     /// tick.
     fn wake_for_work(&mut self, group: &mut RunningGroup) {
-        if mem::replace(&mut group.activity, Activity::Awake) != Activity::Awake {
+        if mem::replace(&mut group.ticks.activity, Activity::Awake) != Activity::Awake {
             self.awake.insert(group.id());
         }
     }
@@ -94,18 +95,19 @@ impl TickScheduler {
     /// services postpone their timer with each command, which then changes nothing here.
     pub(super) fn set_timer(&mut self, group: &mut RunningGroup, horizon: u64) {
         let time = group.service().and_then(Checks::timer_time);
-        group.has_near_timer = time.is_some_and(|it| it <= horizon);
-        let is_earlier =
-            |&time: &u64| time > horizon && group.planned_timer.is_none_or(|it| time < it.get());
+        group.ticks.has_near_timer = time.is_some_and(|it| it <= horizon);
+        let is_earlier = |&time: &u64| {
+            time > horizon && group.ticks.planned_timer.is_none_or(|it| time < it.get())
+        };
         if let Some(time) = time.filter(is_earlier) {
             self.remove_timer(group);
             self.timers.insert((time, group.id()));
-            group.planned_timer = NonZeroU64::new(time);
+            group.ticks.planned_timer = NonZeroU64::new(time);
         }
     }
 
     fn remove_timer(&mut self, group: &RunningGroup) {
-        if let Some(time) = group.planned_timer {
+        if let Some(time) = group.ticks.planned_timer {
             self.timers.remove(&(time.get(), group.id()));
         }
     }
@@ -134,15 +136,15 @@ impl TickScheduler {
     pub(super) fn queue_to_wake(&mut self, group: &mut RunningGroup, reason: WakeReason) {
         // Only a tick notices a change of the host, so the group must not go idle before it has had
         // one.
-        group.needs_tick |= reason == WakeReason::Host;
-        match group.activity {
+        group.ticks.needs_tick |= reason == WakeReason::Host;
+        match group.ticks.activity {
             Activity::Awake => {}
             Activity::QueuedToWake(earlier) if earlier <= reason => {}
             Activity::QueuedToWake(_)
             | Activity::Idle
             | Activity::AsleepUntilCheck
             | Activity::Asleep => {
-                group.activity = Activity::QueuedToWake(reason);
+                group.ticks.activity = Activity::QueuedToWake(reason);
                 self.waking.add(reason, group.id());
             }
         }
@@ -207,7 +209,7 @@ impl TickScheduler {
         hosts: &Liveness,
         slots: usize,
     ) {
-        let stays = match group.activity {
+        let stays = match group.ticks.activity {
             Activity::Awake => true,
             Activity::AsleepUntilCheck | Activity::Asleep => group.may_stay_asleep(),
             Activity::Idle | Activity::QueuedToWake(_) => group.tick_pause(hosts).is_some(),
@@ -217,14 +219,28 @@ impl TickScheduler {
         }
         if !group.raft.is_occupied() && !self.with_unsettled_members.contains(&group.id()) {
             self.waking.end(group.id());
-            // Most of these groups only wait until they can sleep again.
-            if self.load(slots).is_overloaded()
-                && group.has_just_woken()
-                && !group.coalesces_ticks()
-            {
+            if self.takes_buffers(group, slots) {
                 group.free_buffers();
             }
         }
+    }
+
+    /// Returns whether a group without work has to free its buffers. On an overloaded host, most
+    /// groups that have just woken only wait until they can sleep again.
+    fn takes_buffers(&self, group: &RunningGroup, slots: usize) -> bool {
+        self.load(slots).is_overloaded() && group.has_just_woken() && !group.coalesces_ticks()
+    }
+
+    /// Returns whether a group needs a Ready loop even without output, because it may have to wake
+    /// up, to fall asleep, or to give up its slot or its buffers.
+    pub(super) fn awaits_end_of_work(&self, group: &RunningGroup, slots: usize) -> bool {
+        if group.ticks.activity != Activity::Awake || group.raft.is_asleep() {
+            return true;
+        }
+        !group.raft.is_occupied()
+            && (group.raft.has_woken_briefly()
+                || self.waking.has_slot(group.id())
+                || self.takes_buffers(group, slots))
     }
 
     /// Plans the next tick of a group, and lets it go idle or sleep if it has no work. Returns true
@@ -236,7 +252,10 @@ impl TickScheduler {
                 return false;
             }
             Some(TickPause::Ticks(ticks)) => {
-                self.idle.entry(now + ticks).or_default().push(group.id());
+                // A group that gathers results is planned for the same tick after each write.
+                if mem::replace(&mut group.ticks.planned_tick, now + ticks) != now + ticks {
+                    self.idle.entry(now + ticks).or_default().push(group.id());
+                }
                 if group.raft.is_asleep() && group.is_settling() {
                     // The replicas still compare their results, so this frees only buffers.
                     // `fall_asleep` also drops the state of a finished comparison.
@@ -253,7 +272,7 @@ impl TickScheduler {
                 Activity::Asleep
             }
         };
-        if mem::replace(&mut group.activity, activity) == Activity::Awake {
+        if mem::replace(&mut group.ticks.activity, activity) == Activity::Awake {
             self.awake.remove(&group.id());
         }
         true
@@ -263,17 +282,21 @@ impl TickScheduler {
     /// serves the check of the invariants.
     pub(super) fn is_planned(&self, group: &RunningGroup) -> bool {
         let planned = group
+            .ticks
             .planned_timer
             .map(NonZeroU64::get)
             .filter(|&it| self.timers.contains(&(it, group.id())));
         let timer = group.service().and_then(Checks::timer_time);
-        if !group.has_near_timer && timer.is_some_and(|time| planned.is_none_or(|it| it > time)) {
+        if !group.ticks.has_near_timer
+            && timer.is_some_and(|time| planned.is_none_or(|it| it > time))
+        {
             return false;
         }
-        match group.activity {
+        match group.ticks.activity {
             Activity::Awake => self.awake.contains(&group.id()),
             Activity::Idle | Activity::AsleepUntilCheck => {
-                self.idle.values().any(|it| it.contains(&group.id()))
+                let planned = self.idle.get(&group.ticks.planned_tick);
+                planned.is_some_and(|it| it.contains(&group.id()))
             }
             Activity::Asleep | Activity::QueuedToWake(_) => true,
         }

@@ -13,27 +13,30 @@ use crate::transport::{Frame, SleepPoint, SleepSignal, Transport};
 
 impl Groups {
     /// Processes a message of the sleep protocol: the leader falls asleep, another replica looks
-    /// for a leader, or the sender does not lead.
+    /// for a leader, or the sender does not lead. Returns whether to run the Ready loop at once, as
+    /// `step` does.
     pub(crate) fn receive_sign(
         &mut self,
         (id, from): (GroupId, HostId),
         signal: SleepSignal,
         hosts: &Liveness,
         transport: &mut Transport,
-    ) {
+    ) -> bool {
         if signal == SleepSignal::Awake && !self.get(id).is_some_and(RunningGroup::is_leader) {
             transport.send(from, Frame::SleepSignal(id, SleepSignal::NotLeading));
         }
         let Some(RunningGroup { raft, .. }) = current(&mut self.view.running, id, self.view.now)
         else {
-            return;
+            return false;
         };
         let may_sleep = self.scheduler.may_sleep(id);
         let from = raft.replica_on(from);
         let has_work = match signal {
             SleepSignal::Sleep(_, sleep_point) => {
                 // The sleep point replaces the heartbeat that commits the last entries.
-                let stepped = raft.heartbeat_in(from, sleep_point).map(|it| raft.step(it));
+                let heartbeat = raft.heartbeat_in(from, sleep_point);
+                let pool = &mut self.buffers.pool;
+                let stepped = heartbeat.map(|it| raft.with_buffers(pool, |raft| raft.step(it)));
                 if may_sleep {
                     raft.sleep_as_follower(from, sleep_point);
                 }
@@ -49,12 +52,14 @@ impl Groups {
             // wakes if it has no quorum without the sender.
             SleepSignal::NotLeading => raft.replace_leader(from, hosts) || raft.suspect(from),
         };
+        if matches!(signal, SleepSignal::Sleep(..)) {
+            self.offer_results(id, transport);
+            return has_work;
+        }
         if has_work {
             self.touched.insert(id);
         }
-        if matches!(signal, SleepSignal::Sleep(..)) {
-            self.offer_results(id, transport);
-        }
+        false
     }
 
     /// Wakes the sleeping groups that rely on `host`, because messages from this host may have been

@@ -1,16 +1,14 @@
 //! The ticks of the groups.
 
-use std::mem;
-
 use super::Groups;
-use super::applying::apply_job;
+use super::applying::start_tasks_of_tick;
 use super::scheduler::{Conditions, HostHealth, TickScheduler};
 use super::waking::WakeLoad;
 use crate::event_log::LogLine;
 
 use crate::group::running::{Activity, RunningGroup, WakeReason};
 use crate::log::GroupId;
-use crate::machine::{ApplyScope, SaveReason};
+use crate::machine::SaveReason;
 use crate::membership::{Features, HostId, Liveness};
 use crate::service::ClockSample;
 use crate::storage::Storage;
@@ -69,7 +67,7 @@ impl Groups {
     pub(crate) fn prioritize_wake(&mut self, id: GroupId) {
         let group = self.view.running.get_mut(&id);
         if let Some(group) =
-            group.filter(|it| it.activity == Activity::QueuedToWake(WakeReason::Host))
+            group.filter(|it| it.ticks.activity == Activity::QueuedToWake(WakeReason::Host))
         {
             self.scheduler.queue_to_wake(group, WakeReason::Callers);
         }
@@ -114,11 +112,12 @@ impl Groups {
         let TickScheduler { waking, awake, .. } = &mut self.scheduler;
         waking.begin(load, self.view.now, |id| {
             let waiting = self.view.running.get_mut(&id);
-            let Some(group) = waiting.filter(|it| matches!(it.activity, Activity::QueuedToWake(_)))
+            let Some(group) =
+                waiting.filter(|it| matches!(it.ticks.activity, Activity::QueuedToWake(_)))
             else {
                 return false;
             };
-            group.activity = Activity::Awake;
+            group.ticks.activity = Activity::Awake;
             awake.insert(id);
             self.touched.insert(id);
             true
@@ -174,13 +173,13 @@ impl Groups {
             .idle
             .remove(&self.view.now)
             .unwrap_or_default();
-        let activity = |id| self.get(id).map(|it| it.activity);
-        due.retain(|&id| {
+        let is_planned = |group: &RunningGroup| {
             matches!(
-                activity(id),
-                Some(Activity::Idle | Activity::AsleepUntilCheck)
-            )
-        });
+                group.ticks.activity,
+                Activity::Idle | Activity::AsleepUntilCheck
+            ) && group.ticks.planned_tick == self.view.now
+        };
+        due.retain(|&id| self.get(id).is_some_and(is_planned));
         due.extend(&self.scheduler.awake);
         due
     }
@@ -197,8 +196,9 @@ impl Groups {
         transport: &mut Transport,
     ) -> Option<Ticked> {
         let load = self.load();
+        let is_busy = self.is_busy() && self.scheduler.may_sleep(id);
         let mut group = self.view.running.get_mut(&id)?;
-        if group.skips_tick(self.view.now) || !group.begin_tick(self.view.now) {
+        if group.skips_tick(self.view.now, is_busy) || !group.begin_tick(self.view.now) {
             return None;
         }
         let is_removed = self.scheduler.conditions.is_removed;
@@ -217,16 +217,7 @@ impl Groups {
             Err(error) => return self.check(id, Err(error)),
         };
         group.review_tick_coalescing(load.is_many(load.awake) && self.scheduler.may_sleep(id));
-        // A follower that coalesces its ticks has postponed its tasks to this tick. A failed task
-        // is retried after its backoff.
-        if mem::take(&mut group.has_late_tasks) {
-            self.jobs
-                .extend(apply_job(&group.applier, ApplyScope::Slice));
-        }
-        if group.takes_retry() {
-            self.jobs
-                .extend(apply_job(&group.applier, ApplyScope::Retry));
-        }
+        start_tasks_of_tick(group, &mut self.jobs);
         // A replica that cannot lead, or is leaving, regularly reminds its leader of this.
         let declines = self.view.now % DECLINE_TICKS == 0 && group.raft.declines_leadership();
         if declines {
@@ -234,11 +225,11 @@ impl Groups {
                 transport.send_to_replica(leader, Frame::Ineligible(id));
             }
         }
-        let needs_publishing = has_work || group.activity == Activity::Awake;
+        let needs_publishing = has_work || group.ticks.activity == Activity::Awake;
         if group.is_checking {
             self.tick_checks(id, hosts, storage, transport);
             group = self.view.running.get_mut(&id)?;
-        } else if group.has_near_timer && group.has_leader_work() {
+        } else if group.ticks.has_near_timer && group.has_leader_work() {
             // The leader of a service may have to propose the command of a timer.
             self.touched.insert(id);
         }
@@ -316,29 +307,30 @@ impl Groups {
 /// Updates what a group knows about its disk, its leader and its apply lag. Returns whether its
 /// state machine works, but is late.
 fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transport) -> bool {
-    group.apply_lag.tick(group.applied, group.handed);
+    group.machine.apply_lag.tick(group.applied, group.handed);
     // The leader learns of a long apply lag at once, and is reminded regularly.
-    let is_news = group.raft.apply_lag_ticks.is_none() || group.apply_lag.is_due();
+    let is_news =
+        group.raft.eligibility.apply_lag_ticks.is_none() || group.machine.apply_lag.is_due();
     group.raft.set_apply_lag(group.has_long_apply_lag());
-    group.raft.is_disk_working = storage.makes_progress();
-    planted!(BusyDiskHangs => group.raft.is_disk_working = false);
+    group.raft.disks.is_working = storage.makes_progress();
+    planted!(BusyDiskHangs => group.raft.disks.is_working = false);
     if let Some(leader) = group.other_leader() {
         // On a reliable connection, each loss is reported, so forwarded writes need no early retry.
-        group.raft.has_reliable_leader =
+        group.raft.writing.has_reliable_leader =
             group.raft.has_writes() && transport.is_reliable(transport.host_of(leader));
-        if group.raft.apply_lag_ticks.is_some() && is_news {
+        if group.raft.eligibility.apply_lag_ticks.is_some() && is_news {
             transport.send_to_replica(leader, Frame::ApplyLag(group.id()));
         }
     }
     // A state machine that waits for the new group of a split is not at fault.
-    if group.apply_lag.has_become_late() && !group.awaits_child() {
+    if group.machine.apply_lag.has_become_late() && !group.awaits_child() {
         let waiting = group.committed().0.saturating_sub(group.applied.0);
         storage.event_log.record_with(
             LogLine::info("the state machine is slow").group(group.id()),
             &format_args!("{waiting} entries wait"),
         );
     }
-    group.apply_lag.is_late()
+    group.machine.apply_lag.is_late()
         && !group.is_machine_slow()
         && !group.is_machine_stuck()
         && !group.awaits_child()

@@ -94,6 +94,10 @@ impl WakeLimiter {
         }
     }
 
+    pub(crate) fn has_slot(&self, id: GroupId) -> bool {
+        self.0.iter().any(|queue| queue.running.contains_key(&id))
+    }
+
     /// Frees the slot of a group, if it has one.
     pub(crate) fn end(&mut self, id: GroupId) {
         for queue in &mut self.0 {

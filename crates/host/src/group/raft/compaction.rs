@@ -9,6 +9,18 @@ use super::Group;
 use crate::log::{Batch, Files};
 use crate::storage::{write_durable, write_on_disk, write_snapshot};
 
+/// How far the log may be compacted.
+#[derive(Debug)]
+pub(super) struct CompactionLimits {
+    /// The last entry in the latest snapshot that [`compact`](Group::compact) has used to shorten
+    /// the log. If `compact` later receives an older snapshot, it ignores that snapshot. The group
+    /// stores this entry itself, because the storage returns a new snapshot only after the snapshot
+    /// is durable. [`compact_durable`](Group::compact_durable) treats its position like a snapshot.
+    pub(super) saved: LogId,
+    /// The last entry that compaction may remove, while another replica catches up from a snapshot.
+    pub(super) retained_after: Option<LogIndex>,
+}
+
 impl<F: Files> Group<F> {
     /// Adds a new snapshot of the state machine to `batch`, and removes entries from the log that
     /// the snapshot contains. Returns false if the snapshot is not needed, because there is a newer
@@ -56,8 +68,8 @@ impl<F: Files> Group<F> {
     ) -> Result<bool, StorageError> {
         // A state machine that cannot write repeats its position. Each record of it would fill the
         // log, and cause the next save.
-        let is_known = self.saved == position.last_included
-            && self.log_start() >= self.saved.index.0
+        let is_known = self.compaction.saved == position.last_included
+            && self.log_start() >= self.compaction.saved.index.0
             && self.node.storage().last_snapshot()?.is_none();
         if is_known {
             return Ok(false);
@@ -84,12 +96,12 @@ impl<F: Files> Group<F> {
         let storage = self.node.storage();
         let last = snapshot.last_included.index;
         let first = storage.first_index()?;
-        let is_old = last.next() < first || snapshot.last_included < self.saved;
+        let is_old = last.next() < first || snapshot.last_included < self.compaction.saved;
         if is_old || self.pipeline.has_snapshot() {
             // The newer snapshot may not be durable yet. Then the storage does not return it.
             return Ok(None);
         }
-        self.saved = snapshot.last_included;
+        self.compaction.saved = snapshot.last_included;
         let needed = self.node.needed_log_start().previous();
         let middle = LogIndex(first.0.midpoint(last.0));
         let unneeded = if is_log_full {
@@ -108,7 +120,7 @@ impl<F: Files> Group<F> {
         index: LogIndex,
     ) -> Result<LogId, StorageError> {
         let storage = self.node.storage();
-        let index = index.min(self.retained_after.unwrap_or(index));
+        let index = index.min(self.compaction.retained_after.unwrap_or(index));
         let mut index = index.max(storage.first_index()?.previous());
         let term = loop {
             match storage.term(index) {
@@ -134,7 +146,7 @@ impl<F: Files> Group<F> {
         batch: &mut Batch,
         index: LogIndex,
     ) -> Result<bool, StorageError> {
-        let is_saved = index <= self.saved.index;
+        let is_saved = index <= self.compaction.saved.index;
         planted!(UnsavedCompaction => let is_saved = true);
         if !is_saved || self.pipeline.has_snapshot() {
             return Ok(false);
@@ -163,7 +175,7 @@ impl<F: Files> Group<F> {
     /// Keeps the entries after `index` in the log, because another replica needs them after its
     /// snapshot. `None` ends this.
     pub(crate) const fn retain_after(&mut self, index: Option<LogIndex>) {
-        self.retained_after = index;
+        self.compaction.retained_after = index;
     }
 
     /// Paces followers that catch up: until the next call, each listed one gets only the entries

@@ -25,7 +25,7 @@ impl<F: Files> Group<F> {
         // campaign. A status causes searches too.
         let is_searched =
             request.purpose == Purpose::Scan && last.is_none_or(|it| it.index >= needed);
-        let is_wanted = is_searched && std::mem::take(&mut self.awaits_scan);
+        let is_wanted = is_searched && std::mem::take(&mut self.eligibility.awaits_scan);
         if is_wanted && self.node.role() == RoleKind::Follower && self.node.leader().is_none() {
             self.campaign();
         }

@@ -14,6 +14,20 @@ use crate::tuning::{ELECTION_TICKS, RECENT_TICKS};
 /// A replica with a long apply lag leaves the elections to the others for this number of ticks.
 const RESTRAINT_TICKS: u64 = 2 * ELECTION_TICKS;
 
+/// What a replica knows about its own disk, and about that of its leader.
+#[derive(Debug, Default)]
+pub(in crate::group) struct DiskState {
+    /// Whether the disk of this host is full. The log then has only its reserved space, for
+    /// elections and for compaction.
+    pub(super) is_full: bool,
+    /// Whether the disk of the leader is full. Such a leader accepts no new commands, and
+    /// replicates only entries that are already in its log. This node stores these entries even if
+    /// its own disk is full too. For this, it uses a part of its reserved disk space.
+    pub(super) is_leader_full: bool,
+    /// Whether the disk finishes writes. A write that waits for long is then only in a queue.
+    pub(in crate::group) is_working: bool,
+}
+
 impl<F: Files> Group<F> {
     /// Sets how many bytes of entries this leader may still send to `peer`. A peer without a budget
     /// counts as having `u64::MAX`.
@@ -32,7 +46,7 @@ impl<F: Files> Group<F> {
     /// Returns the numbers from that of the oldest unfinished request of this host to that of the
     /// newest one.
     pub(crate) fn write_numbers(&self) -> Range<u64> {
-        self.writes.numbers()
+        self.writing.writes.numbers()
     }
 
     /// Returns whether `peer` is a voter, and the voters that answer and have caught up form no
@@ -54,26 +68,29 @@ impl<F: Files> Group<F> {
     /// Returns whether writes of this host still have to be appended, or forwarded to the current
     /// leader.
     pub(crate) fn has_unsent_writes(&self) -> bool {
-        self.writes.has_unsent()
+        self.writing.writes.has_unsent()
     }
 
     /// Tracks which writes the new entries contain, so that a leader does not append their retries.
     /// A follower does this too, because it gets the retries if it is elected.
     pub(super) fn note_unapplied(&mut self, ready: &Ready) {
         if ready.snapshot.is_some() {
-            self.unapplied = Unapplied::Empty;
+            self.writing.unapplied = Unapplied::Empty;
         }
-        if !self.omits_unapplied_retries {
+        if !self.writing.omits_unapplied_retries {
             return;
         }
         let Some(first) = ready.entries.iter().flatten().next() else {
             return;
         };
-        self.unapplied.trim(self.applied, first.id.index);
+        self.writing.unapplied.trim(self.applied, first.id.index);
         for entry in ready.entries.iter().flatten() {
             if let Payload::Data(data) = &entry.payload {
-                write_id(data)
-                    .inspect(|id| self.unapplied.add(id.origin, id.number, entry.id.index));
+                write_id(data).inspect(|id| {
+                    self.writing
+                        .unapplied
+                        .add(id.origin, id.number, entry.id.index)
+                });
             }
         }
     }
@@ -81,7 +98,7 @@ impl<F: Files> Group<F> {
     /// Records at a tick whether the state machine has a long apply lag. While it has one, this
     /// counts the consecutive ticks without a leader, for `lets_others_campaign`.
     pub(crate) fn set_apply_lag(&mut self, is_long: bool) {
-        self.apply_lag_ticks = match self.apply_lag_ticks {
+        self.eligibility.apply_lag_ticks = match self.eligibility.apply_lag_ticks {
             _ if !is_long => None,
             Some(ticks) if self.node.leader().is_none() => Some(ticks.saturating_add(1)),
             Some(_) | None => Some(0),
@@ -92,7 +109,8 @@ impl<F: Files> Group<F> {
     /// long apply lag. It does so only for a limited time without a leader, and never as the only
     /// voter.
     pub(super) fn lets_others_campaign(&self) -> bool {
-        self.apply_lag_ticks
+        self.eligibility
+            .apply_lag_ticks
             .is_some_and(|it| u64::from(it) < RESTRAINT_TICKS)
             && self.node.leader() != Some(self.node.id())
             && self.node.membership().incoming().len() > 1

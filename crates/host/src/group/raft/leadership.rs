@@ -8,20 +8,42 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use almadia::{CampaignError, Halted, LogIndex, NodeId, Progress, RoleKind};
+use almadia::{CampaignError, Halted, LogIndex, NodeId, Progress, RoleKind, Term};
 
 use super::Group;
+use super::stalls::Stall;
+use crate::clock::Tick;
 use crate::event_log::LogLine;
 use crate::log::Files;
 use crate::membership::Liveness;
+use crate::small::{LazyBox, SortedMap};
 use crate::tuning::{INELIGIBLE_TICKS, RECENT_TICKS, TRANSFER_TICKS};
+
+/// Why this replica or another one should not lead.
+#[derive(Debug, Default)]
+pub(in crate::group) struct Eligibility {
+    /// Whether this replica cannot work, for example because its state machine fails.
+    pub(super) is_ineligible: bool,
+    /// Whether this host is about to stop, and therefore transfers leadership to other hosts.
+    pub(super) is_leaving: bool,
+    /// Whether the last campaign could not begin, possibly because entries had to be read first.
+    pub(super) awaits_scan: bool,
+    /// While the state machine has a long apply lag: the number of ticks without a leader.
+    pub(in crate::group) apply_lag_ticks: Option<u8>,
+    /// The last term in which a leader has asked this replica to take over.
+    pub(super) transfer_term: Term,
+    pub(super) stall: Option<Box<Stall>>,
+    /// The replicas that must not become the leader, and the tick until which this is assumed.
+    pub(super) ineligible_until: LazyBox<SortedMap<NodeId, Tick>>,
+}
 
 impl<F: Files> Group<F> {
     /// Starts an election immediately. Does nothing if this node must not become the leader now,
     /// for example because it is not a voter.
     pub fn campaign(&mut self) {
         if !self.abstains() {
-            self.awaits_scan = matches!(self.node.campaign(), Err(CampaignError::UnappliedChange));
+            self.eligibility.awaits_scan =
+                matches!(self.node.campaign(), Err(CampaignError::UnappliedChange));
         }
     }
 
@@ -107,7 +129,7 @@ impl<F: Files> Group<F> {
     /// leader. Call this when the host is about to stop.
     pub fn leave(&mut self) {
         self.wake();
-        self.is_leaving = true;
+        self.eligibility.is_leaving = true;
     }
 
     /// Returns whether this host can stop without an election in this group. This is the case if
@@ -116,7 +138,7 @@ impl<F: Files> Group<F> {
     pub fn is_led_elsewhere(&self) -> bool {
         let is_other = |leader| leader != self.node.id();
         let is_alone = self.node.membership().voters().len() < 2;
-        is_alone || self.is_removed || self.node.leader().is_some_and(is_other)
+        is_alone || self.roster.is_removed || self.node.leader().is_some_and(is_other)
     }
 
     /// Returns whether a write to the log hangs: it is still unfinished after an election timeout,
@@ -125,7 +147,7 @@ impl<F: Files> Group<F> {
     pub fn is_disk_hanging(&self) -> bool {
         let limit = self.node.config().election_timeout_ticks().into();
         let since = self.pipeline.waits_since();
-        !self.is_disk_working && since.is_some_and(|since| self.now - since >= limit)
+        !self.disks.is_working && since.is_some_and(|since| self.now - since >= limit)
     }
 
     /// Returns whether the Raft node gets no messages and ticks until the disk answers, because its
@@ -136,13 +158,13 @@ impl<F: Files> Group<F> {
 
     /// Records whether this replica cannot work. Such a replica passes its leadership on.
     pub(crate) const fn set_ineligible(&mut self, is_ineligible: bool) {
-        self.is_ineligible = is_ineligible;
+        self.eligibility.is_ineligible = is_ineligible;
     }
 
     /// Returns whether this replica has a reason to pass its leadership on that concerns only this
     /// group.
     pub(crate) const fn declines_leadership(&self) -> bool {
-        self.is_ineligible || self.is_leaving
+        self.eligibility.is_ineligible || self.eligibility.is_leaving
     }
 
     /// Lets the Raft node continue as if the state machine had applied the entries up to `index`.
@@ -155,31 +177,36 @@ impl<F: Files> Group<F> {
     /// Records for some ticks that another replica is unhealthy or stopping, and so must not be
     /// chosen as a successor.
     pub(crate) fn note_ineligible(&mut self, replica: NodeId) {
-        self.ineligible_until
+        self.eligibility
+            .ineligible_until
             .insert(replica, self.now + INELIGIBLE_TICKS);
     }
 
     /// Records the voters whose whole host cannot lead, until the next tick. Also drops the expired
     /// records, including those of `note_ineligible`.
     pub(super) fn note_ineligible_hosts(&mut self, hosts: &Liveness) {
-        self.ineligible_until
+        self.eligibility
+            .ineligible_until
             .reduce(|all| all.retain(|_, until| *until > self.now));
         for host in hosts.unable_to_lead() {
             let replica = self.replica_on(host);
-            self.ineligible_until.entry(replica).or_insert(self.now + 1);
+            self.eligibility
+                .ineligible_until
+                .entry(replica)
+                .or_insert(self.now + 1);
         }
     }
 
     /// Returns whether a replica is eligible as a successor, because neither it nor its host was
     /// recently reported as unable to lead.
     pub(crate) fn can_lead(&self, replica: NodeId) -> bool {
-        !self.ineligible_until.contains_key(&replica)
+        !self.eligibility.ineligible_until.contains_key(&replica)
     }
 
     /// Returns whether this replica should not lead: it is unhealthy or stopping, or its disk is
     /// full or hangs.
     pub(super) fn has_to_yield(&self) -> bool {
-        self.declines_leadership() || self.is_disk_full || self.is_disk_hanging()
+        self.declines_leadership() || self.disks.is_full || self.is_disk_hanging()
     }
 
     /// Transfers leadership to another replica if this one is about to stop or cannot work. With
@@ -213,9 +240,9 @@ impl<F: Files> Group<F> {
             )
         });
         if let Some(best) = best {
-            let reason = if self.is_leaving {
+            let reason = if self.eligibility.is_leaving {
                 "its host stops"
-            } else if self.is_disk_full {
+            } else if self.disks.is_full {
                 "its disk is full"
             } else if self.is_disk_hanging() {
                 "its disk does not answer"
@@ -256,7 +283,7 @@ impl<F: Files> Group<F> {
     /// lead at each crash. A leadership from a transfer stays, because the last leader has had a
     /// reason for it. So no leadership moves in a circle.
     pub(crate) fn successors_for_probation(&self, hosts: &Liveness) -> Vec<NodeId> {
-        let was_elected = self.node.current_term() != self.transfer_term;
+        let was_elected = self.node.current_term() != self.eligibility.transfer_term;
         if !hosts.probations.has_own() || !was_elected || !self.is_complete() {
             return Vec::new();
         }

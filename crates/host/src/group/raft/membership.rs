@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use almadia::{MemberChange, NodeId, Progress, RoleKind};
+use almadia::{MemberChange, NodeId, Progress, RoleKind, Term};
 
 use super::Group;
 use crate::log::Files;
@@ -18,11 +18,48 @@ use crate::membership::{
 };
 use crate::tuning::RECENT_TICKS;
 
+/// The members that the group should have, and those that it has had.
+#[derive(Debug)]
+pub(super) struct Roster {
+    /// The wanted members of the cluster, and the names of its replicas.
+    pub(super) members: Arc<Members>,
+    /// The replicas that have ever been members of this group, including removed ones.
+    pub(super) past: Arc<Members>,
+    /// The term of the entry or the snapshot from which the Raft node last got all its members.
+    pub(super) members_term: Term,
+    /// Whether the leader has reported that this replica was removed. Becomes false when the
+    /// replica hears from a leader again.
+    pub(super) is_removed: bool,
+    /// A member can be replaced after it has sent nothing for this number of ticks.
+    replace_after: u64,
+    /// The name and the address that this replica has to record for itself.
+    renamed: Option<Box<Member>>,
+    roles: Option<Arc<Roles>>,
+    /// The number of the last `Ready` that has committed the reset of a recovery, until its commit
+    /// index is durable.
+    pub(super) unstored_reset: Option<u64>,
+}
+
+impl Roster {
+    pub(super) fn new(members: Arc<Members>, members_term: Term, replace_after: u64) -> Self {
+        Self {
+            past: Arc::clone(&members),
+            members,
+            members_term,
+            is_removed: false,
+            replace_after,
+            renamed: None,
+            roles: None,
+            unstored_reset: None,
+        }
+    }
+}
+
 impl<F: Files> Group<F> {
     /// Replaces the wanted members of the cluster and the names of its replicas.
     pub fn set_members(&mut self, members: &Arc<Members>) {
-        if !Arc::ptr_eq(&self.members, members) {
-            self.members = Arc::clone(members);
+        if !Arc::ptr_eq(&self.roster.members, members) {
+            self.roster.members = Arc::clone(members);
             if !self.is_placed() {
                 self.wake();
             }
@@ -32,11 +69,11 @@ impl<F: Files> Group<F> {
     /// Like `set_members`, and also stores which members are meant to stay learners.
     pub(crate) fn set_wanted(&mut self, wanted: &Wanted) {
         self.set_members(&wanted.members);
-        self.roles.clone_from(&wanted.roles);
+        self.roster.roles.clone_from(&wanted.roles);
     }
 
     fn roles(&self) -> &Roles {
-        self.roles.as_deref().unwrap_or(&NO_ROLES)
+        self.roster.roles.as_deref().unwrap_or(&NO_ROLES)
     }
 
     /// Returns whether a replica votes, or follows the group as a member that is not meant to vote.
@@ -80,7 +117,7 @@ impl<F: Files> Group<F> {
             return false;
         };
         let is_member = self.node.membership().contains(id);
-        let was_member = self.past.known.contains_key(&host);
+        let was_member = self.roster.past.known.contains_key(&host);
         let is_gone = was_member && !is_member;
         self.node.role() == RoleKind::Leader && is_gone && !self.has_place(name, &|_| true)
     }
@@ -88,7 +125,7 @@ impl<F: Files> Group<F> {
     /// Returns whether this replica is or was a member of the group, as far as it knows.
     pub(crate) fn was_member(&self) -> bool {
         let me = HostId::of_member(self.node.id());
-        self.is_member() || self.past.known.contains_key(&me)
+        self.is_member() || self.roster.past.known.contains_key(&me)
     }
 
     /// Returns whether there is a vacancy for a replica with this name: the cluster wants the name,
@@ -97,7 +134,7 @@ impl<F: Files> Group<F> {
     fn has_place(&self, name: &str, counts: &dyn Fn(NodeId) -> bool) -> bool {
         let has_name = |id| self.takes_part(id) && self.name(id).is_some_and(|it| it == name);
         let mut members = self.node.membership().members().into_iter();
-        self.members.wanted.contains(name) && !members.any(|id| has_name(id) && counts(id))
+        self.roster.members.wanted.contains(name) && !members.any(|id| has_name(id) && counts(id))
     }
 
     /// Returns whether this leader has just heard a member, or sleeps together with it.
@@ -114,20 +151,20 @@ impl<F: Files> Group<F> {
     /// Records that the group has removed this replica. Drops all unfinished writes and reads,
     /// because this replica no longer receives their results.
     pub fn removed(&mut self) {
-        self.is_removed = true;
+        self.roster.is_removed = true;
         self.give_up();
     }
 
     /// Returns whether the leader has reported that this replica was removed.
     #[must_use]
     pub const fn is_removed(&self) -> bool {
-        self.is_removed
+        self.roster.is_removed
     }
 
     /// Returns whether this replica is a member of the group, as far as it knows.
     #[must_use]
     pub fn is_member(&self) -> bool {
-        !self.is_removed && self.node.membership().contains(self.node.id())
+        !self.roster.is_removed && self.node.membership().contains(self.node.id())
     }
 
     /// Returns whether this replica has to ask the group to make it a member.
@@ -154,7 +191,7 @@ impl<F: Files> Group<F> {
     /// Returns the name of the host of a replica. `known_host` strips the incarnation from the id,
     /// unless the whole id is that of a known host.
     pub(crate) fn name_of(&self, replica: ReplicaId) -> Option<String> {
-        let known = &self.members.known;
+        let known = &self.roster.members.known;
         let host = known_host(replica, |it| known.contains_key(it));
         known.get(&host).map(|member| member.name.clone())
     }
@@ -167,38 +204,53 @@ impl<F: Files> Group<F> {
             return self.is_in_place(placed);
         }
         let replicas = self.node.membership().to_conf_state();
-        self.members
+        self.roster
+            .members
             .is_complete_with(&replicas, &self.roles().learners)
+    }
+
+    /// Like `is_complete` for the usual cluster, which has no learners. It allocates nothing,
+    /// because each tick of a leader asks.
+    fn has_only_wanted_voters(&self) -> bool {
+        let members = self.node.membership();
+        self.roles().learners.is_empty()
+            && members.learners().is_empty()
+            && !members.is_joint()
+            && self.roster.members.are_wanted(members.incoming())
     }
 
     /// Starts the next step that is needed to reach the wanted members: a membership change, or a
     /// transfer of leadership. The leader calls this at each tick, so it also advances the records
     /// about the peers.
     pub(super) fn change_members(&mut self) {
-        let replicas = self.node.membership().to_conf_state();
         self.peers
-            .tick(&replicas, self.node.commit_index(), self.now);
+            .tick(self.node.membership(), self.node.commit_index(), self.now);
         // A new leader does not know yet which members are running.
         if self.node.has_pending_conf_change() || !self.peers.are_known() {
             return;
         }
         let candidates = self.peers.candidates(self.now);
         let me = self.node.id();
-        let renamed = self.renamed.as_deref();
+        let renamed = self.roster.renamed.as_deref();
         let step = match renamed.filter(|it| self.name(me).as_ref() != Some(&it.name)) {
-            Some(new) if self.members.wanted.contains(&new.name) => {
+            Some(new) if self.roster.members.wanted.contains(&new.name) => {
                 // This leader is a voter already. The change only carries its new name and address.
                 naming(MemberChange::AddVoter, me, new)
             }
             Some(_) => None,
             None if self.is_placed() => self.next_placed_step(),
+            None if candidates.is_empty() && self.has_only_wanted_voters() => None,
             None => {
-                let is_silent =
-                    |id| id != me && self.peers.is_silent(id, self.now, self.replace_after);
+                let is_silent = |id| {
+                    id != me
+                        && self
+                            .peers
+                            .is_silent(id, self.now, self.roster.replace_after)
+                };
                 let has_just_answered =
                     |id| id == me || self.peers.is_there(id, self.now, RECENT_TICKS);
                 let members = self.node.membership();
-                let goal = self.members.goal(
+                let goal = self.roster.members.goal(
                     &self.roles().learners,
                     members,
                     &candidates,
@@ -246,6 +298,6 @@ impl<F: Files> Group<F> {
     /// Makes this replica record a new name for itself as soon as it leads, and as soon as the name
     /// is wanted. Until then, it proposes no other membership change.
     pub(crate) fn rename(&mut self, member: Member) {
-        self.renamed = Some(Box::new(member));
+        self.roster.renamed = Some(Box::new(member));
     }
 }

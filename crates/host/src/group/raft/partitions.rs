@@ -27,7 +27,7 @@ impl<F: Files> Group<F> {
             self.is_in_target(id)
         } else {
             self.name(id)
-                .is_some_and(|it| self.members.wanted.contains(&it))
+                .is_some_and(|it| self.roster.members.wanted.contains(&it))
         }
     }
 

@@ -76,7 +76,7 @@ impl<F: Files> Group<F> {
             self.send_again();
             // The skipped write may have carried the initial state of a service, so the next one
             // carries it again.
-            self.timestamping.begin_again();
+            self.writing.timestamping.begin_again();
         }
         has_changed
     }
@@ -173,7 +173,7 @@ impl<F: Files> Group<F> {
         placed.is_some_and(|placed| !placed.directed.is_older_than(target))
             && has_its_voters
             // The members may come from a recovery or from a snapshot that is not durable yet.
-            && self.unstored_reset.is_none()
+            && self.roster.unstored_reset.is_none()
             && !self.pipeline.has_snapshot()
     }
 
@@ -238,7 +238,7 @@ impl<F: Files> Group<F> {
     /// Appends a command that concerns the placement, unless this replica does not lead or has not
     /// applied the previous one.
     fn append_directive(&mut self, command: &Bytes) {
-        if self.may_direct() && self.timestamping.append(&mut self.node, command) {
+        if self.may_direct() && self.writing.timestamping.append(&mut self.node, command) {
             self.placed.get_or_insert_default().last_directive = self.node.last_log();
             self.broadcast_commits();
         }

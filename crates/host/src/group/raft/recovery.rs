@@ -22,14 +22,14 @@ impl<F: Files> Group<F> {
     /// Returns whether the Raft node still has the members from before the last recovery.
     pub(crate) fn is_frozen_by_recovery(&self) -> bool {
         planted!(FrozenCampaigns => return false);
-        self.members_term.0 < self.recovery_term()
+        self.roster.members_term.0 < self.recovery_term()
     }
 
     /// Returns the number of ticks for which this replica has been frozen by a recovery without a
     /// leader.
     pub(crate) fn recovery_freeze_ticks(&self) -> u64 {
         if self.is_frozen_by_recovery() && self.node.leader().is_none() {
-            self.now - self.led_since
+            self.now - self.sleep.led_since
         } else {
             0
         }
@@ -47,7 +47,7 @@ impl<F: Files> Group<F> {
         if self.node.current_term() < term {
             self.wake();
             self.node.step_down(term);
-            self.led_since = self.now;
+            self.sleep.led_since = self.now;
         }
     }
 
@@ -109,7 +109,7 @@ impl<F: Files> Group<F> {
                 return Err(halted);
             }
         }
-        self.members_term = self.members_term.max(entry.term);
+        self.roster.members_term = self.roster.members_term.max(entry.term);
         Ok(())
     }
 }

@@ -9,14 +9,18 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use almadia::{RawNode, RoleKind, Term};
-use bytes::Bytes;
+use almadia::{NodeId, RawNode, RoleKind, Term};
+use bytes::{Bytes, BytesMut};
 
 use super::Group;
+use crate::clock::Tick;
+use crate::flow::Unapplied;
 use crate::group::pipeline::Work;
+use crate::group::writes::Writes;
 use crate::log::{Files, GroupId};
 use crate::machine::{
-    Decoded, Guard, LogCommand, RequestId, Timestamp, is_routed, is_split_completion, is_write,
+    Decoded, Guard, LogCommand, Origin, RequestId, Timestamp, is_routed, is_split_completion,
+    is_write,
 };
 use crate::membership::{ClusterChange, Features, NamesChange};
 use crate::small::grow_queue;
@@ -128,6 +132,43 @@ impl Timestamping {
     }
 }
 
+/// The writes on their way into the log.
+#[derive(Debug)]
+pub(in crate::group) struct WriteState {
+    pub(super) writes: Writes,
+    pub(super) forwarded: Option<Box<Forwarded>>,
+    pub(super) unapplied: Unapplied<Origin>,
+    /// Whether a leader omits the writes in `unapplied`.
+    pub(in crate::group) omits_unapplied_retries: bool,
+    /// Whether this follower learns of each lost command.
+    pub(in crate::group) has_reliable_leader: bool,
+    /// A block of memory for the encoded commands of the next writes.
+    pub(super) chunk: BytesMut,
+    /// The leader to which the writes were sent last, and its term.
+    pub(super) sent_to: Option<(NodeId, Term)>,
+    /// Until this tick, the leader sends each new commit index immediately, because callers on
+    /// other hosts may wait for it. Afterwards, it sends the commit index only with entries or
+    /// heartbeats, which saves half of all messages.
+    pub(super) broadcasts_commits_until: Tick,
+    pub(super) timestamping: Timestamping,
+}
+
+impl WriteState {
+    pub(super) fn new(origin: Origin) -> Self {
+        Self {
+            writes: Writes::new(origin, 0),
+            forwarded: None,
+            unapplied: Unapplied::Empty,
+            omits_unapplied_retries: false,
+            has_reliable_leader: false,
+            chunk: BytesMut::new(),
+            sent_to: None,
+            broadcasts_commits_until: Tick::START,
+            timestamping: Timestamping::default(),
+        }
+    }
+}
+
 impl<F: Files> Group<F> {
     /// Sets the timestamp for the writes that the next call of [`ready_loop`](Self::ready_loop)
     /// appends. With `None`, they wait. `first_state` is the initial state of the service, which
@@ -140,8 +181,8 @@ impl<F: Files> Group<F> {
         now: Instant,
     ) {
         let term = self.node.current_term();
-        self.timestamping.waits = timestamp.is_none();
-        let leader = self.timestamping.leader.get_or_insert_default();
+        self.writing.timestamping.waits = timestamp.is_none();
+        let leader = self.writing.timestamping.leader.get_or_insert_default();
         // Other leaders have counted the time before this election.
         let mut counted = leader.counted.filter(|counted| counted.term == term);
         if counted.is_none() && timestamp.is_some() {
@@ -163,30 +204,30 @@ impl<F: Files> Group<F> {
     /// has had no timestamp in this term.
     pub(crate) fn needs_timestamp(&self) -> bool {
         let counted = || {
-            self.timestamping
+            self.writing
+                .timestamping
                 .leader
                 .as_ref()?
                 .counted
                 .map(|counted| counted.term)
         };
-        self.has_writes()
-            || self.timestamping.waits
-            || self.has_split_completion()
+        self.has_waiting_commands()
+            || self.writing.timestamping.waits
             || counted() != Some(self.node.current_term())
     }
 
     /// Lets the writes wait for a timestamp, in case this replica becomes the leader. Returns
     /// whether it has led until now.
     pub(crate) fn stop_timestamping(&mut self) -> bool {
-        self.timestamping.waits = true;
-        self.timestamping.leader.take().is_some()
+        self.writing.timestamping.waits = true;
+        self.writing.timestamping.leader.take().is_some()
     }
 
     /// Adds a request to compare the states, and returns its number. The result is the index of its
     /// entry.
     pub(crate) fn verify(&mut self) -> Option<u64> {
         self.wake();
-        self.writes.add(LogCommand::verify, self.now)
+        self.writing.writes.add(LogCommand::verify, self.now)
     }
 
     /// Appends the record that ends an upgrade, if this is possible now. It is never forwarded,
@@ -195,26 +236,27 @@ impl<F: Files> Group<F> {
     pub(crate) fn begin_formats(&mut self, formats: Features) -> bool {
         self.wake();
         self.broadcast_commits();
-        self.timestamping
+        self.writing
+            .timestamping
             .append(&mut self.node, &LogCommand::begin_formats(formats))
     }
 
     /// Returns the command that lets the replicas drop the results that this one has received.
     pub(crate) fn release_command(&self) -> Bytes {
-        let oldest = self.writes.id(self.writes.numbers().start);
+        let oldest = self.writing.writes.id(self.writing.writes.numbers().start);
         LogCommand::release(oldest.origin, oldest.number)
     }
 
     /// Drops all unfinished writes and reads of this host.
     pub(crate) fn give_up(&mut self) {
-        self.writes.give_up();
+        self.writing.writes.give_up();
         self.reads.retain(|_| false);
     }
 
     /// Drops the writes that wait for long, and for whose numbers and commands `is_dropped` returns
     /// true.
     pub(crate) fn drop_late_writes(&mut self, is_dropped: impl Fn(u64, &[u8]) -> bool) {
-        self.writes.drop_late(self.now, is_dropped);
+        self.writing.writes.drop_late(self.now, is_dropped);
     }
 
     /// Adds a write of a caller, and returns its number. Returns `None` if too many writes are
@@ -230,9 +272,9 @@ impl<F: Files> Group<F> {
     /// the term or the split has changed since the caller's read.
     pub(crate) fn write_in(&mut self, guard: Option<&Guard>, data: &[u8]) -> Option<u64> {
         self.wake_for_request();
-        let chunk = &mut self.chunk;
+        let chunk = &mut self.writing.chunk;
         let encode = |id, oldest| LogCommand::write_in(guard, chunk, id, oldest, data);
-        self.writes.add(encode, self.now)
+        self.writing.writes.add(encode, self.now)
     }
 
     /// Adds a request to add, remove or replace a member, and returns the number of the request.
@@ -240,7 +282,7 @@ impl<F: Files> Group<F> {
     /// [`write`](Self::write).
     pub fn change_names(&mut self, change: &NamesChange) -> Option<u64> {
         let encode = |id, oldest| LogCommand::change_names(id, oldest, change);
-        self.writes.add(encode, self.now)
+        self.writing.writes.add(encode, self.now)
     }
 
     /// Adds a request to create another group, and returns its number. The request is processed
@@ -250,7 +292,7 @@ impl<F: Files> Group<F> {
     /// Decode it with [`first_voters`](crate::engine::replica::first_voters).
     pub fn create_group(&mut self, group: GroupId) -> Option<u64> {
         let encode = |id, oldest| LogCommand::create_group(id, oldest, group);
-        self.writes.add(encode, self.now)
+        self.writing.writes.add(encode, self.now)
     }
 
     /// Drops the unfinished reads for which `has_caller` returns false, because no caller waits for
@@ -278,20 +320,20 @@ impl<F: Files> Group<F> {
     /// is no such group.
     pub(crate) fn delete_group(&mut self, group: GroupId) -> Option<u64> {
         let encode = |id, oldest| LogCommand::delete_group(id, oldest, group);
-        self.writes.add(encode, self.now)
+        self.writing.writes.add(encode, self.now)
     }
 
     /// Adds a request to change the metadata of the cluster, and returns its number. Returns `None`
     /// if too many requests are unfinished.
     pub(crate) fn change_cluster(&mut self, change: &ClusterChange) -> Option<u64> {
         let encode = |id, oldest| LogCommand::change_cluster(id, oldest, change);
-        self.writes.add(encode, self.now)
+        self.writing.writes.add(encode, self.now)
     }
 
     /// Sends all unfinished writes to the leader again, because they or their results were probably
     /// lost.
     pub(crate) const fn send_again(&mut self) {
-        self.writes.begin_again(self.now);
+        self.writing.writes.begin_again(self.now);
     }
 
     /// Appends the commands of callers on another host to the log, if this node is the leader.
@@ -300,7 +342,7 @@ impl<F: Files> Group<F> {
     /// later.
     pub fn propose(&mut self, commands: Vec<Bytes>) {
         self.forward(commands);
-        self.append_forwarded(&mut if self.is_disk_full { 0 } else { u64::MAX });
+        self.append_forwarded(&mut if self.disks.is_full { 0 } else { u64::MAX });
     }
 
     /// Like [`propose`](Self::propose), but the writes wait until [`ready_loop`](Self::ready_loop)
@@ -322,13 +364,17 @@ impl<F: Files> Group<F> {
             };
             if !is_write(&command) {
                 drop(self.node.propose("", command));
-            } else if !self.is_disk_full
+            } else if !self.disks.is_full
                 && self
+                    .writing
                     .forwarded
                     .as_ref()
                     .is_none_or(|it| it.bytes < MAX_FORWARDED_BYTES)
             {
-                self.forwarded.get_or_insert_default().push(id, command);
+                self.writing
+                    .forwarded
+                    .get_or_insert_default()
+                    .push(id, command);
             }
         }
     }
@@ -338,26 +384,33 @@ impl<F: Files> Group<F> {
     /// dropped only with the leadership.
     pub(crate) fn log_transaction(&mut self, id: RequestId, entry: Bytes) {
         self.wake_for_request();
-        self.forwarded.get_or_insert_default().push(id, entry);
+        self.writing
+            .forwarded
+            .get_or_insert_default()
+            .push(id, entry);
     }
 
     /// Appends the writes from other hosts while `room` lasts, and subtracts their bytes. Drops
     /// retries that are still unapplied in the log.
     fn append_forwarded(&mut self, room: &mut u64) {
         while *room > 0 {
-            let Some(forwarded) = &mut self.forwarded else {
+            let Some(forwarded) = &mut self.writing.forwarded else {
                 return;
             };
             let Some((id, command)) = forwarded.commands.front() else {
                 return;
             };
-            if self.unapplied.contains(id.origin, id.number, self.applied) {
+            if self
+                .writing
+                .unapplied
+                .contains(id.origin, id.number, self.applied)
+            {
                 forwarded.pop();
                 continue;
             }
             let bytes = command.len();
             let is_routed = is_routed(command);
-            if !self.timestamping.append(&mut self.node, command) {
+            if !self.writing.timestamping.append(&mut self.node, command) {
                 return;
             }
             *room = room.saturating_sub(bytes as u64);
@@ -373,18 +426,23 @@ impl<F: Files> Group<F> {
     /// the members.
     fn append_own(&mut self, room: &mut u64) {
         let node = &mut self.node;
-        self.writes.send(|id, command| {
-            if self.unapplied.contains(id.origin, id.number, self.applied) {
+        self.writing.writes.send(|id, command| {
+            if self
+                .writing
+                .unapplied
+                .contains(id.origin, id.number, self.applied)
+            {
                 return true;
             }
-            let is_appended = *room > 0 && self.timestamping.append(node, command);
+            let is_appended = *room > 0 && self.writing.timestamping.append(node, command);
             if is_appended {
                 *room = room.saturating_sub(command.len() as u64);
             }
             is_appended
         });
         if *room == 0 {
-            self.writes
+            self.writing
+                .writes
                 .overtake(|command| node.propose("", command.clone()).is_ok());
         }
     }
@@ -397,31 +455,36 @@ impl<F: Files> Group<F> {
         let leadership = self.node.leader().map(|it| (it, self.node.current_term()));
         if self.node.role() != RoleKind::Leader {
             // The other hosts send their writes to the next leader.
-            self.forwarded = None;
+            self.writing.forwarded = None;
         }
         let Some((leader, _)) = leadership else {
             return;
         };
-        if self.sent_to != leadership {
-            self.sent_to = leadership;
-            self.writes.begin_again(self.now);
+        if self.writing.sent_to != leadership {
+            self.writing.sent_to = leadership;
+            self.writing.writes.begin_again(self.now);
         }
         if leader == self.node.id() {
             // The command that completes a split needs a timestamp like a write. Unlike a write, it
             // is appended while the split has frozen the group.
-            if !self.timestamping.waits {
+            if !self.writing.timestamping.waits {
                 self.append_split_completion();
             }
             let is_blocked =
-                self.is_disk_full || self.timestamping.waits || self.frozen().is_some();
+                self.disks.is_full || self.writing.timestamping.waits || self.frozen().is_some();
             let room = if is_blocked { &mut 0 } else { room };
             let had_room = *room > 0;
-            if self.forwarded.as_ref().is_some_and(|it| it.goes_first) {
+            if self
+                .writing
+                .forwarded
+                .as_ref()
+                .is_some_and(|it| it.goes_first)
+            {
                 self.append_forwarded(room);
             }
             self.append_own(room);
             self.append_forwarded(room);
-            if let Some(forwarded) = &mut self.forwarded {
+            if let Some(forwarded) = &mut self.writing.forwarded {
                 forwarded.goes_first ^= had_room && *room == 0;
             }
             return;
@@ -430,7 +493,7 @@ impl<F: Files> Group<F> {
         // no majority may have confirmed.
         let is_log_empty = self.node.last_log().index.0 == 0;
         let mut commands = Vec::new();
-        self.writes.send(|_, command| {
+        self.writing.writes.send(|_, command| {
             if is_log_empty && is_write(command) {
                 return false;
             }
@@ -446,16 +509,31 @@ impl<F: Files> Group<F> {
         }
     }
 
+    /// Returns whether commands wait to be appended, or to be sent to the leader.
+    pub(super) fn has_waiting_commands(&self) -> bool {
+        self.writing.writes.has_unsent()
+            || self
+                .writing
+                .forwarded
+                .as_ref()
+                .is_some_and(|it| !it.is_empty())
+            || self.has_split_completion()
+    }
+
     /// Returns whether writes of this host or of other hosts have no result yet.
     pub(crate) fn has_writes(&self) -> bool {
-        !self.writes.is_empty() || self.forwarded.as_ref().is_some_and(|it| !it.is_empty())
+        !self.writing.writes.is_empty()
+            || self
+                .writing
+                .forwarded
+                .as_ref()
+                .is_some_and(|it| !it.is_empty())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::Origin;
 
     #[test]
     fn a_forwarded_write_waits_only_once() {

@@ -14,19 +14,24 @@ use almadia::{Body, Heartbeat, LogId, Message, NodeId, RoleKind, Token};
 use bytes::BytesMut;
 
 use super::Group;
+use crate::clock::Tick;
 use crate::event_log::LogLine;
 use crate::flow::Unapplied;
-use crate::log::Files;
+use crate::group::idle_clock::IdleClock;
+use crate::log::{Files, GroupId};
 use crate::membership::{HostId, Liveness};
 use crate::transport::SleepPoint;
 use crate::tuning::{
     ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, OVERTAKEN_TICKS, PRECEDENCE, RECENT_TICKS, SEARCH_TICKS,
 };
 
+/// Staying awake for a few ticks costs about as much as waking for this number of single requests.
+const BRIEF_WAKES: u8 = 2;
+
 /// Whether a replica has heard from the other replicas, or has to ask them for a heartbeat because
 /// they may sleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PeerContact {
+enum PeerContact {
     Known,
     ToAsk,
     /// Any host can be the leader.
@@ -39,15 +44,60 @@ fn is_mere_answer(message: &Message) -> bool {
     matches!(&message.body, Body::HeartbeatResponse(it) if it.token == Token::None)
 }
 
+/// Which ticks the Raft node gets, and how it finds a leader that may sleep.
+#[derive(Debug)]
+pub(super) struct SleepState {
+    pub(super) idle_clock: IdleClock,
+    /// Whether the Raft node gets fewer ticks while the group is idle.
+    pub(super) slows_when_idle: bool,
+    contact: PeerContact,
+    /// The number of rivals to which this replica does not yield, because it was chosen to replace
+    /// a leader.
+    precedence: u8,
+    /// Whether only a single request has woken the node since it has last fallen asleep.
+    pub(super) is_briefly_awake: bool,
+    /// How often this has happened since the node has last slept for a tick.
+    brief_wakes: u8,
+    /// The number of ticks that this follower has had since it has heard a leader, or has searched
+    /// for one.
+    unheard_ticks: u32,
+    /// The tick at which this replica has learned of its leader.
+    pub(super) led_since: Tick,
+    /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
+    followers: Option<Vec<NodeId>>,
+    /// A leader does not sleep before this tick.
+    pub(super) awake_until: Tick,
+    /// The tick at which the node has last fallen asleep.
+    slept_at: Tick,
+}
+
+impl SleepState {
+    pub(super) const fn new(id: GroupId) -> Self {
+        Self {
+            idle_clock: IdleClock::new(id.0),
+            slows_when_idle: false,
+            contact: PeerContact::ToAsk,
+            precedence: 0,
+            is_briefly_awake: false,
+            brief_wakes: 0,
+            unheard_ticks: 0,
+            led_since: Tick::START,
+            followers: None,
+            awake_until: Tick::START,
+            slept_at: Tick::START,
+        }
+    }
+}
+
 impl<F: Files> Group<F> {
     pub(crate) const fn is_asleep(&self) -> bool {
-        self.sleeping_followers.is_some()
+        self.sleep.followers.is_some()
     }
 
     /// Returns the followers that sleep together with this leader. The list is empty on a follower,
     /// and while the node is awake.
     pub(crate) fn sleeping_followers(&self) -> &[NodeId] {
-        self.sleeping_followers.as_deref().unwrap_or_default()
+        self.sleep.followers.as_deref().unwrap_or_default()
     }
 
     /// Lets the Raft node get ticks again. The followers that have slept with a leader have to
@@ -55,22 +105,29 @@ impl<F: Files> Group<F> {
     pub(super) fn end_sleep(&mut self) {
         if self.is_asleep() {
             // A long sleep counts as the time that a new leader needs to learn which peers run.
-            self.peers.slept(self.now - self.slept_at);
+            self.peers.slept(self.now - self.sleep.slept_at);
         }
-        for follower in self.sleeping_followers.take().into_iter().flatten() {
+        for follower in self.sleep.followers.take().into_iter().flatten() {
             self.peers
                 .suspect(follower, self.now.earlier_by(RECENT_TICKS));
         }
     }
 
-    /// Wakes the node for a write or a read. A leader that has slept for at least one tick probably
-    /// gets no further request soon. So it wakes only briefly, and may sleep again as soon as this
-    /// request is done.
+    /// Wakes the node for a write or a read. A sleeping leader probably gets no further request
+    /// soon. So it wakes only briefly, and may sleep again as soon as this request is done. It
+    /// stays awake if it has done so `BRIEF_WAKES` times without a tick of sleep in between.
     pub(super) fn wake_for_request(&mut self) {
-        if self.is_asleep() && self.now > self.slept_at && self.node.role() == RoleKind::Leader {
+        if self.is_asleep() && self.now > self.sleep.slept_at {
+            self.sleep.brief_wakes = 0;
+        }
+        if self.is_asleep()
+            && self.sleep.brief_wakes < BRIEF_WAKES
+            && self.node.role() == RoleKind::Leader
+        {
+            self.sleep.brief_wakes += 1;
             self.end_sleep();
-            self.is_briefly_awake = true;
-            self.idle_clock.wake(self.now);
+            self.sleep.is_briefly_awake = true;
+            self.sleep.idle_clock.wake(self.now);
         } else {
             self.wake();
         }
@@ -79,7 +136,7 @@ impl<F: Files> Group<F> {
     /// Returns whether a single request has woken this leader, so that it may sleep again as soon
     /// as the request is done.
     pub(crate) const fn has_woken_briefly(&self) -> bool {
-        self.is_briefly_awake
+        self.sleep.is_briefly_awake
     }
 
     /// Returns the term and the last index of this replica, if its whole log is committed and it
@@ -104,7 +161,7 @@ impl<F: Files> Group<F> {
     ) -> Option<SleepPoint> {
         let may_sleep = self.node.role() == RoleKind::Leader
             && !self.is_asleep()
-            && self.now >= self.awake_until
+            && self.now >= self.sleep.awake_until
             && !self.has_to_yield();
         let sleep_point = self.sleep_point()?;
         if !may_sleep || sleep_point.last != self.applied {
@@ -172,7 +229,7 @@ impl<F: Files> Group<F> {
     ///
     /// A follower with a full disk gets no new entries, so it may also sleep with a shorter log.
     pub(crate) fn sleep_as_follower(&mut self, from: NodeId, sleep_point: SleepPoint) {
-        let is_spared = self.is_disk_full
+        let is_spared = self.disks.is_full
             && self.node.current_term() == sleep_point.term
             && self.node.last_log().index < sleep_point.last
             && !self.is_busy();
@@ -185,31 +242,31 @@ impl<F: Files> Group<F> {
 
     /// Stops the ticks of the Raft node. `sleeping_followers` is empty on a follower.
     fn sleep(&mut self, sleeping_followers: Vec<NodeId>) {
-        self.sleeping_followers = Some(sleeping_followers);
-        self.contact = PeerContact::Known;
-        self.slept_at = self.now;
-        self.is_briefly_awake = false;
+        self.sleep.followers = Some(sleeping_followers);
+        self.sleep.contact = PeerContact::Known;
+        self.sleep.slept_at = self.now;
+        self.sleep.is_briefly_awake = false;
     }
 
     /// Keeps a leader with lease reads awake for some time after a read, because sleep would end
     /// its lease.
     pub(super) fn note_read(&mut self) {
         if self.node.config().lease_reads() {
-            self.awake_until = self.now + LEASE_TICKS;
+            self.sleep.awake_until = self.now + LEASE_TICKS;
         }
     }
 
     /// Frees the memory that a sleeping group does not need.
     pub(crate) fn shrink_to_fit(&mut self) {
-        self.chunk = BytesMut::new();
+        self.writing.chunk = BytesMut::new();
         self.node.shrink_to_fit();
-        self.writes.shrink_to_fit();
+        self.writing.writes.shrink_to_fit();
         self.reads.shrink_to_fit();
         self.pipeline.shrink_to_fit();
         if self.applied >= self.node.last_log().index {
-            self.unapplied = Unapplied::Empty;
+            self.writing.unapplied = Unapplied::Empty;
         }
-        self.forwarded.take_if(|it| it.is_empty());
+        self.writing.forwarded.take_if(|it| it.is_empty());
     }
 
     /// Returns the first voters of the group, and frees the memberships that only the start has
@@ -253,24 +310,24 @@ impl<F: Files> Group<F> {
         if matches!(message.body, Body::Heartbeat(_) | Body::AppendEntries(_))
             && message.term >= self.node.current_term()
         {
-            self.unheard_ticks = 0;
+            self.sleep.unheard_ticks = 0;
         }
-        self.contact = PeerContact::Known;
+        self.sleep.contact = PeerContact::Known;
     }
 
     /// Counts the ticks in which a follower has heard no leader, which may be asleep. The follower
     /// regularly asks its leader for a heartbeat, and after a longer silence it asks all hosts.
     pub(super) fn note_silence(&mut self) {
-        if self.node.role() != RoleKind::Follower || self.is_removed {
-            self.unheard_ticks = 0;
+        if self.node.role() != RoleKind::Follower || self.roster.is_removed {
+            self.sleep.unheard_ticks = 0;
             return;
         }
-        self.unheard_ticks += 1;
-        if self.unheard_ticks == SEARCH_TICKS {
-            self.contact = PeerContact::ToSearch;
-            self.unheard_ticks = 0;
-        } else if self.unheard_ticks % ASK_TICKS == 0 && self.node.leader().is_some() {
-            self.contact = PeerContact::ToAsk;
+        self.sleep.unheard_ticks += 1;
+        if self.sleep.unheard_ticks == SEARCH_TICKS {
+            self.sleep.contact = PeerContact::ToSearch;
+            self.sleep.unheard_ticks = 0;
+        } else if self.sleep.unheard_ticks % ASK_TICKS == 0 && self.node.leader().is_some() {
+            self.sleep.contact = PeerContact::ToAsk;
         }
     }
 
@@ -278,14 +335,14 @@ impl<F: Files> Group<F> {
     /// records the request as sent. These are the leader, all voters if none is known, or all
     /// running hosts after a long silence. A leader sends heartbeats instead.
     pub(crate) fn take_awake_recipients(&mut self, hosts: &Liveness) -> Vec<NodeId> {
-        let mut recipients = match (self.contact, self.node.leader()) {
+        let mut recipients = match (self.sleep.contact, self.node.leader()) {
             (PeerContact::Known | PeerContact::Asked, _) => return Vec::new(),
             (PeerContact::ToAsk, Some(leader)) => vec![leader],
             (PeerContact::ToAsk, None) => self.node.membership().voters(),
             (PeerContact::ToSearch, _) => hosts.running().filter_map(HostId::member_node).collect(),
         };
         let is_alone = self.node.membership().incoming() == [self.node.id()];
-        self.contact = if is_alone {
+        self.sleep.contact = if is_alone {
             PeerContact::Known
         } else {
             PeerContact::Asked
@@ -293,6 +350,11 @@ impl<F: Files> Group<F> {
         self.node.ping();
         recipients.retain(|&it| it != self.node.id());
         recipients
+    }
+
+    /// Returns whether this replica has heard from the others, and need not ask for a heartbeat.
+    pub(super) fn is_in_contact(&self) -> bool {
+        self.sleep.contact == PeerContact::Known
     }
 
     /// Returns whether this replica has unfinished work, or waits for a message from another
@@ -303,7 +365,7 @@ impl<F: Files> Group<F> {
     pub(crate) fn is_occupied(&self) -> bool {
         let leads = self.node.role() == RoleKind::Leader;
         self.is_busy()
-            || self.contact != PeerContact::Known
+            || !self.is_in_contact()
             || leads && self.applied < self.node.last_log().index
     }
 
@@ -325,7 +387,7 @@ impl<F: Files> Group<F> {
     /// Stops relying on the replica `host`, which may have ended. Wakes a sleeping follower of it,
     /// or a sleeping leader that has no quorum without it. Returns whether the node has woken up.
     pub(crate) fn suspect(&mut self, host: NodeId) -> bool {
-        let Some(sleeping_followers) = &mut self.sleeping_followers else {
+        let Some(sleeping_followers) = &mut self.sleep.followers else {
             return false;
         };
         if let Some(at) = sleeping_followers.iter().position(|&it| it == host) {
@@ -339,7 +401,7 @@ impl<F: Files> Group<F> {
         };
         if wakes {
             self.wake();
-            self.contact = PeerContact::ToAsk;
+            self.sleep.contact = PeerContact::ToAsk;
         }
         wakes
     }
@@ -359,7 +421,7 @@ impl<F: Files> Group<F> {
         self.wake();
         // The leader is new and its host runs, so the report of its end may be from before its
         // election.
-        if self.now < self.led_since + OVERTAKEN_TICKS && !hosts.is_replica_lost(gone) {
+        if self.now < self.sleep.led_since + OVERTAKEN_TICKS && !hosts.is_replica_lost(gone) {
             // This replica asks again if the leader stays silent.
             return true;
         }
@@ -367,7 +429,7 @@ impl<F: Files> Group<F> {
             // Its lease may be valid.
             return true;
         }
-        self.contact = PeerContact::ToAsk;
+        self.sleep.contact = PeerContact::ToAsk;
         let mut voters = self.node.membership().voters();
         voters.retain(|&it| it == me || it != gone && !hosts.is_replica_lost(it));
         let position = self.node.storage().id().0.checked_rem(voters.len() as u64);
@@ -384,7 +446,7 @@ impl<F: Files> Group<F> {
             );
             self.campaign();
             // See `outranks`.
-            self.precedence = PRECEDENCE;
+            self.sleep.precedence = PRECEDENCE;
         }
         true
     }
@@ -394,11 +456,11 @@ impl<F: Files> Group<F> {
     /// only a limited number of times.
     pub(super) fn outranks(&mut self, message: &Message) -> bool {
         if self.node.role() != RoleKind::PreCandidate {
-            self.precedence = 0;
+            self.sleep.precedence = 0;
         }
-        let outranks = self.precedence > 0
+        let outranks = self.sleep.precedence > 0
             && matches!(&message.body, Body::PreVote(it) if it.last_log <= self.node.last_log());
-        self.precedence -= u8::from(outranks);
+        self.sleep.precedence -= u8::from(outranks);
         outranks
     }
 

@@ -38,17 +38,23 @@ impl<F: Files> Group<F> {
         let committed = self.node.commit_index();
         if self.node.role() != RoleKind::Leader {
             let is_led = self.node.leader().is_some();
-            self.stall
+            self.eligibility
+                .stall
                 .take_if(|it| is_led || now - it.since >= STALL_TICKS + ABSTENTION_TICKS);
             return;
         }
         let is_in_the_way = self.has_to_yield()
             && committed < self.node.last_log().index
             && self.can_others_work(hosts);
-        match self.stall.as_deref().filter(|it| it.committed == committed) {
-            _ if !is_in_the_way => self.stall = None,
+        match self
+            .eligibility
+            .stall
+            .as_deref()
+            .filter(|it| it.committed == committed)
+        {
+            _ if !is_in_the_way => self.eligibility.stall = None,
             None => {
-                self.stall = Some(Box::new(Stall {
+                self.eligibility.stall = Some(Box::new(Stall {
                     committed,
                     since: now,
                 }))
@@ -71,7 +77,7 @@ impl<F: Files> Group<F> {
     pub(super) fn abstains(&self) -> bool {
         self.is_frozen_by_recovery()
             || self.lets_others_campaign()
-            || self.stall.is_some() && self.node.leader().is_none()
+            || self.eligibility.stall.is_some() && self.node.leader().is_none()
     }
 
     /// Returns whether a majority without this leader answers and is healthy. One of these replicas

@@ -26,40 +26,54 @@ impl RunningGroup {
     /// many awake groups, and this group is permitted to sleep.
     pub(crate) fn review_tick_coalescing(&mut self, is_allowed: bool) {
         let node = self.raft.node();
-        let earlier = mem::replace(&mut self.ticked_with, node.last_log().index);
+        let earlier = mem::replace(&mut self.ticks.ticked_with, node.last_log().index);
         let coalesces = is_allowed
-            && earlier < self.ticked_with
+            && earlier < self.ticks.ticked_with
             && earlier <= node.commit_index()
             && self.raft.can_skip_ticks()
             && self.is_trouble_free()
             // A follower reports its apply lag at ticks. With fewer ticks, its leader would forget
             // the report.
             && !self.has_long_apply_lag();
-        self.coalesces_until = if !coalesces {
+        self.ticks.coalesces_until = if !coalesces {
             Tick::START
         } else if self.is_leader() {
-            self.ticked + LEADER_PERIOD
+            self.ticks.ticked + LEADER_PERIOD
         } else {
-            self.ticked + FOLLOWER_PERIOD
+            self.ticks.ticked + FOLLOWER_PERIOD
         };
     }
 
     /// Returns whether the group gets only some of the ticks although it is busy. This ends early
     /// if the group goes idle, or the host requests a tick.
     pub(crate) fn coalesces_ticks(&self) -> bool {
-        self.ticked < self.coalesces_until
-            && self.activity == Activity::Awake
-            && !self.needs_tick
+        self.ticks.ticked < self.ticks.coalesces_until
+            && self.ticks.activity == Activity::Awake
+            && !self.ticks.needs_tick
             && !self.raft.is_asleep()
     }
 
+    /// Returns whether the group has woken since the last tick, and needs nothing from this one. It
+    /// probably sleeps again after a single write.
+    fn is_between_sleeps(&self, tick: Tick) -> bool {
+        self.ticks.last_skipped.next() == tick
+            && self.ticks.ticked == self.ticks.last_skipped
+            && self.ticks.activity == Activity::Awake
+            && !self.ticks.needs_tick
+            && !self.raft.is_asleep()
+            && self.raft.can_skip_ticks()
+            && self.is_trouble_free()
+    }
+
     /// Returns whether the group does without this tick of the engine. Only its clock advances
-    /// then.
-    pub(crate) fn skips_tick(&mut self, tick: Tick) -> bool {
-        let skips = tick < self.coalesces_until && self.coalesces_ticks();
+    /// then. `is_busy` means that the host wakes many groups for single requests. Each of these
+    /// then skips its first tick, but not the second one.
+    pub(crate) fn skips_tick(&mut self, tick: Tick, is_busy: bool) -> bool {
+        let skips = tick < self.ticks.coalesces_until && self.coalesces_ticks()
+            || is_busy && self.is_between_sleeps(tick);
         if skips {
-            self.raft.skip(tick - self.ticked);
-            self.ticked = tick;
+            self.raft.skip(tick - self.ticks.ticked);
+            self.ticks.ticked = tick;
         }
         skips
     }

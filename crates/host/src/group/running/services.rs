@@ -172,16 +172,10 @@ impl RunningGroup {
             }
             return;
         }
-        let Some(is_ahead) = self.service().map(Checks::is_ahead) else {
-            return;
-        };
-        if !(is_ahead
-            || self.raft.needs_timestamp()
-            || self.leader_command.is_some()
-            || self.has_leader_work())
-        {
+        if !self.needs_timestamp() {
             return;
         }
+        let is_ahead = self.service().is_some_and(Checks::is_ahead);
         let tick = self.raft.current_tick();
         let own = is_ahead.then(|| LeaderProgress {
             // An adopted group can shrink before its host has taken it over, and so before it
@@ -218,9 +212,21 @@ impl RunningGroup {
         self.raft.set_timestamp(timestamp, first_state, now);
     }
 
+    /// Returns whether this replica leads a service, and has to look at the time: it has commands
+    /// to append, or may have to add one or to raise the version.
+    pub(super) fn needs_timestamp(&self) -> bool {
+        let is_needed = |checks: &Checks| {
+            self.raft.needs_timestamp()
+                || self.leader_command.is_some()
+                || checks.is_ahead()
+                || self.has_leader_work()
+        };
+        self.is_leader() && self.service().is_some_and(is_needed)
+    }
+
     /// Returns whether this replica leads a service, and may have to add a command by itself.
     pub(crate) fn has_leader_work(&self) -> bool {
-        let is_open = |it: &Checks| self.has_near_timer || it.has_leader_work();
+        let is_open = |it: &Checks| self.ticks.has_near_timer || it.has_leader_work();
         self.is_leader() && self.service().is_some_and(is_open)
     }
 
@@ -234,7 +240,7 @@ impl RunningGroup {
             is_placed: self.is_placed(),
             is_idle: self.raft.is_idle() || self.coalesces_ticks(),
             is_paused: self.is_machine_stuck() || self.is_encoding_hanging(),
-            is_verifying: !self.verifying.is_empty(),
+            is_verifying: !self.calls.verifying.is_empty(),
             may_be_quiet,
             has_read: self.has_read(),
         };
@@ -283,7 +289,7 @@ impl RunningGroup {
                 match self.raft.verify().map(WriteNumber) {
                     Some(number) => {
                         self.is_checking = true;
-                        self.verifying.push(Verifying {
+                        self.calls.verifying.push(Verifying {
                             number,
                             index: None,
                             caller,
@@ -299,11 +305,11 @@ impl RunningGroup {
 
     /// Answers the calls of `verify` that are complete.
     pub(crate) fn answer_verifications(&mut self) {
-        for call in self.verifying.take() {
+        for call in self.calls.verifying.take() {
             match call.index.and_then(|it| self.verification(it)) {
                 Some(verification) => reply(call.caller, Ok(verification)),
                 None if call.caller.is_closed() => {}
-                None => self.verifying.push(call),
+                None => self.calls.verifying.push(call),
             }
         }
         self.keep_checksums();
@@ -312,7 +318,12 @@ impl RunningGroup {
     /// Makes the checks keep the checksums that waiting calls of `verify` can need. While a call
     /// does not know its index, they keep all, because other replicas can send theirs earlier.
     fn keep_checksums(&mut self) {
-        let first = self.verifying.iter().map(|it| it.index.unwrap_or(0)).min();
+        let first = self
+            .calls
+            .verifying
+            .iter()
+            .map(|it| it.index.unwrap_or(0))
+            .min();
         self.checks
             .iter_mut()
             .for_each(|it| it.keep_checksums(first));
@@ -365,7 +376,7 @@ impl RunningGroup {
             return;
         }
         let callers = &self.applier.callers;
-        self.waiting.reduce(|all| {
+        self.calls.deferred.reduce(|all| {
             all.retain(|write| !(write.caller.result.is_closed() && checks.has_key(&write.command)))
         });
         self.raft.drop_late_writes(|number, command| {
@@ -383,29 +394,29 @@ impl RunningGroup {
         if has_diverged {
             self.applier.replica.seal();
         }
-        self.pause = Some(Box::new(pause));
+        self.faults.pause = Some(Box::new(pause));
         self.leader_command = None;
         self.applier.pause();
         self.raft.give_up();
         self.applier.callers.fail(WriteError::HasPaused);
         // `write` now refuses these writes, because the replica is paused.
         self.retry_waiting();
-        let readers = self.readers.take().into_values();
+        let readers = self.calls.readers.take().into_values();
         readers.for_each(|read| reply(read.reader, Err(ReadError::PAUSED)));
         // A call with an index can still end: it reports the replicas that differ.
-        let calls = self.verifying.take().into_iter();
+        let calls = self.calls.verifying.take().into_iter();
         let (waiting, compared) = calls.partition(|it| it.index.is_none());
-        *self.verifying = compared;
+        *self.calls.verifying = compared;
         Vec::into_iter(waiting).for_each(|it| reply(it.caller, Err(WriteError::Paused)));
     }
 
-    pub(crate) const fn is_paused(&self) -> bool {
-        self.pause.is_some()
+    pub(crate) fn is_paused(&self) -> bool {
+        self.faults.pause.is_some()
     }
 
     /// Returns whether the state of this replica must not reach a file or another host.
     pub(crate) fn is_sealed(&self) -> bool {
-        matches!(self.pause.as_deref(), Some(Pause::Diverged))
+        matches!(self.faults.pause.as_deref(), Some(Pause::Diverged))
     }
 
     /// Proposes a command that the leader of a service creates itself, such as that of a due timer.
@@ -455,7 +466,7 @@ impl RunningGroup {
         if let Some(leader_command) = &mut self.leader_command {
             leader_command.number.take_if(|it| result(*it).is_some());
         }
-        self.verifying.reduce(|all| {
+        self.calls.verifying.reduce(|all| {
             all.retain_mut(|call| {
                 let Some(WriteResult { result: index, .. }) = result(call.number) else {
                     return true;
@@ -469,7 +480,10 @@ impl RunningGroup {
     /// Returns the problem that has paused this replica, or the divergence that it only reports.
     pub(crate) fn worst_problem(&self) -> Option<Problem> {
         let group = self.id().0;
-        match (self.pause.as_deref(), self.diverged.as_deref().copied()) {
+        match (
+            self.faults.pause.as_deref(),
+            self.faults.diverged.as_deref().copied(),
+        ) {
             (Some(Pause::NeedsUpgrade(reason)), _) => Some(Problem::NeedsUpgrade {
                 group,
                 reason: reason.clone(),
@@ -499,7 +513,8 @@ impl RunningGroup {
             return problems;
         };
         // The checks of an idle group can still know a former member.
-        let counts = |id| self.diverged.is_none() && self.raft.node().membership().contains(id);
+        let counts =
+            |id| self.faults.diverged.is_none() && self.raft.node().membership().contains(id);
         for (id, span) in checks.differences().filter(|&(id, _)| counts(id)) {
             problems.push(Problem::MemberDiffers {
                 group,

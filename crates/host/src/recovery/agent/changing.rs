@@ -251,7 +251,7 @@ impl ReplicaChanges {
         let has_diverged = host
             .groups
             .get(id)
-            .is_some_and(|group| group.diverged.is_some());
+            .is_some_and(|group| group.has_diverged());
         if matches!(step.action, RecoveryAction::Continue(_)) && has_diverged {
             write_diverged(&mut host.storage.batch, id, None);
         }

@@ -109,3 +109,63 @@ fn no_job_of_a_queue_runs_after_a_panic() {
     drop((pool, done));
     assert!(results.iter().eq([3]));
 }
+
+#[test]
+fn short_jobs_keep_the_order_of_their_queues() {
+    let (pool, (done, results)) = (pool((1, 8)), channel());
+    let hanging = hang(&pool, 1);
+    for (queue, number) in [(1, 10), (2, 20), (3, 30), (2, 21)] {
+        pool.add_short(queue, report(&done, number));
+    }
+    pool.run_short_jobs(|| true);
+    assert!(results.try_iter().eq([20, 30]));
+    drop((hanging, pool, done));
+    assert!(results.iter().eq([21, 10]));
+}
+
+#[test]
+fn the_pool_takes_the_short_jobs_for_which_the_caller_has_no_time() {
+    let (pool, (done, results)) = (pool((1, 1)), channel());
+    for queue in 0..3 {
+        let done = done.clone();
+        let job = move || done.send(std::thread::current().id()).unwrap();
+        pool.add_short(queue, Box::new(job));
+    }
+    pool.run_short_jobs(|| false);
+    let is_own = |id| id == std::thread::current().id();
+    assert!(results.iter().take(3).map(is_own).eq([true, false, false]));
+}
+
+#[test]
+fn a_short_job_that_hangs_stops_only_its_own_queue() {
+    let (pool, (done, results)) = (pool((1, 1)), channel());
+    let (end, ended) = channel::<()>();
+    let begin = report(&done, 1);
+    let hangs = move || {
+        begin();
+        assert!(ended.recv().is_err());
+    };
+    pool.add_short(1, Box::new(hangs));
+    pool.add_short(1, report(&done, 11));
+    pool.add_short(2, report(&done, 2));
+    std::thread::scope(|threads| {
+        threads.spawn(|| pool.run_short_jobs(|| true));
+        assert_eq!(results.recv(), Ok(1));
+        // The thread that takes over the engine does this after its first round.
+        pool.wake();
+        assert_eq!(results.recv(), Ok(2));
+        assert!(results.try_recv().is_err());
+        drop(end);
+        assert_eq!(results.recv(), Ok(11));
+    });
+}
+
+#[test]
+fn a_short_job_that_panics_stops_only_its_own_queue() {
+    let (pool, (done, results)) = (pool((1, 1)), channel());
+    pool.add_short(1, Box::new(|| panic!("the job fails")));
+    (1..=3).for_each(|queue| pool.add_short(queue, report(&done, queue)));
+    assert!(catch_unwind(AssertUnwindSafe(|| pool.run_short_jobs(|| true))).is_err());
+    drop((pool, done));
+    assert!(results.iter().eq([2, 3]));
+}

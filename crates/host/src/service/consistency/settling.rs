@@ -6,8 +6,8 @@
 //! nothing happens, until the regular reports begin, in which each replica exchanges digests with
 //! each other one.
 //!
-//! These notes cost as much as the messages of the write. So the leader on a busy host asks for a
-//! pause, in which a few results gather.
+//! These notes cost as much as the messages of the write. So a pause follows each comparison, in
+//! which a few results gather. The leader on a busy host asks for a longer one.
 
 use almadia::{Membership, NodeId};
 
@@ -18,7 +18,8 @@ use crate::machine::CheckKind;
 use crate::tuning::{ELECTION_TICKS, SETTLING_TICKS};
 
 const RESULTS: usize = CheckKind::Results as usize;
-const PAUSE_TICKS: u64 = 5 * ELECTION_TICKS;
+const SHORT_PAUSE_TICKS: u64 = ELECTION_TICKS;
+const LONG_PAUSE_TICKS: u64 = 5 * ELECTION_TICKS;
 /// A pause ends early when the results need more memory than this.
 const GATHERED_BYTES: usize = 2048;
 
@@ -88,7 +89,7 @@ impl Checks {
 
     /// Handles the digest of a follower on the leader. When all other members have sent the
     /// leader's own digest, drops these results and confirms this to them. Ignores a different
-    /// digest, which the regular reports examine later. `is_busy` asks the followers for a pause.
+    /// digest, which the regular reports examine later. `is_busy` asks for the long pause.
     pub(super) fn receive_digest(
         &mut self,
         from: NodeId,
@@ -126,13 +127,19 @@ impl Checks {
         }
     }
 
-    /// Drops the results up to `last`, because all members have the same ones. If `pauses`, delays
-    /// the next digest by `PAUSE_TICKS`.
-    pub(super) fn settle(&mut self, last: u64, pauses: bool, tick: Tick) {
+    /// Drops the results up to `last`, because all members have the same ones, and begins a pause.
+    /// Earlier releases make only the long one. Beside them, the regular reports compare the next
+    /// results.
+    pub(super) fn settle(&mut self, last: u64, is_long: bool, tick: Tick) {
         self.streams[RESULTS].settle(last);
-        if pauses && self.is_settling(tick) {
-            self.settling.pause_end = tick + PAUSE_TICKS;
-            self.settling.until = tick + PAUSE_TICKS + SETTLING_TICKS;
+        if self.is_settling(tick) {
+            let pause = if is_long {
+                LONG_PAUSE_TICKS
+            } else {
+                SHORT_PAUSE_TICKS
+            };
+            self.settling.pause_end = tick + pause;
+            self.settling.until = tick + pause + SETTLING_TICKS;
             self.limit_pause(tick);
         }
     }

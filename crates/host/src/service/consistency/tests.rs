@@ -133,7 +133,11 @@ fn apply(checks: &mut Checks, index: u64, result: &[u8], tick: u64) {
 }
 
 /// Returns whether the follower has offered its results to a leader on a busy host.
-fn settle([leader, follower]: &mut [Checks; 2], tick: Tick) -> bool {
+fn settle(both: &mut [Checks; 2], tick: Tick) -> bool {
+    settle_on(true, both, tick)
+}
+
+fn settle_on(is_busy: bool, [leader, follower]: &mut [Checks; 2], tick: Tick) -> bool {
     follower.offer_results(leader.me, tick);
     let Some((_, digest)) = follower.outbox.pop() else {
         return false;
@@ -141,7 +145,7 @@ fn settle([leader, follower]: &mut [Checks; 2], tick: Tick) -> bool {
     leader.receive(
         (follower.me, &digest),
         (&members(), false),
-        (tick, true),
+        (tick, is_busy),
         drop,
     );
     for (_, note) in leader.outbox.drain(..) {
@@ -151,13 +155,17 @@ fn settle([leader, follower]: &mut [Checks; 2], tick: Tick) -> bool {
 }
 
 fn in_pause() -> [Checks; 2] {
+    in_pause_on(true)
+}
+
+fn in_pause_on(is_busy: bool) -> [Checks; 2] {
     let mut both = [0, 1].map(|at| {
         let mut checks = with_state(at, 1, 0);
         checks.add(CheckKind::States, None, 2, Tick::START);
         apply(&mut checks, 1, b"first", 0);
         checks
     });
-    assert!(settle(&mut both, Tick::START) && both.iter().all(Checks::is_done));
+    assert!(settle_on(is_busy, &mut both, Tick::START) && both.iter().all(Checks::is_done));
     both
 }
 
@@ -173,6 +181,23 @@ fn results_from_a_pause_are_compared_at_its_end() {
         for checks in both {
             assert_eq!(checks.is_done(), other == b"a");
             assert!(checks.is_done() || checks.until_due(end) <= ELECTION_TICKS);
+        }
+    }
+}
+
+#[test]
+fn a_quiet_host_compares_the_results_of_one_election_timeout_together() {
+    for other in [b"a", b"b"] {
+        let mut both = in_pause_on(false);
+        apply(&mut both[0], 2, b"a", 1);
+        apply(&mut both[1], 2, other, 1);
+        both.iter_mut().for_each(|it| apply(it, 3, b"c", 5));
+        let end = Tick::after_start(ELECTION_TICKS);
+        assert!(!settle_on(false, &mut both, end.earlier_by(1)));
+        assert!(settle_on(false, &mut both, end));
+        for checks in both {
+            assert_eq!(checks.is_done(), other == b"a");
+            assert!(checks.is_done() || checks.until_due(end) <= ELECTION_TICKS / 2);
         }
     }
 }

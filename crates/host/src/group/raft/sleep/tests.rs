@@ -41,7 +41,7 @@ fn open_as(id: GroupId, me: NodeId, members: ConfState) -> Group {
 fn a_chosen_successor_does_not_split_the_votes() {
     let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
     let [mut chosen, mut rival] = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
-    chosen.precedence = PRECEDENCE;
+    chosen.sleep.precedence = PRECEDENCE;
     chosen.campaign();
     rival.campaign();
     let sent = |group: &mut Group, to| {
@@ -75,7 +75,7 @@ fn the_groups_of_a_leaving_host_choose_different_successors() {
                 groups[message.to.get() as usize - 1].step(message).unwrap();
             }
         }
-        let members = ConfState::of_voters(ids);
+        let members = groups[0].node.membership().clone();
         while !groups[0].peers.are_known() {
             groups[0].peers.tick(&members, LogIndex::ZERO, Tick::START);
         }
