@@ -8,12 +8,15 @@
 //! the hosts are measured.
 //!
 //! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `rates`,
-//! `snapshots`, `state`, `many`, `busy`, `overload`, `tenants`, `placement` and `growth` take
-//! minutes each.
+//! `snapshots`, `state`, `many`, `busy`, `floor`, `overload`, `tenants`, `placement` and `growth`
+//! take minutes each.
 
 mod busy;
+mod cost_host;
 mod etcd;
 mod figure;
+mod floor;
+mod floor_host;
 mod links;
 mod many;
 mod openraft;
@@ -51,13 +54,14 @@ const CALM: Duration = Duration::from_secs(20);
 type Measure = fn(&Path) -> Result<(), Box<dyn Error>>;
 
 /// The measurements that run only if they are named.
-const LONG: [(&str, Measure); 8] = [
+const LONG: [(&str, Measure); 9] = [
     ("snapshots", snapshots::measure),
     ("rates", rates::measure),
     ("state", state::measure),
     ("placement", placement::compare),
     ("growth", placement::grow),
     ("busy", busy::measure),
+    ("floor", floor::measure),
     ("tenants", tenants::measure),
     ("overload", overload::compare),
 ];
@@ -70,6 +74,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         match &**first {
             "polling host" => return service::serve(directory, address, cluster, true),
             "host" => return service::serve(directory, address, cluster, false),
+            "cost-placed" => return cost_host::serve_placed(directory, address, cluster),
+            "cost-plain" => return cost_host::serve_plain(directory, address, cluster),
+            "floor-host" => return floor_host::serve(directory, address, cluster),
             "large-state" => return state::serve(directory, address, cluster),
             "many-groups" => return many::serve(directory, address, cluster),
             "overloaded" => return overload::serve(directory, address, cluster),

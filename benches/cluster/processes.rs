@@ -188,6 +188,16 @@ impl Hosts {
         Ok(self.running[at].receive(Duration::MAX).map_err(|_| ENDED)?)
     }
 
+    /// Sends a line to all hosts, and returns the sum of the numbers that they answer.
+    pub(crate) fn sum(&mut self, line: &str) -> Result<u64, Box<dyn Error>> {
+        self.running.iter_mut().try_for_each(|it| it.send(line))?;
+        let answers = self.running.iter_mut().map(|host| {
+            let answer = host.receive(Duration::MAX).map_err(|_| ENDED)?;
+            Ok(answer.trim().parse::<u64>()?)
+        });
+        answers.sum()
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.running.len()
     }

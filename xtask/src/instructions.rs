@@ -2,8 +2,9 @@
 //! baseline.
 //!
 //! The baseline is `benches/peers/instructions.txt`, and the workloads are in
-//! `benches/peers/src/bin/peers-count.rs`. A time depends on the load of the machine. A count
-//! depends only on the compiler and the C library, so it reveals even a small regression.
+//! `benches/peers/src/bin/peers-count.rs` and `benches/cost/src/count/`. A time depends on the load
+//! of the machine. A count depends only on the compiler and the C library, so it reveals even a
+//! small regression.
 
 use std::error::Error;
 use std::fmt;
@@ -13,9 +14,30 @@ use std::process::Command;
 
 use crate::program;
 
-/// Each workload with its number of iterations. These suffice to warm the buffers and to compact
-/// the logs.
-const WORKLOADS: [(&str, u32); 12] = [
+/// A program that performs a workload a given number of times.
+struct Counter {
+    package: &'static str,
+    program: &'static str,
+    /// Each workload with its number of iterations.
+    workloads: &'static [(&'static str, u32)],
+}
+
+const COUNTERS: [Counter; 2] = [
+    Counter {
+        package: "almadia-peers",
+        program: "peers-count",
+        workloads: &CORE_WORKLOADS,
+    },
+    Counter {
+        package: "almadia-cost",
+        program: "cost-count",
+        // These writes last for two periods in which the followers apply their entries.
+        workloads: &[("floor_busy", 40_000), ("plain_busy", 40_000)],
+    },
+];
+
+/// These numbers of iterations suffice to warm the buffers and to compact the logs.
+const CORE_WORKLOADS: [(&str, u32); 12] = [
     ("commit_1", 2048),
     ("commit_64", 256),
     ("single_voter", 4096),
@@ -52,7 +74,6 @@ pub(crate) fn run(root: &Path, only: &str, record: bool) -> Outcome<()> {
     } else {
         Baseline::read(&fs::read_to_string(&file)?)?
     };
-    let program = build(root)?;
     println!(
         "{:16} {:>12} {:>12} {:>8}",
         "workload", "now", "baseline", "change"
@@ -61,10 +82,17 @@ pub(crate) fn run(root: &Path, only: &str, record: bool) -> Outcome<()> {
         toolchain,
         counts: Vec::new(),
     };
-    for (name, times) in WORKLOADS.iter().filter(|(name, _)| name.contains(only)) {
-        let count = for_each(*times, |times| collected(&program, name, times))?;
-        println!("{}", line(name, count, baseline.count(name)));
-        now.counts.push(((*name).to_owned(), count));
+    for counter in &COUNTERS {
+        let wanted = || counter.workloads.iter().filter(|it| it.0.contains(only));
+        if wanted().next().is_none() {
+            continue;
+        }
+        let program = build(root, counter)?;
+        for (name, times) in wanted() {
+            let count = for_each(*times, |times| collected(&program, name, times))?;
+            println!("{}", line(name, count, baseline.count(name)));
+            now.counts.push(((*name).to_owned(), count));
+        }
     }
     if record {
         return Ok(fs::write(&file, now.to_string())?);
@@ -114,13 +142,13 @@ fn total(output: &str) -> Option<u64> {
 }
 
 /// Builds the program with the profile of the benchmarks, and returns its path.
-fn build(root: &Path) -> Outcome<PathBuf> {
+fn build(root: &Path, counter: &Counter) -> Outcome<PathBuf> {
     let mut cargo = Command::new("cargo");
     cargo
         .args(["build", "--profile", "bench", "--locked"])
-        .args(["--package", "almadia-peers", "--bin", "peers-count"])
+        .args(["--package", counter.package, "--bin", counter.program])
         .current_dir(root);
-    program::build("peers-count", &mut cargo)
+    program::build(counter.program, &mut cargo)
 }
 
 /// Returns the version of the compiler and its target.
