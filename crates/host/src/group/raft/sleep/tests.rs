@@ -203,6 +203,13 @@ fn a_lull_commits_only_the_log_of_its_leader() {
 #[test]
 fn the_output_of_a_follower_whose_disk_hangs_stops_growing() {
     let (mut groups, hosts) = (leader_and_follower(), Liveness::default());
+    // The window of one leader is smaller, but each new leader and each probe adds output.
+    let window = almadia::Window {
+        messages: usize::MAX,
+        bytes: u64::MAX,
+    };
+    let follower = groups[1].node.id();
+    assert!(groups[0].node.set_window(follower, Some(window)));
     let mut unwritten = Vec::new();
     for _ in 0..2000 {
         groups[0].node.propose("", "").unwrap();
