@@ -256,9 +256,10 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// Wraps an error of the embedder.
-    pub fn other(error: impl StdError + Send + Sync + 'static) -> Self {
-        Self::Other(Arc::new(error))
+    /// Wraps an error of the embedder. This can also be a boxed error, an error of `anyhow`, or a
+    /// text.
+    pub fn other(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self::Other(Arc::from(error.into()))
     }
 }
 

@@ -1,8 +1,10 @@
 //! `docs/errors.md` and `docs/host-errors.md` name each variant of the errors and problems of the
-//! libraries.
+//! libraries. Also tests the methods of the errors.
 
 use std::fs;
 use std::path::Path;
+
+use almadia::{MessageKind, NodeId, ReadError, StepError, StorageError};
 
 /// The enums on the page whose names do not end with `Error`.
 const OTHERS: &str = "ErrorKind Notice Obstacle Problem ReadDropped Reason State TransferFailure";
@@ -55,4 +57,25 @@ fn the_page_names_each_variant() {
     }
     assert!(count > 200, "the variants are found");
     assert!(missing.is_empty(), "the pages of errors lack {missing:?}");
+}
+
+#[test]
+fn an_invalid_message_is_not_routine() {
+    let (from, kind) = (NodeId::new(2).unwrap(), MessageKind::Heartbeat);
+    assert!(StepError::NotAMember { from, kind }.is_routine());
+    assert!(StepError::Read(ReadError::NoLeader).is_routine());
+    assert!(!StepError::TermMissing(kind).is_routine());
+    assert!(!StepError::NotForThisNode { to: from }.is_routine());
+}
+
+#[test]
+fn an_error_of_the_embedder_keeps_its_type() {
+    let boxed: Box<dyn std::error::Error + Send + Sync> = Box::new(std::fmt::Error);
+    let errors = [
+        StorageError::other(std::fmt::Error),
+        StorageError::other(boxed),
+    ];
+    for error in errors {
+        assert!(matches!(error, StorageError::Other(it) if it.is::<std::fmt::Error>()));
+    }
 }

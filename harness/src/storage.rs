@@ -80,7 +80,7 @@
 //!   files through a small layer: a trait with open, read, write, rename and sync. Implement this
 //!   layer for `SimDisk` and [`SimFile`]. The suite then simulates a crash at every operation.
 //! * [`Directory`] contains real files. Use it if you cannot replace the disk of your store, for
-//!   example for a database.
+//!   example for a database. [`RamDirectory`] checks the same, and waits for no fsync.
 //! * You can implement [`Place`] yourself if your store has its own way to simulate crashes.
 //!
 //! `harness/tests/storage/` contains a store that is tested on a `SimDisk` and on a `Directory`. It
@@ -136,7 +136,7 @@ use almadia::{
 pub(crate) use self::checked::check_acknowledged;
 pub use self::checked::{Breach, CheckedStorage};
 pub use self::clause::Clause;
-pub use self::directory::Directory;
+pub use self::directory::{Directory, RamDirectory};
 pub use self::failing::FailingReads;
 pub use self::failure::{Failure, Failures, Report};
 pub use self::memory::{MemStore, MemSubject};

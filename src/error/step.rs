@@ -163,6 +163,17 @@ impl From<StorageError> for StepError {
 }
 
 impl StepError {
+    /// Returns whether this error is normal during elections and membership changes. For example, a
+    /// follower forwards a read to a leader that has just stepped down. Such an error needs no
+    /// reply, and no line in your log.
+    #[must_use]
+    pub const fn is_routine(&self) -> bool {
+        matches!(
+            self,
+            Self::NotAMember { .. } | Self::Propose(_) | Self::Read(_) | Self::Transfer(_)
+        )
+    }
+
     /// Returns the answer that you must send to the peer in spite of the error, or `None` if there
     /// is none.
     #[must_use]

@@ -46,12 +46,8 @@ impl Connection {
             Ok(client) => client,
             Err(error) => return Reply::failed(Outcome::Retry, format!("{error:#}")),
         };
-        let mut reply = match client
-            .call(Request {
-                operation: Some(operation.clone()),
-            })
-            .await
-        {
+        let request = Request::from(operation.clone());
+        let mut reply = match client.call(request).await {
             Ok(reply) => {
                 self.client = Some(client);
                 reply.into_inner()

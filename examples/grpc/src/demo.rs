@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use grpc_store::client::{self, Connection};
-use grpc_store::rpc::Outcome;
-use grpc_store::server::{self, Identity};
+use grpc_store::rpc::{Member, Outcome};
+use grpc_store::server;
 
 use crate::operation;
 
@@ -32,16 +32,11 @@ pub async fn run() -> Result<()> {
     let mut processes = BTreeMap::new();
     for (&id, address) in &founders {
         let directory = root.path().join(id.to_string());
-        let (cluster, founders) = ("demo".into(), founders.clone());
-        server::create(
-            &directory,
-            &Identity {
-                cluster,
-                id,
-                address: address.clone(),
-                founders,
-            },
-        )?;
+        let own = Member {
+            id,
+            address: address.clone(),
+        };
+        server::create(&directory, "demo", own, &founders)?;
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("serve").arg(directory).stderr(Stdio::null());
         processes.insert(address, Process(command.spawn()?));
@@ -61,16 +56,11 @@ pub async fn run() -> Result<()> {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
+    let get = operation(&["get", "greeting"])?;
     for &address in processes.keys() {
-        let reply = client::call(
-            std::slice::from_ref(address),
-            &operation(&["get", "greeting"])?,
-        )
-        .await;
-        ensure!(
-            reply.outcome() == Outcome::Done && reply.text() == "hello",
-            "{reply:?}"
-        );
+        let reply = client::call(std::slice::from_ref(address), &get).await;
+        let is_found = reply.outcome() == Outcome::Done && reply.text() == "hello";
+        ensure!(is_found, "{reply:?}");
         println!("read greeting = {} at {address}", reply.text());
     }
     Ok(())

@@ -3,27 +3,25 @@
 //! The node reads the log while another thread writes it. Each call uses one transaction, so it
 //! sees either all of a write or nothing of it.
 
-use std::error::Error;
 use std::fs::File;
+use std::mem::take;
 use std::path::Path;
-use std::sync::Arc;
 
 use almadia::{
-    Bytes, ConfState, Entries, EntriesRequest, Entry, HardState, InitialState, LogId, LogIndex,
-    NodeId, Snapshot, Storage, StorageError, Term,
+    Bytes, Entries, EntriesRequest, Entry, HardState, InitialState, LogId, LogIndex, NodeId,
+    Snapshot, Storage, StorageError, Term,
 };
 use almadia_proto::{Decode, Encode};
 use anyhow::{Context, Result, ensure};
 use redb::{
-    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
+    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, Table, TableDefinition,
     WriteTransaction,
 };
 
-/// The term and the encoded entry, by index.
+/// The term and the encoded entry, by index. The first row only marks where the log begins: it is
+/// the last compacted entry, or has the index 0.
 const ENTRIES: TableDefinition<u64, (u64, &[u8])> = TableDefinition::new("entries");
-/// The term and the index of the last entry that is `compacted`, and of the last in the `snapshot`.
-const POSITIONS: TableDefinition<&str, (u64, u64)> = TableDefinition::new("positions");
-/// The `identity`, the count of `starts`, the `hard_state`, and the `members` of the snapshot.
+/// The `identity`, the count of `starts`, the `hard_state`, and the `snapshot` without its data.
 const VALUES: TableDefinition<&str, &[u8]> = TableDefinition::new("values");
 /// The data of the snapshot. Beside a small value, redb would copy it with each change of that one.
 const SNAPSHOT: TableDefinition<(), &[u8]> = TableDefinition::new("snapshot");
@@ -52,19 +50,18 @@ pub struct Log {
 }
 
 impl Log {
-    /// Creates an empty log in an existing directory. Fails if there is a log already.
-    pub fn create(directory: &Path, identity: &[u8], members: &ConfState) -> Result<()> {
+    /// Creates an empty log in an existing directory. Fails if there is a log already. `first` has
+    /// the members and the state before the first entry.
+    pub fn create(directory: &Path, identity: &[u8], first: &Snapshot) -> Result<()> {
         File::create_new(directory.join(FILE))?;
         let database = Database::create(directory.join(FILE))?;
         let transaction = database.begin_write()?;
-        transaction.open_table(ENTRIES)?;
-        transaction.open_table(POSITIONS)?;
-        let mut values = transaction.open_table(VALUES)?;
-        values.insert("identity", identity)?;
-        values.insert("starts", &0_u32.to_be_bytes()[..])?;
-        values.insert("hard_state", &*HardState::default().encode())?;
-        values.insert("members", &*members.encode())?;
-        drop(values);
+        let mut tables = Tables::open(&transaction)?;
+        tables.set("identity", identity)?;
+        tables.set("starts", &0_u32.to_be_bytes())?;
+        tables.set("hard_state", &HardState::default().encode())?;
+        tables.install_snapshot(first)?;
+        drop(tables);
         transaction.commit()?;
         // The names of the file and of a new directory must survive a loss of power too.
         #[cfg(unix)]
@@ -81,10 +78,9 @@ impl Log {
             .open(directory.join(FILE))?;
         // This commit also syncs all that an earlier process has left in the cache of the system.
         let transaction = database.begin_write()?;
-        let mut values = transaction.open_table(VALUES)?;
-        let starts = u32::from_be_bytes(value(&values, "starts")?[..].try_into()?).wrapping_add(1);
-        values.insert("starts", &starts.to_be_bytes()[..])?;
-        drop(values);
+        let starts = value(&transaction.open_table(VALUES)?, "starts")?;
+        let starts = u32::from_be_bytes(starts[..].try_into()?).wrapping_add(1);
+        Tables::open(&transaction)?.set("starts", &starts.to_be_bytes())?;
         transaction.commit()?;
         Ok(Self { database, starts })
     }
@@ -94,120 +90,135 @@ impl Log {
         value(&self.database.begin_read()?.open_table(VALUES)?, "identity")
     }
 
+    /// Returns the stored snapshot. In a new log, it is the one that was passed to `create`.
+    pub fn latest_snapshot(&self) -> Result<Snapshot> {
+        read_snapshot(&self.database.begin_read()?)
+    }
+
     /// Makes these writes in one transaction, with at most one fsync.
     pub fn write<'a>(&self, writes: impl IntoIterator<Item = &'a Write>) -> Result<()> {
         let mut transaction = self.database.begin_write()?;
-        let mut sync = false;
+        let (mut tables, mut needs_sync) = (Tables::open(&transaction)?, false);
         for write in writes {
-            match write {
-                Write::Ready {
-                    snapshot,
-                    entries,
-                    hard_state,
-                    must_sync,
-                } => {
-                    if let Some(snapshot) = snapshot {
-                        save_snapshot(&transaction, snapshot)?;
-                        remove_entries(&transaction, u64::MAX, snapshot.last_included)?;
-                    }
-                    append(&transaction, entries)?;
-                    if let Some(state) = hard_state {
-                        transaction
-                            .open_table(VALUES)?
-                            .insert("hard_state", &*state.encode())?;
-                    }
-                    sync |= must_sync;
-                }
-                Write::Snapshot(snapshot) => {
-                    // A later snapshot from the leader can be ahead of this one in the queue.
-                    let stored = position(&transaction.open_table(POSITIONS)?, "snapshot")?;
-                    if snapshot.last_included > stored {
-                        save_snapshot(&transaction, snapshot)?;
-                        sync = true;
-                    }
-                }
-                Write::Compact(through) => compact(&transaction, *through)?,
-            }
+            needs_sync |= tables.write(write)?;
         }
-        transaction.set_durability(if sync {
-            Durability::Immediate
-        } else {
-            Durability::None
-        })?;
+        drop(tables);
+        if !needs_sync {
+            transaction.set_durability(Durability::None)?;
+        }
         Ok(transaction.commit()?)
     }
 
     /// Runs `read` in a transaction. Any error other than a `StorageError` stops the node.
     fn read<T>(&self, read: impl FnOnce(&ReadTransaction) -> Result<T>) -> Result<T, StorageError> {
-        let other = |it| StorageError::Other(Arc::from(Box::<dyn Error + Send + Sync>::from(it)));
         read(&self.database.begin_read().map_err(StorageError::other)?)
-            .map_err(|error| error.downcast().unwrap_or_else(other))
+            .map_err(|error| error.downcast().unwrap_or_else(StorageError::other))
+    }
+}
+
+/// The tables during a write.
+struct Tables<'a> {
+    entries: Table<'a, u64, (u64, &'static [u8])>,
+    values: Table<'a, &'static str, &'static [u8]>,
+    snapshot: Table<'a, (), &'static [u8]>,
+}
+
+impl<'a> Tables<'a> {
+    fn open(transaction: &'a WriteTransaction) -> Result<Self> {
+        Ok(Self {
+            entries: transaction.open_table(ENTRIES)?,
+            values: transaction.open_table(VALUES)?,
+            snapshot: transaction.open_table(SNAPSHOT)?,
+        })
+    }
+
+    /// Returns whether this write needs an fsync.
+    fn write(&mut self, write: &Write) -> Result<bool> {
+        match write {
+            Write::Ready {
+                snapshot,
+                entries,
+                hard_state,
+                must_sync,
+            } => {
+                if let Some(snapshot) = snapshot {
+                    self.install_snapshot(snapshot)?;
+                }
+                self.append(entries)?;
+                if let Some(state) = hard_state {
+                    self.set("hard_state", &state.encode())?;
+                }
+                Ok(*must_sync)
+            }
+            // A later snapshot from the leader can be ahead of this one in the queue.
+            Write::Snapshot(own) if own.last_included <= snapshot_id(&self.values)? => Ok(false),
+            Write::Snapshot(own) => self.save_snapshot(own).map(|()| true),
+            Write::Compact(through) => self.compact(*through).map(|()| false),
+        }
+    }
+
+    fn set(&mut self, name: &str, value: &[u8]) -> Result<()> {
+        self.values.insert(name, value)?;
+        Ok(())
+    }
+
+    fn append(&mut self, runs: &[Entries]) -> Result<()> {
+        if let Some(first) = runs.iter().flatten().next() {
+            self.entries.retain_in(first.index().0.., |_, _| false)?;
+        }
+        for entry in runs.iter().flatten() {
+            let LogId { term, index } = entry.id;
+            self.entries.insert(index.0, (term.0, &*entry.encode()))?;
+        }
+        Ok(())
+    }
+
+    fn save_snapshot(&mut self, snapshot: &Snapshot) -> Result<()> {
+        let mut snapshot = snapshot.clone();
+        self.snapshot.insert((), &*take(&mut snapshot.data))?;
+        self.set("snapshot", &snapshot.encode())
+    }
+
+    /// Replaces all entries by a snapshot.
+    fn install_snapshot(&mut self, snapshot: &Snapshot) -> Result<()> {
+        let LogId { term, index } = snapshot.last_included;
+        self.entries.retain(|_, _| false)?;
+        self.entries.insert(index.0, (term.0, &[][..]))?;
+        self.save_snapshot(snapshot)
+    }
+
+    fn compact(&mut self, through: LogIndex) -> Result<()> {
+        let committed = HardState::decode(value(&self.values, "hard_state")?)?.commit_index;
+        let index = through.min(snapshot_id(&self.values)?.index).min(committed);
+        Ok(self.entries.retain_in(..index.0, |_, _| false)?)
     }
 }
 
 fn value(values: &impl ReadableTable<&'static str, &'static [u8]>, name: &str) -> Result<Bytes> {
-    let value = values
-        .get(name)?
-        .with_context(|| format!("the log lacks `{name}`"))?;
+    let value = values.get(name)?.context("the log is incomplete")?;
     Ok(Bytes::copy_from_slice(value.value()))
 }
 
-fn position(positions: &impl ReadableTable<&'static str, (u64, u64)>, name: &str) -> Result<LogId> {
-    let (term, index) = positions.get(name)?.map_or((0, 0), |it| it.value());
-    Ok(LogId::new(term, index))
+fn snapshot_id(values: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<LogId> {
+    Ok(Snapshot::decode(value(values, "snapshot")?)?.last_included)
 }
 
-fn append(transaction: &WriteTransaction, runs: &[Entries]) -> Result<()> {
-    if let Some(first) = runs.iter().flatten().next() {
-        let mut entries = transaction.open_table(ENTRIES)?;
-        entries.retain_in(first.index().0.., |_, _| false)?;
-        for entry in runs.iter().flatten() {
-            entries.insert(entry.index().0, (entry.id.term.0, &*entry.encode()))?;
-        }
-    }
-    Ok(())
+fn read_snapshot(transaction: &ReadTransaction) -> Result<Snapshot> {
+    let mut snapshot = Snapshot::decode(value(&transaction.open_table(VALUES)?, "snapshot")?)?;
+    let table = transaction.open_table(SNAPSHOT)?;
+    let data = table.get(())?.context("the snapshot lacks its data")?;
+    snapshot.data = Bytes::copy_from_slice(data.value());
+    Ok(snapshot)
 }
 
-fn save_snapshot(transaction: &WriteTransaction, snapshot: &Snapshot) -> Result<()> {
-    let LogId { term, index } = snapshot.last_included;
-    transaction
-        .open_table(POSITIONS)?
-        .insert("snapshot", (term.0, index.0))?;
-    transaction
-        .open_table(VALUES)?
-        .insert("members", &*snapshot.conf_state.encode())?;
-    transaction
-        .open_table(SNAPSHOT)?
-        .insert((), &*snapshot.data)?;
-    Ok(())
-}
-
-fn compact(transaction: &WriteTransaction, through: LogIndex) -> Result<()> {
-    let snapshot = position(&transaction.open_table(POSITIONS)?, "snapshot")?;
-    let hard_state = HardState::decode(value(&transaction.open_table(VALUES)?, "hard_state")?)?;
-    let index = through.min(snapshot.index).min(hard_state.commit_index).0;
-    let term = transaction
-        .open_table(ENTRIES)?
-        .get(index)?
-        .map(|it| it.value().0);
-    term.map_or(Ok(()), |term| {
-        remove_entries(transaction, index, LogId::new(term, index))
-    })
-}
-
-/// Removes the entries up to the index `through`. The log then begins after `compacted`.
-fn remove_entries(transaction: &WriteTransaction, through: u64, compacted: LogId) -> Result<()> {
-    let LogId { term, index } = compacted;
-    transaction
-        .open_table(POSITIONS)?
-        .insert("compacted", (term.0, index.0))?;
-    Ok(transaction
-        .open_table(ENTRIES)?
-        .retain_in(..=through, |_, _| false)?)
-}
-
-fn compacted(transaction: &ReadTransaction) -> Result<LogId> {
-    position(&transaction.open_table(POSITIONS)?, "compacted")
+/// Returns the indexes of the first row and of the last one.
+fn bounds(transaction: &ReadTransaction) -> Result<(LogIndex, LogIndex)> {
+    let entries = transaction.open_table(ENTRIES)?;
+    let (first, last) = entries
+        .first()?
+        .zip(entries.last()?)
+        .context("the log has no row")?;
+    Ok((LogIndex(first.0.value()), LogIndex(last.0.value())))
 }
 
 impl Storage for Log {
@@ -217,22 +228,18 @@ impl Storage for Log {
             let values = transaction.open_table(VALUES)?;
             Ok(InitialState {
                 hard_state: HardState::decode(value(&values, "hard_state")?)?,
-                conf_state: ConfState::decode(value(&values, "members")?)?,
+                conf_state: Snapshot::decode(value(&values, "snapshot")?)?.conf_state,
             })
         })
     }
 
     fn entries(&self, request: &EntriesRequest) -> Result<Entries, StorageError> {
         self.read(|transaction| {
-            ensure!(
-                request.first > compacted(transaction)?.index,
-                StorageError::Compacted
-            );
+            let (compacted, _) = bounds(transaction)?;
+            ensure!(request.first > compacted, StorageError::Compacted);
+            let table = transaction.open_table(ENTRIES)?;
             let (mut found, mut bytes) = (Vec::new(), 0);
-            for row in transaction
-                .open_table(ENTRIES)?
-                .range(request.first.0..=request.last.0)?
-            {
+            for row in table.range(request.first.0..=request.last.0)? {
                 let entry = Entry::decode(Bytes::copy_from_slice(row?.1.value().1))?;
                 bytes += entry.size_bytes();
                 if bytes > request.max_bytes && !found.is_empty() {
@@ -247,41 +254,27 @@ impl Storage for Log {
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
         self.read(|transaction| {
-            if let Some(row) = transaction.open_table(ENTRIES)?.get(index.0)? {
-                return Ok(Term(row.value().0));
-            }
-            let compacted = compacted(transaction)?;
-            ensure!(index >= compacted.index, StorageError::Compacted);
-            ensure!(index == compacted.index, StorageError::Unavailable);
-            Ok(compacted.term)
+            ensure!(index >= bounds(transaction)?.0, StorageError::Compacted);
+            let table = transaction.open_table(ENTRIES)?;
+            let row = table.get(index.0)?.ok_or(StorageError::Unavailable)?;
+            Ok(Term(row.value().0))
         })
     }
 
     fn first_index(&self) -> Result<LogIndex, StorageError> {
-        self.read(|transaction| Ok(compacted(transaction)?.index.next()))
+        Ok(self.read(bounds)?.0.next())
     }
 
     fn last_index(&self) -> Result<LogIndex, StorageError> {
-        self.read(
-            |transaction| match transaction.open_table(ENTRIES)?.last()? {
-                Some((index, _)) => Ok(LogIndex(index.value())),
-                None => Ok(compacted(transaction)?.index),
-            },
-        )
+        Ok(self.read(bounds)?.1)
     }
 
     fn snapshot(&self, request_index: LogIndex, _: NodeId) -> Result<Snapshot, StorageError> {
         self.read(|transaction| {
-            let last_included = position(&transaction.open_table(POSITIONS)?, "snapshot")?;
-            let is_recent = last_included != LogId::ZERO && last_included.index >= request_index;
+            let last = snapshot_id(&transaction.open_table(VALUES)?)?;
+            let is_recent = last != LogId::ZERO && last.index >= request_index;
             ensure!(is_recent, StorageError::TemporarilyUnavailable);
-            let table = transaction.open_table(SNAPSHOT)?;
-            let data = table.get(())?.context("the snapshot lacks its data")?;
-            Ok(Snapshot {
-                last_included,
-                conf_state: ConfState::decode(value(&transaction.open_table(VALUES)?, "members")?)?,
-                data: Bytes::copy_from_slice(data.value()),
-            })
+            read_snapshot(transaction)
         })
     }
 }

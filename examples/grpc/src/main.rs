@@ -8,7 +8,6 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 use grpc_store::log::Log;
 use grpc_store::rpc::{Member, Operation, Outcome, Put};
-use grpc_store::server::Identity;
 use grpc_store::{client, server};
 
 const USAGE: &str = "usage: grpc-store [COMMAND]
@@ -30,38 +29,20 @@ async fn main() -> Result<()> {
             let mut founders = BTreeMap::new();
             for text in members {
                 let Member { id, address } = member(text)?;
-                ensure!(
-                    founders.insert(id, address).is_none(),
-                    "node {id} is listed twice"
-                );
+                let is_new = founders.insert(id, address).is_none();
+                ensure!(is_new, "node {id} is listed twice");
             }
-            let (cluster, id) = (cluster.into(), id.parse()?);
+            let id = id.parse()?;
             let address = founders
                 .get(&id)
                 .context("the list lacks this node")?
-                .clone();
-            server::create(
-                Path::new(directory),
-                &Identity {
-                    cluster,
-                    id,
-                    address,
-                    founders,
-                },
-            )
+                .into();
+            let own = Member { id, address };
+            server::create(Path::new(directory), cluster, own, &founders)
         }
-        ["join", directory, cluster, text] => {
-            let Member { id, address } = member(text)?;
-            let (cluster, founders) = (cluster.into(), BTreeMap::new());
-            server::create(
-                Path::new(directory),
-                &Identity {
-                    cluster,
-                    id,
-                    address,
-                    founders,
-                },
-            )
+        ["join", directory, cluster, own] => {
+            let founders = BTreeMap::new();
+            server::create(Path::new(directory), cluster, member(own)?, &founders)
         }
         ["serve", directory] => {
             let log = Log::open(Path::new(directory)).context("cannot open the log")?;
@@ -70,12 +51,8 @@ async fn main() -> Result<()> {
         ["call", addresses, ref words @ ..] => {
             let addresses = Vec::from_iter(addresses.split(',').map(String::from));
             let reply = client::call(&addresses, &operation(words)?).await;
-            ensure!(
-                reply.outcome() == Outcome::Done,
-                "{:?}: {}",
-                reply.outcome(),
-                reply.text()
-            );
+            let outcome = reply.outcome();
+            ensure!(outcome == Outcome::Done, "{outcome:?}: {}", reply.text());
             reply.text.inspect(|value| println!("{value}"));
             Ok(())
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use almadia::{
     ChangeError, Config, Entry, Event, LogId, LogIndex, Message, NodeId, Observer, Payload,
-    RawNode, Ready, Snapshot, SnapshotStatus, StepError, Storage, StorageError,
+    RawNode, Ready, Snapshot, SnapshotStatus, StepError,
 };
 use anyhow::{Context, Result, ensure};
 use prost::Message as _;
@@ -64,24 +64,10 @@ impl Node {
         identity: &Arc<Identity>,
         inputs: mpsc::Sender<Input>,
     ) -> Result<Self> {
-        let id = node_id(identity.id)?;
         // The stored snapshot can be one that the previous process has never restored.
-        let (state, applied) = match log.snapshot(LogIndex::ZERO, id) {
-            Ok(snapshot) => (State::decode(snapshot.data)?, snapshot.last_included),
-            Err(StorageError::TemporarilyUnavailable) => {
-                let addresses = identity.founders.clone();
-                (
-                    State {
-                        addresses,
-                        ..State::default()
-                    },
-                    LogId::ZERO,
-                )
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let config = Config::builder(id)
-            .applied(applied)
+        let snapshot = log.latest_snapshot()?;
+        let config = Config::builder(node_id(identity.id)?)
+            .applied(snapshot.last_included)
             .halt_if_behind_log(true)
             .incarnation(log.starts)
             .build()?;
@@ -89,11 +75,11 @@ impl Node {
         let (writes, written) = writer::start(log);
         Ok(Self {
             raft,
-            snapshot_index: applied.index,
-            snapshot_bytes: state.encoded_len() as u64,
+            state: State::decode(&*snapshot.data)?,
+            applied: snapshot.last_included,
+            snapshot_index: snapshot.last_included.index,
+            snapshot_bytes: snapshot.data.len() as u64,
             log_bytes: 0,
-            state,
-            applied,
             waiting: Waiting::default(),
             transport: Transport::new(identity.clone(), inputs),
             senders: HashMap::new(),
@@ -147,9 +133,7 @@ impl Node {
         match self.raft.step(message) {
             Ok(()) => {}
             Err(StepError::Halted(halted)) => return Err(halted.into()),
-            // These are normal during elections and membership changes.
-            Err(StepError::Read(_) | StepError::Propose(_) | StepError::Transfer(_)) => {}
-            Err(StepError::NotAMember { .. }) => {}
+            Err(error) if error.is_routine() => {}
             Err(error) => {
                 eprintln!("rejected a message: {error}");
                 self.send(error.into_reply());

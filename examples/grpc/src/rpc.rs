@@ -15,6 +15,13 @@ pub struct Request {
     pub operation: Option<Operation>,
 }
 
+impl From<Operation> for Request {
+    fn from(operation: Operation) -> Self {
+        let operation = Some(operation);
+        Self { operation }
+    }
+}
+
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Operation {
     #[prost(string, tag = 1)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, mem};
 
-use almadia::{ConfState, Message, NodeId};
+use almadia::{ConfState, LogId, Message, NodeId, Snapshot};
 use almadia_proto::Decode;
 use anyhow::{Context, Result, bail, ensure};
 use prost::Message as _;
@@ -17,7 +17,8 @@ use tonic::{Response, Status, Streaming};
 use crate::log::Log;
 use crate::node::{Input, Node};
 use crate::rpc::store_server::{Store, StoreServer};
-use crate::rpc::{Chunk, Delivered, Outcome, Reply, Request, endpoint};
+use crate::rpc::{Chunk, Delivered, Member, Outcome, Reply, Request, endpoint};
+use crate::state::State;
 
 const MAX_REQUEST_BYTES: usize = 256 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,10 +33,6 @@ pub struct Identity {
     pub id: u64,
     #[prost(string, tag = 3)]
     pub address: String,
-    /// The addresses of the first voters, which are the same on all of them. Empty on a node that
-    /// joins later.
-    #[prost(btree_map = "uint64, string", tag = 4)]
-    pub founders: BTreeMap<u64, String>,
 }
 
 pub(crate) fn node_id(id: u64) -> Result<NodeId> {
@@ -44,25 +41,39 @@ pub(crate) fn node_id(id: u64) -> Result<NodeId> {
 
 /// Creates the directory of a new node. `serve` never does this: a node that has lost its disk has
 /// forgotten its votes, so it must not return under its old id.
-pub fn create(directory: &Path, identity: &Identity) -> Result<()> {
-    let Identity {
-        id,
-        address,
-        founders,
-        ..
-    } = identity;
-    ensure!(
-        founders.is_empty() || founders.get(id) == Some(address),
-        "node {id} is no founder"
-    );
-    node_id(*id)?;
-    for address in founders.values().chain([address]) {
+///
+/// `founders` has the addresses of the first voters, and must be the same on all of them. It is
+/// empty for a node that joins later.
+pub fn create(
+    directory: &Path,
+    cluster: &str,
+    own: Member,
+    founders: &BTreeMap<u64, String>,
+) -> Result<()> {
+    let Member { id, address } = own;
+    let is_founder = founders.get(&id) == Some(&address);
+    ensure!(is_founder || founders.is_empty(), "node {id} is no founder");
+    node_id(id)?;
+    for address in founders.values().chain([&address]) {
         endpoint(address)?;
     }
     let voters: Result<Vec<_>> = founders.keys().copied().map(node_id).collect();
-    let members = ConfState::of_voters(voters?);
+    let state = State {
+        addresses: founders.clone(),
+        ..State::default()
+    };
+    let first = Snapshot {
+        last_included: LogId::ZERO,
+        conf_state: ConfState::of_voters(voters?),
+        data: state.encode_to_vec().into(),
+    };
+    let identity = Identity {
+        cluster: cluster.into(),
+        id,
+        address,
+    };
     fs::create_dir(directory).with_context(|| format!("cannot create {}", directory.display()))?;
-    Log::create(directory, &identity.encode_to_vec(), &members)
+    Log::create(directory, &identity.encode_to_vec(), &first)
 }
 
 /// Runs a node until it fails. The run loop reads from the disk, so await this in `main`, which
@@ -100,22 +111,16 @@ impl Store for Service {
             return Ok(Reply::failed(Outcome::Invalid, reason).into());
         };
         let (caller, reply) = oneshot::channel();
-        if self
-            .inputs
-            .try_send(Input::Request(operation, caller))
-            .is_err()
-        {
+        let input = Input::Request(operation, caller);
+        if self.inputs.try_send(input).is_err() {
             return Ok(Reply::failed(Outcome::Retry, "the node is overloaded").into());
         }
         // A replaced leader may never learn what has become of its entries.
-        Ok(Response::new(
-            match tokio::time::timeout(REQUEST_TIMEOUT, reply).await {
-                Ok(Ok(reply)) => reply,
-                Ok(Err(_)) | Err(_) => {
-                    Reply::failed(Outcome::Unknown, "there was no result in time")
-                }
-            },
-        ))
+        let reply = match tokio::time::timeout(REQUEST_TIMEOUT, reply).await {
+            Ok(Ok(reply)) => reply,
+            Ok(Err(_)) | Err(_) => Reply::failed(Outcome::Unknown, "there was no result in time"),
+        };
+        Ok(reply.into())
     }
 
     async fn deliver(
@@ -136,10 +141,8 @@ impl Store for Service {
             if chunk.is_last {
                 let message = Message::decode(mem::take(&mut bytes).into())
                     .map_err(|error| Status::invalid_argument(error.to_string()))?;
-                let queued = self
-                    .inputs
-                    .send(Input::Message(message, chunk.sender))
-                    .await;
+                let input = Input::Message(message, chunk.sender);
+                let queued = self.inputs.send(input).await;
                 queued.map_err(|_| Status::unavailable("the node has stopped"))?;
             }
         }

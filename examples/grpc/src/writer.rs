@@ -20,13 +20,9 @@ pub fn start(log: Arc<Log>) -> (Writes, UnboundedReceiver<Result<u64>>) {
             // All writes that have arrived during the last fsync share the next one.
             let batch: Vec<(u64, Write)> = iter::once(first).chain(queue.try_iter()).collect();
             let result = log.write(batch.iter().map(|(_, write)| write));
-            let has_failed = result.is_err();
+            let (has_failed, last) = (result.is_err(), batch[batch.len() - 1].0);
             // After a failure, the content of the disk is unknown. No later write may follow.
-            if report
-                .send(result.map(|()| batch[batch.len() - 1].0))
-                .is_err()
-                || has_failed
-            {
+            if report.send(result.map(|()| last)).is_err() || has_failed {
                 break;
             }
         }

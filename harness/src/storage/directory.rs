@@ -3,6 +3,7 @@
 //! Owns the directory, and removes it at the end. Must not depend on the stored data.
 
 use std::fs;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,6 +24,8 @@ use super::place::{Crash, Faults, Place, Unsynced};
 /// ends of the files: it removes them completely or by half, or overwrites them with zeros or other
 /// bytes.
 ///
+/// So real fsyncs do not change any result. If they take too long, use a [`RamDirectory`].
+///
 /// To simulate a crash during a write, use a [`SimDisk`](super::SimDisk) instead.
 ///
 /// The suite can also make reads and writes fail. A `SimDisk` does this automatically. A store on a
@@ -41,6 +44,56 @@ impl Directory {
     pub fn path(&self) -> &Path {
         self.folder.path()
     }
+
+    fn below(parent: &Path) -> Result<Self, StoreError> {
+        let mut builder = tempfile::Builder::new();
+        Ok(Self {
+            folder: Arc::new(builder.prefix("almadia-store-").tempdir_in(parent)?),
+            faults: Faults::default(),
+        })
+    }
+}
+
+/// A [`Directory`] in the memory of the system, where an fsync takes no time. The suite checks the
+/// same as in a `Directory`.
+///
+/// It is below `/dev/shm` on Linux. Elsewhere, and if that folder cannot be used, it is a usual
+/// `Directory`. Do not use it for a store that needs direct I/O, or large files: a container can
+/// have only 64 MiB there, and the suite keeps up to three copies of a store.
+#[derive(Clone, Debug)]
+pub struct RamDirectory(Directory);
+
+impl Deref for RamDirectory {
+    type Target = Directory;
+
+    fn deref(&self) -> &Directory {
+        &self.0
+    }
+}
+
+impl Place for RamDirectory {
+    fn empty() -> Result<Self, StoreError> {
+        let in_memory = cfg!(target_os = "linux").then(|| Directory::below(Path::new("/dev/shm")));
+        let in_memory = in_memory.and_then(Result::ok);
+        in_memory.map_or_else(Directory::empty, Ok).map(Self)
+    }
+
+    fn crashes(&self, unsynced: &[Unsynced]) -> usize {
+        self.0.crashes(unsynced)
+    }
+
+    fn crash(&self, number: usize, unsynced: &[Unsynced]) -> Result<Crash<Self>, StoreError> {
+        let crash = self.0.crash(number, unsynced)?;
+        Ok(Crash {
+            place: Self(crash.place),
+            what: crash.what,
+            is_after: crash.is_after,
+        })
+    }
+
+    fn faults(&self) -> Option<&Faults> {
+        self.0.faults()
+    }
 }
 
 /// The effect of a simulated crash on the unsynced ends of files.
@@ -57,14 +110,7 @@ const FATES: [Fate; 5] = [Fate::Seen, Fate::Lost, Fate::Cut, Fate::Zeros, Fate::
 
 impl Place for Directory {
     fn empty() -> Result<Self, StoreError> {
-        Ok(Self {
-            folder: Arc::new(
-                tempfile::Builder::new()
-                    .prefix("almadia-store-")
-                    .tempdir()?,
-            ),
-            faults: Faults::default(),
-        })
+        Self::below(&tempfile::env::temp_dir())
     }
 
     fn crashes(&self, unsynced: &[Unsynced]) -> usize {
@@ -75,7 +121,7 @@ impl Place for Directory {
         let fate = *FATES
             .get(number)
             .ok_or("the number of the crash is too high")?;
-        let place = Self::empty()?;
+        let place = Self::below(self.path().parent().ok_or("the directory has no parent")?)?;
         copy(self.path(), place.path())?;
         for end in unsynced {
             fate.befall(&place.path().join(&end.file), end.synced_bytes)?;

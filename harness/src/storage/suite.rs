@@ -9,8 +9,8 @@ use super::{Subject, errors, functional};
 /// The settings of the tests for log stores. The methods run the tests.
 ///
 /// With the default settings, the tests take some seconds for a store in memory or on a
-/// [`SimDisk`](super::SimDisk). On real files, each fsync takes time, so use a lower number of
-/// sequences there.
+/// [`SimDisk`](super::SimDisk). On real files, each fsync takes time, so use a
+/// [`RamDirectory`](super::RamDirectory) or a lower number of sequences there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suite {
     /// The seed of the first random sequence. The default is 0. Each failure reports the seed of

@@ -44,10 +44,7 @@ impl Node {
             return Err(Reply::failed(Retry, "the node is overloaded"));
         }
         // With its operation, a request is never empty, unlike the first entry of a leader.
-        let command = Request {
-            operation: Some(operation),
-        }
-        .encode_to_vec();
+        let command = Request::from(operation).encode_to_vec();
         self.raft.propose("", command).map_err(rejected)
     }
 

@@ -5,18 +5,23 @@ use std::slice;
 use almadia::{
     ConfState, Entry, HardState, LogId, LogIndex, NodeId, Payload, Snapshot, Storage, Term,
 };
-use almadia_harness::storage::{self, Directory, Place, StoreError, Subject, Suite};
+use almadia_harness::storage::{self, Place, RamDirectory, StoreError, Subject, Suite};
 use grpc_store::log::{Log, Write};
 
 struct Redb;
 
 impl Subject for Redb {
     type Store = Log;
-    type Place = Directory;
+    type Place = RamDirectory;
 
-    fn open(&self, place: &Directory, members: &ConfState) -> Result<Log, StoreError> {
+    fn open(&self, place: &RamDirectory, members: &ConfState) -> Result<Log, StoreError> {
         if place.path().read_dir()?.next().is_none() {
-            Log::create(place.path(), b"", members)?;
+            let first = Snapshot {
+                last_included: LogId::ZERO,
+                conf_state: members.clone(),
+                data: "".into(),
+            };
+            Log::create(place.path(), b"", &first)?;
         }
         Ok(Log::open(place.path())?)
     }
@@ -77,7 +82,7 @@ pub fn ready(snapshot: Option<Snapshot>, entries: Vec<Entry>, commit: u64) -> Wr
 
 #[test]
 fn an_own_snapshot_does_not_replace_a_later_one_from_the_leader() {
-    let place = Directory::empty().unwrap();
+    let place = RamDirectory::empty().unwrap();
     let log = Redb.open(&place, &ConfState::default()).unwrap();
     log.write(&[
         ready(Some(snapshot(9)), vec![], 9),
@@ -92,7 +97,7 @@ fn an_own_snapshot_does_not_replace_a_later_one_from_the_leader() {
 
 #[test]
 fn compaction_ends_at_the_stored_commit_index() {
-    let place = Directory::empty().unwrap();
+    let place = RamDirectory::empty().unwrap();
     let log = Redb.open(&place, &ConfState::default()).unwrap();
     let entries = (1..=5).map(|index| Entry {
         id: LogId::new(1, index),
@@ -111,7 +116,7 @@ fn compaction_ends_at_the_stored_commit_index() {
 
 #[test]
 fn each_start_has_another_number_also_after_a_crash() {
-    let place = Directory::empty().unwrap();
+    let place = RamDirectory::empty().unwrap();
     let log = Redb.open(&place, &ConfState::default()).unwrap();
     let crash = place.crash(0, &[]).unwrap();
     assert_eq!(
