@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -31,8 +31,8 @@ fn sources() -> Vec<(String, String)> {
             let name = file
                 .strip_prefix(&source)
                 .expect("below src")
-                .display()
-                .to_string();
+                .to_string_lossy()
+                .replace(MAIN_SEPARATOR, "/");
             (
                 name,
                 fs::read_to_string(&file).expect("the file can be read"),

@@ -23,8 +23,8 @@ jobs:
           # The checks build the released commits.
           fetch-depth: 0
       - run: sudo apt-get update && sudo apt-get install --yes xz-utils protobuf-compiler librocksdb-dev libclang-dev
-      # Each new version of clippy has new lints.
-      - run: rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt --target wasm32-unknown-unknown
+      # Each new version of clippy has new lints. `.ci/run` adds the targets for other platforms.
+      - run: rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
       # It installs the Lean of spec/lean-toolchain. `.ci/run` checks the proofs.
       - uses: leanprover/lean-action@v1
         with:

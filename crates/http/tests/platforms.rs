@@ -7,7 +7,7 @@ use std::process::{self, Stdio};
 use tokio::runtime::Runtime;
 
 use crate::processes::Cluster;
-use crate::single::{Address, until};
+use crate::single::{Address, free_address, until};
 use crate::wallet::{Command, Reply, Wallet};
 
 struct Life {
@@ -96,8 +96,9 @@ impl Life {
 fn a_cluster_survives_a_killed_leader_a_snapshot_a_restart_and_a_restore() {
     let mut life = Life::new();
     assert_eq!(life.deposit(5), Reply::Free(5));
-    let second = life.cluster.example('a', "").output().unwrap();
-    let messages = String::from_utf8_lossy(&second.stderr);
+    let mut second = life.cluster.example('a', "");
+    let second = second.env("ALMADIA_HOST_LISTEN", free_address()).output();
+    let messages = String::from_utf8(second.unwrap().stderr).unwrap();
     assert!(messages.contains("is in use"), "{messages}");
 
     let killed = life.kill_leader();

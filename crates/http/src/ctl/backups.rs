@@ -50,10 +50,11 @@ fn describe(session: &Session, first: &str, summary: &BackupSummary) -> Reply {
 fn open_stream(path: &Path) -> io::Result<Option<File>> {
     if is_standard_output(path) {
         let output = standard_output()?;
+        // On Windows, a pipe may have no metadata.
         let found = output.metadata();
         let fault = match output.is_terminal() {
             true => "the output is a terminal. Redirect it, or name a file",
-            false if found.map(|it| it.is_file() && it.len() > 0)? => {
+            false if found.is_ok_and(|it| it.is_file() && it.len() > 0) => {
                 "the output is a file with content, and a backup needs a file of its own. Name the file without a redirection"
             }
             false => return Ok(Some(output)),
