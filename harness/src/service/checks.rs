@@ -52,7 +52,7 @@ use self::causes::Causes;
 use self::disasters::Disasters;
 pub(crate) use self::healing::{
     MAX_OFFSET, check_states, describe, find_unhealed, find_unhealed_background_client,
-    is_newcomer_outrun, remembered_problem,
+    remembered_problem,
 };
 use self::health::Health;
 use self::hosts::Hosts;

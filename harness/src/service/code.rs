@@ -19,7 +19,7 @@ mod factory;
 mod injector;
 mod ledger;
 mod observed;
-mod speed;
+pub(crate) mod speed;
 mod subject;
 mod transaction;
 mod typed;

@@ -44,6 +44,7 @@ mod upgrades;
 mod voters;
 mod watches_and_effects;
 
+use self::load::repairs;
 use super::cluster::{SECOND, SMALL_LOG_BYTES};
 use super::code::{Code, Sort, Upgrade};
 use super::plan::Plan;

@@ -246,14 +246,8 @@ impl<'a> World<'a> {
 
     /// Lets time pass until `remaining` names nothing.
     fn wait_for_end(&mut self, failure: &str, remaining: impl Fn(&Self) -> Option<String>) {
-        let mut limit = self.now() + HEALING_TIME;
+        let limit = self.now() + HEALING_TIME;
         while let Some(remaining) = remaining(self) {
-            // Under a lasting overload of all hosts, a new replica stays behind. So few clients
-            // cause this only with low limits.
-            let is_late = self.plan.has_fixed_rate_clients && self.now() + HEALING_TIME / 2 > limit;
-            if is_late && checks::is_newcomer_outrun(self.view()) {
-                (self.plan.has_fixed_rate_clients, limit) = (false, self.now() + HEALING_TIME);
-            }
             assert!(
                 self.now() < limit,
                 "{failure}: {remaining}{}",

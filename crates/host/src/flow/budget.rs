@@ -11,6 +11,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use super::repair::LinkLoad;
 use super::window::{LatencySample, Window};
 use crate::log::GroupId;
 
@@ -97,6 +98,7 @@ pub(crate) struct Budget {
     turn: Option<(Priority, Sender)>,
     /// The bytes since the last tick.
     spent: u64,
+    pub(crate) load: LinkLoad,
     /// The ticks for which these still hold: `reserved` counts, a quorum waits, receipts arrive,
     /// the disk of the peer delays them, and the link has a queue.
     reservation_ticks: u32,
@@ -123,6 +125,7 @@ impl Budget {
             waiting: BTreeSet::new(),
             turn: None,
             spent: 0,
+            load: LinkLoad::default(),
             reservation_ticks: 0,
             contention_ticks: 0,
             working_ticks: 0,
@@ -352,11 +355,12 @@ impl Budget {
         {
             self.contention_ticks = CONTENTION_TICKS;
         }
+        let claimed = self.load.tick(self.spent, self.waiting.len());
         // Snapshots get the share of a catch-up: an eighth of the bytes that were sent since the
-        // last tick.
+        // last tick. Those of busy groups claim more.
         let share =
             std::mem::take(&mut self.spent) * Priority::Quorum.cost() / Priority::CatchUp.cost();
-        (self.contention_ticks > 0).then_some(share)
+        (self.contention_ticks > 0).then_some(share.max(claimed))
     }
 
     /// Returns whether this link is a bottleneck: senders wait although receipts arrive, or callers

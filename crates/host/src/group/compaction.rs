@@ -8,7 +8,8 @@
 //! progress, until other groups need the room.
 //!
 //! A leader also retains the entries after a snapshot while another replica catches up. These are
-//! kept too, but do not count against its room.
+//! kept too, but do not count against its room. `repairs` slows the writers if that replica would
+//! never finish.
 //!
 //! `saves` runs the jobs that save states, and `room` decides which writes the log accepts. `large`
 //! adapts both to large states. For services, `trials` finds faulty encodings early, and
@@ -16,6 +17,7 @@
 
 mod histories;
 mod large;
+mod repairs;
 mod room;
 mod saves;
 #[cfg(test)]
@@ -31,6 +33,7 @@ use almadia::{Body, LogId, LogIndex, Message, SnapshotStatus};
 
 use self::histories::Histories;
 use self::large::LargeStates;
+use self::repairs::Repairs;
 use self::room::RoomWaiters;
 use self::saves::Saves;
 use self::trials::Trials;
@@ -94,6 +97,7 @@ pub(crate) struct Compaction {
     pub(crate) may_keep: bool,
     saves: Saves,
     room: RoomWaiters,
+    repairs: Repairs,
     large: LargeStates,
     histories: Histories,
     trials: Trials,
@@ -109,6 +113,7 @@ impl Compaction {
             may_keep: false,
             saves: Saves::default(),
             room: RoomWaiters::default(),
+            repairs: Repairs::default(),
             large: LargeStates::default(),
             histories: Histories::default(),
             trials: Trials::default(),
@@ -166,7 +171,8 @@ impl Compaction {
                 self.request_save(group, SaveReason::Host);
             }
         }
-        if output.is_out_of_room {
+        // A group that waits for a repair continues at a tick.
+        if output.is_out_of_room && self.repairs.room_of(id) != Some(0) {
             self.room.wait(group);
         }
         for message in output.snapshots {
@@ -240,6 +246,7 @@ impl Compaction {
         self.tick_large(groups, storage, transport);
         self.tick_histories(groups);
         self.tick_trials(groups);
+        self.tick_repairs(groups, storage, transport);
         // Cleaning a log with kept files less often slows down the writers.
         storage.throttles_cleaning = !self.retaining.is_empty()
             && self.tick_retentions(groups, storage.max_bytes(), transport)
@@ -301,7 +308,9 @@ impl Compaction {
                 return false;
             };
             let kept_bytes = self.demands.get(&id).map_or(0, |it| it.kept_bytes);
-            group.review_retentions(kept_bytes, max_bytes);
+            // Slowed writers add only as much as the progress of the replica justifies.
+            let is_slowed = self.repairs.room_of(id).is_some();
+            group.review_retentions(if is_slowed { 0 } else { kept_bytes }, max_bytes);
             is_costly |= group.has_costly_retention(kept_bytes, max_bytes);
             let is_retaining = group.is_retaining();
             if group.pace_retentions(kept_bytes, max_bytes, &self.settings) {
@@ -370,7 +379,8 @@ impl Compaction {
         }
     }
 
-    /// Makes a group remove its entries up to `goal`, as far as they are applied.
+    /// Makes a group remove its entries up to `goal`, as far as they are applied, and not
+    /// retained for another replica.
     fn compact_to(
         &mut self,
         id: GroupId,
@@ -379,10 +389,10 @@ impl Compaction {
         storage: &mut Storage,
     ) {
         let now = groups.now();
-        let Some(group) = groups.get_mut(id).filter(|it| !it.is_retaining()) else {
+        let Some(group) = groups.get_mut(id) else {
             return;
         };
-        let goal = goal.min(group.applied);
+        let goal = goal.min(group.retained_after().unwrap_or(goal).min(group.applied));
         if goal.0 > group.raft.log_start() {
             // `false` means that the state has to be saved first. After `true`, `compacted` runs
             // when the batch is durable. An error ends the group.

@@ -58,9 +58,11 @@ impl Engine {
         let (transport, compaction) = (&mut self.transport, &mut self.compaction);
         let placement = &mut self.placement;
         let room = compaction.room_to_append(id, groups, storage);
+        let appended_bytes = storage.appended_bytes();
         if let Some(output) =
             groups.run_ready_loop(id, room, &self.neighbors.hosts, storage, transport)
         {
+            compaction.charge(id, storage.appended_bytes() - appended_bytes);
             if output.has_reads || output.has_new_role {
                 let server = &mut placement.server;
                 // The server answers the reads that other hosts have routed here, or lets them

@@ -149,6 +149,21 @@ impl<F: Files> GroupLog<F> {
         last.map(|run| run.last().next())
     }
 
+    /// Returns about the size of the entries that follow `after`, up to and including `last`. Only
+    /// those that the log contains count.
+    pub(crate) fn bytes_between(&self, after: LogIndex, last: LogIndex) -> u64 {
+        let group = self.index.read();
+        let start = group.runs.partition_point(|run| run.last() <= after);
+        let runs = group.runs.range(start..);
+        runs.take_while(|run| run.first <= last)
+            .map(|run| {
+                let count =
+                    (run.last().min(last).next().0).saturating_sub(run.first.max(after.next()).0);
+                u64::from(run.length) * count / (run.skipped + run.count)
+            })
+            .sum()
+    }
+
     /// Returns about the size of the entries that a request reads, without reading them. Ignores
     /// `request.last`. At the size limit, returns at least the average size of an entry in the last
     /// run, because a read returns at least one entry.

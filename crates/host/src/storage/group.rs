@@ -156,6 +156,16 @@ impl<F: Files> GroupStorage<F> {
         self.log.index_after(first, bytes)
     }
 
+    /// Returns the index of the last durable entry.
+    pub(crate) fn durable_end(&self) -> LogIndex {
+        self.log.last_index()
+    }
+
+    /// See [`GroupLog::bytes_between`].
+    pub(crate) fn bytes_between(&self, after: LogIndex, last: LogIndex) -> u64 {
+        self.log.bytes_between(after, last)
+    }
+
     pub(crate) fn hard_state(&self) -> HardState {
         self.log.hard_state()
     }

@@ -1,7 +1,7 @@
 //! The checks that everything heals when the faults end.
 
 use almadia_host::host_engine::{CheckKind, ServiceSchedule};
-use almadia_host::{Notice, Problem, State, Status};
+use almadia_host::{Notice, Problem, Status};
 
 use super::{View, running_replicas};
 use crate::service::background_clients::BACKGROUND_CALL;
@@ -12,24 +12,6 @@ use crate::service::history::ADVICE;
 /// The default of `max_clock_offset`, and the error that the drift of the clocks adds to the
 /// estimates of a leader, in milliseconds.
 pub(crate) const MAX_OFFSET: u64 = 1000 + 1000;
-
-/// Returns whether a new host waits for its data, while the limits are low and most hosts have a
-/// full log.
-pub(crate) fn is_newcomer_outrun(view: View<'_, '_>) -> bool {
-    let hosts = view.cluster.running();
-    let statuses =
-        Vec::from_iter(hosts.filter_map(|(at, _)| Some(view.handle(at, FIRST)?.status())));
-    let is_full = |it: &&Status| {
-        it.problems
-            .iter()
-            .any(|it| matches!(it, Problem::LogFull { .. }))
-    };
-    view.cluster.config.has_low_limits
-        && statuses
-            .iter()
-            .any(|it| matches!(it.state, State::Waiting(_)))
-        && 2 * statuses.iter().filter(is_full).count() > statuses.len()
-}
 
 /// Returns something that has not healed yet.
 pub(crate) fn find_unhealed(view: View<'_, '_>) -> Option<String> {

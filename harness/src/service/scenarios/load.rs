@@ -2,6 +2,7 @@
 //! clusters of `callers`.
 
 mod callers;
+pub(super) mod repairs;
 
 use std::sync::atomic::Ordering::Relaxed;
 

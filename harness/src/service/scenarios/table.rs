@@ -91,6 +91,16 @@ scenarios! {
     load::groups_sleep_beside_a_full_disk: Load, MEMORY;
     load::the_goodput_returns_after_an_outage_under_overload: Load, MEMORY;
     load::a_slow_minority_leaves_the_goodput_of_short_timeouts: Load, MEMORY;
+    repairs::a_repair_ends_beside_full_links: Load, MEMORY;
+    repairs::a_repair_ends_beside_busy_disks: Load, MEMORY;
+    repairs::a_repair_ends_beside_full_logs: Load, MEMORY;
+    repairs::a_repair_ends_beside_busy_state_machines: Load, MEMORY;
+    repairs::a_repair_ends_with_a_low_rate_of_snapshots: Load, MEMORY;
+    repairs::a_repair_ends_on_a_slower_host: Load, MEMORY;
+    repairs::a_repair_with_spare_capacity_slows_no_writer: Load, MEMORY;
+    repairs::a_crawling_learner_slows_no_writer: Load, MEMORY;
+    repairs::a_slower_follower_slows_no_writer: Load, MEMORY;
+    repairs::equal_followers_stay_close: Load, MEMORY;
     members::a_removal_waits_for_closed_groups: Hosts(2), BOTH;
     members::a_removed_member_opens_a_group_that_it_has_forgotten: Hosts(2), MEMORY;
     members::a_removed_host_stays_while_it_is_needed: Hosts(2), BOTH;

@@ -139,6 +139,7 @@ impl Compaction {
             && storage.write_queue_room() > 0
             && needed() < storage.max_bytes().saturating_mul(15) / 8;
         self.paced_room_of(id, groups, storage)
+            .min(self.repairs.room_of(id).unwrap_or(u64::MAX))
             .max(may_probe.into())
     }
 

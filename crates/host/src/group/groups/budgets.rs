@@ -1,13 +1,20 @@
 //! How much a replica may send: its part of the [budget](crate::flow::Budget) of each peer.
 //!
+//! **Invariant:** a group has the same priority on all full links that are equally fast, also
+//! towards a follower that lags. So it gets the same share of each, and the lag does not grow.
+//! Otherwise half of the groups would commit through one follower and half through the other, and
+//! each follower would fall behind without a limit. A clearly slower link keeps its capacity for
+//! the groups that need it.
+//!
 //! A follower without space drops entries, but answers heartbeats. The Raft node would read and
 //! send them again after each answer. So it gets only one entry at a time, and an unhealthy one
 //! gets it after growing pauses. The retries never end, because the news of its recovery can be
 //! lost.
 
 use almadia::{AppendEntriesResponse, Body, LogIndex, Message, NodeId, Progress, ProgressState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::Groups;
 use crate::clock::Tick;
 use crate::flow::{Priority, Sender};
 use crate::group::running::RunningGroup;
@@ -33,21 +40,24 @@ pub(super) struct Budgets {
     fetched: BTreeMap<GroupId, Vec<(NodeId, u64)>>,
     /// The peers of the current group that only the budget of their link limits.
     peers: Vec<NodeId>,
+    /// The replicas for which the writers of their groups are slowed.
+    awaited: BTreeSet<(GroupId, NodeId)>,
 }
 
-/// Returns the priority of the traffic of a group to a peer. A lagging follower that the quorum
-/// does not need comes last.
-fn priority(group: &RunningGroup, to: NodeId) -> Priority {
-    let is_needed =
-        !group.is_leader() || group.has_caught_up(to) || group.raft.needs_for_quorum(to);
-    if group.id() == CATALOG {
-        Priority::Control
-    } else if !is_needed {
-        Priority::CatchUp
-    } else if group.id() == FIRST_GROUP || group.raft.node().has_pending_conf_change() {
-        Priority::Control
-    } else {
-        Priority::Quorum
+/// Returns whether the link to a lagging follower is as fast as a full link on which the group
+/// commits.
+fn is_equal(group: &RunningGroup, to: NodeId, transport: &mut Transport) -> bool {
+    let load = transport.replica_budget(to).load;
+    let voters = group.members().incoming().iter();
+    voters
+        .filter(|&&it| it != group.replica() && group.has_caught_up(it))
+        .any(|&it| load.keeps_up_with(transport.replica_budget(it).load))
+}
+
+impl Groups {
+    /// Names the replicas for which the writers of their groups are slowed.
+    pub(in crate::group) fn set_awaited_replicas(&mut self, all: BTreeSet<(GroupId, NodeId)>) {
+        self.budgets.awaited = all;
     }
 }
 
@@ -203,16 +213,35 @@ impl Budgets {
                     && !it.is_fetching()
             };
             if group.raft.node().progress(to).is_some_and(waits) {
-                wait(group, to, transport);
+                self.wait(group, to, transport);
             }
         }
     }
-}
 
-/// Queues a group for a turn on the link to a peer. In its turn, the engine collects its output
-/// again with a new allowance.
-pub(super) fn wait(group: &RunningGroup, to: NodeId, transport: &mut Transport) {
-    transport
-        .replica_budget(to)
-        .wait(Sender::Replica(group.id()), priority(group, to));
+    /// Queues a group for a turn on the link to a peer. In its turn, the engine collects its output
+    /// again with a new allowance.
+    pub(super) fn wait(&self, group: &RunningGroup, to: NodeId, transport: &mut Transport) {
+        let priority = self.priority(group, to, transport);
+        transport
+            .replica_budget(to)
+            .wait(Sender::Replica(group.id()), priority);
+    }
+
+    /// Returns the priority of the traffic of a group to a peer. A lagging follower comes last,
+    /// unless writers wait for it, or it is equal to the others.
+    fn priority(&self, group: &RunningGroup, to: NodeId, transport: &mut Transport) -> Priority {
+        let is_urgent = !group.is_leader()
+            || group.has_caught_up(to)
+            || group.raft.needs_for_quorum(to)
+            || self.awaited.contains(&(group.id(), to));
+        if group.id() == CATALOG {
+            Priority::Control
+        } else if !is_urgent && !is_equal(group, to, transport) {
+            Priority::CatchUp
+        } else if group.id() == FIRST_GROUP || group.raft.node().has_pending_conf_change() {
+            Priority::Control
+        } else {
+            Priority::Quorum
+        }
+    }
 }

@@ -303,7 +303,7 @@ impl Groups {
         self.budgets.queue_on_full_links(group, transport);
         if let Some(leader) = plan.receiver {
             if plan.room == 0 && group.raft.has_unsent_writes() {
-                budgets::wait(group, leader, transport);
+                self.budgets.wait(group, leader, transport);
             }
         }
         if let Some(number) = work.written.take() {

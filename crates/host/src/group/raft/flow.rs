@@ -65,6 +65,16 @@ impl<F: Files> Group<F> {
             && !members.has_quorum(|id| id == self.node.id() || is_current(id))
     }
 
+    /// Returns whether this leader has heard `peer` within the last election timeout.
+    pub(crate) fn hears(&self, peer: NodeId) -> bool {
+        self.peers.is_there(peer, self.now, ELECTION_TICKS)
+    }
+
+    /// Returns whether `peer` is a learner that gets a vote when it has caught up.
+    pub(crate) fn awaits_vote(&self, peer: NodeId) -> bool {
+        self.node.membership().learners().contains(&peer) && !self.is_to_learn(peer)
+    }
+
     /// Returns whether writes of this host still have to be appended, or forwarded to the current
     /// leader.
     pub(crate) fn has_unsent_writes(&self) -> bool {

@@ -56,8 +56,31 @@ impl RunningGroup {
         };
         let retention = self.retentions.entry(to).or_insert(new);
         retention.after = after;
-        self.raft
-            .retain_after(self.retentions.values().map(|it| it.after).min());
+        self.raft.retain_after(self.retained_after());
+    }
+
+    /// Returns the last entry that no replica with a retention needs.
+    pub(crate) fn retained_after(&self) -> Option<LogIndex> {
+        self.retentions.values().map(|it| it.after).min()
+    }
+
+    /// Returns how much of its snapshot a replica has received, if entries are kept for it.
+    pub(crate) fn transferred_bytes(&self, to: NodeId) -> Option<u64> {
+        self.retentions.get(&to).map(|it| it.done_bytes)
+    }
+
+    /// Returns whether this leader hears a replica that has not caught up.
+    pub(crate) fn is_laggard(&self, replica: NodeId) -> bool {
+        replica != self.replica()
+            && self.stored_by(replica).is_some()
+            && !self.has_caught_up(replica)
+            && self.raft.hears(replica)
+    }
+
+    pub(crate) fn laggards(&self) -> impl Iterator<Item = NodeId> {
+        let members = self.members();
+        let all = members.incoming().iter().chain(members.learners());
+        all.copied().filter(|&it| self.is_laggard(it))
     }
 
     /// Records the state of a snapshot transfer to a replica for which this leader keeps entries.
@@ -109,8 +132,7 @@ impl RunningGroup {
                     && is_affordable
             })
         });
-        self.raft
-            .retain_after(self.retentions.values().map(|it| it.after).min());
+        self.raft.retain_after(self.retained_after());
     }
 
     /// Decides which entries the replicas get until the next tick. Returns whether the group may

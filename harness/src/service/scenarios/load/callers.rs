@@ -54,7 +54,16 @@ impl<'w, 'a> Callers<'w, 'a> {
         let config = &mut world.cluster.config;
         (config.is_loaded, config.max_log_bytes, config.repair_after) =
             (true, Some(256 << 20), 300 * SECOND);
-        (config.snapshot_padding, config.job_time) = (0, MILLISECOND);
+        config.snapshot_padding = 0;
+        Self::form(world, count, round_trip)
+    }
+
+    /// Forms the prepared cluster with this number of groups. The seed chooses the machines of the
+    /// callers.
+    pub(super) fn form(world: &'w mut World<'a>, count: usize, round_trip: Time) -> Self {
+        let variant = world.plan.load_variant as usize;
+        let config = &mut world.cluster.config;
+        config.job_time = MILLISECOND;
         let (sort, policy) = (
             config.first,
             Policy::replicas(3).leader_zone(config.zone(0)),
