@@ -18,8 +18,8 @@ use crate::tuning::ELECTION_TICKS;
 /// because the turns of a group on a link can be rare.
 const PERIOD_TICKS: u64 = 2 * ELECTION_TICKS;
 const MAX_PERIOD_TICKS: u64 = 4 * PERIOD_TICKS;
-/// The length of a period while the retained entries approach their limit.
-const URGENT_PERIOD_TICKS: u64 = ELECTION_TICKS / 2;
+/// The first period is short, because fast writers soon reach the limit of the retained entries.
+const FIRST_PERIOD_TICKS: u64 = ELECTION_TICKS / 2;
 /// A replica gains enough if it is faster than the writers by one part in this number.
 const MIN_GAIN: u64 = 16;
 /// The writers are not slowed for a replica that is this many times slower than they are.
@@ -88,6 +88,8 @@ pub(crate) struct RepairProgress {
     pub(crate) stored: u64,
     /// The bytes of the snapshot that the replica has received.
     pub(crate) transferred: u64,
+    /// The ticks in which `snapshot_bytes_per_second` has held back its transfer.
+    pub(crate) limited_ticks: u64,
     /// Whether committed entries have waited to be sent. Fewer writes do not shorten a round trip.
     pub(crate) has_backlog: bool,
 }
@@ -102,32 +104,54 @@ pub(crate) struct RepairStage {
     pub(crate) is_costly: bool,
 }
 
-/// Both rates are bytes in a tick.
-#[derive(Clone, Copy)]
-struct Slowdown {
-    /// The rate of the writers before they were slowed.
-    free_rate: u64,
-    rate: u64,
+#[derive(Clone, Copy, Default)]
+struct RepairPeriod {
+    sum: RepairProgress,
+    ticks: u64,
 }
 
-/// The race between the writers and one replica that answers, but is behind.
+impl RepairPeriod {
+    const fn add(&mut self, progress: RepairProgress) {
+        self.ticks += 1;
+        self.sum.written += progress.written;
+        self.sum.stored += progress.stored;
+        self.sum.transferred += progress.transferred;
+        self.sum.limited_ticks += progress.limited_ticks;
+        self.sum.has_backlog |= progress.has_backlog;
+    }
+
+    const fn received(&self) -> u64 {
+        self.sum.stored + self.sum.transferred
+    }
+
+    /// Returns the rate of slowed writers. Half of the limit for retained entries is more than
+    /// twice the snapshot.
+    const fn allowed_rate(&self) -> u64 {
+        (self.sum.stored * 3 / 4 + 2 * self.sum.transferred).div_ceil(self.ticks)
+    }
+}
+
+/// The race between the writers and one replica that answers, but is behind. All rates are bytes
+/// in a tick.
 #[derive(Default)]
 pub(crate) struct CatchUp {
-    period: RepairProgress,
-    ticks: u64,
+    current: RepairPeriod,
+    last: Option<RepairPeriod>,
+    awaits_snapshot: bool,
     written: RecentBytes,
     /// The bytes by which the replica has missed its minimum gain.
     deficit: u64,
     /// Whether the replica was working when it fell behind. If it is clearly slower than the
     /// writers, it would need the next repair right after this one.
     was_outrun: bool,
-    slowdown: Option<Slowdown>,
+    /// While the writers are slowed: their rate before that.
+    free_rate: Option<u64>,
 }
 
 impl CatchUp {
     /// Returns the bytes that the writers may append in a tick, if they are slowed.
     pub(crate) fn allowed_rate(&self) -> Option<u64> {
-        self.slowdown.map(|it| it.rate)
+        self.free_rate.and(self.last).map(|it| it.allowed_rate())
     }
 
     /// Returns the bytes that the writers have recently appended in a tick of the repair.
@@ -135,6 +159,7 @@ impl CatchUp {
         self.written.per_tick()
     }
 
+    /// Once the writers are slowed, they stay so while the replica is worth waiting for.
     pub(crate) fn tick(&mut self, progress: RepairProgress, stage: RepairStage) {
         if !stage.has_to_finish {
             *self = Self {
@@ -143,52 +168,47 @@ impl CatchUp {
             };
             return;
         }
-        self.ticks += 1;
-        self.written.tick(progress.written);
-        self.period.written += progress.written;
-        self.period.stored += progress.stored;
-        self.period.transferred += progress.transferred;
-        self.period.has_backlog |= progress.has_backlog;
-        let length = if self.period.stored + self.period.transferred == 0 {
-            MAX_PERIOD_TICKS
-        } else if stage.is_costly && self.slowdown.is_none() {
-            URGENT_PERIOD_TICKS
-        } else {
-            PERIOD_TICKS
-        };
-        if self.ticks >= length {
-            self.end_period(stage);
+        if mem::replace(&mut self.awaits_snapshot, stage.awaits_snapshot) != stage.awaits_snapshot {
+            // The speed of a snapshot says nothing about that of the entries.
+            (self.current, self.deficit) = Default::default();
         }
+        self.written.tick(progress.written);
+        self.current.add(progress);
+        let length = match self.last {
+            _ if self.current.received() == 0 => MAX_PERIOD_TICKS,
+            Some(_) => PERIOD_TICKS,
+            None => FIRST_PERIOD_TICKS,
+        };
+        let is_losing = self.current.ticks >= length && self.end_period();
+        let Some(last) = self.last else {
+            return;
+        };
+        let rate = self.write_rate().max(last.sum.written / last.ticks);
+        let is_needed = is_losing || stage.is_costly && last.allowed_rate() < rate;
+        self.free_rate = (self.free_rate.or(is_needed.then_some(rate)))
+            .filter(|&it| self.is_worth_waiting(&last, it));
     }
 
-    /// Sets the rate of the writers for the next period. Once they are slowed, they stay so while
-    /// the replica has a backlog, and is fast enough.
-    fn end_period(&mut self, stage: RepairStage) {
-        let (period, ticks) = (mem::take(&mut self.period), mem::take(&mut self.ticks));
+    /// Returns whether the replica has missed its minimum gain again. A single bad period can be
+    /// the restore of its snapshot.
+    fn end_period(&mut self) -> bool {
+        let RepairProgress {
+            written, stored, ..
+        } = self.last.insert(mem::take(&mut self.current)).sum;
         let earlier = self.deficit;
-        self.deficit = if stage.awaits_snapshot {
-            0
-        } else {
-            (earlier + period.written + period.written / MIN_GAIN).saturating_sub(period.stored)
-        };
-        // Half of the limit for retained entries is more than twice the snapshot.
-        let allowed = period.stored * 3 / 4 + 2 * period.transferred;
-        // A single bad period can be the restore of the snapshot.
-        let is_losing =
-            (1..=self.deficit).contains(&earlier) || stage.is_costly && allowed < period.written;
-        let free_rate = match self.slowdown {
-            Some(slowdown) => Some(slowdown.free_rate),
-            None => is_losing.then_some(period.written / ticks),
-        };
-        let own_rate = (period.stored + period.transferred) / ticks;
-        let is_worth_it = |&free_rate: &u64| {
-            own_rate > free_rate / MAX_SLOWNESS
-                && !(self.was_outrun && is_clearly_slower(own_rate, free_rate))
-        };
-        let free_rate = free_rate.filter(|it| period.has_backlog && is_worth_it(it));
-        self.slowdown = free_rate.map(|free_rate| Slowdown {
-            free_rate,
-            rate: allowed.div_ceil(ticks),
-        });
+        if !self.awaits_snapshot {
+            self.deficit = (earlier + written + written / MIN_GAIN).saturating_sub(stored);
+        }
+        (1..=self.deficit).contains(&earlier)
+    }
+
+    /// Returns whether slower writers would help the replica, and it is fast enough for that. A
+    /// snapshot that uses its whole rate limit is never too slow.
+    const fn is_worth_waiting(&self, period: &RepairPeriod, free_rate: u64) -> bool {
+        let rate = period.received() / period.ticks;
+        let is_too_slow = rate < free_rate / MAX_SLOWNESS
+            || self.was_outrun && is_clearly_slower(rate, free_rate);
+        let is_limited = !is_clearly_slower(period.sum.limited_ticks, period.ticks);
+        period.sum.has_backlog && period.received() > 0 && (is_limited || !is_too_slow)
     }
 }

@@ -308,9 +308,7 @@ impl Compaction {
                 return false;
             };
             let kept_bytes = self.demands.get(&id).map_or(0, |it| it.kept_bytes);
-            // Slowed writers add only as much as the progress of the replica justifies.
-            let is_slowed = self.repairs.room_of(id).is_some();
-            group.review_retentions(if is_slowed { 0 } else { kept_bytes }, max_bytes);
+            group.review_retentions(kept_bytes, max_bytes, |to| self.repairs.awaits(id, to));
             is_costly |= group.has_costly_retention(kept_bytes, max_bytes);
             let is_retaining = group.is_retaining();
             if group.pace_retentions(kept_bytes, max_bytes, &self.settings) {

@@ -151,6 +151,11 @@ impl Transport {
         }
     }
 
+    /// Returns whether `snapshot_bytes_per_second` holds back the snapshots that this host sends.
+    pub(crate) const fn is_at_snapshot_rate(&self) -> bool {
+        self.sending.is_at_rate_limit()
+    }
+
     fn budgets(&self) -> impl Iterator<Item = (HostId, &Budget)> {
         self.peers
             .iter()

@@ -427,6 +427,11 @@ impl Sending {
         }
     }
 
+    /// Returns whether the transfers have used up what the rate limit allows.
+    pub(super) const fn is_at_rate_limit(&self) -> bool {
+        self.allowance <= 0
+    }
+
     /// Returns whether the transfer on this link has passed its timeout.
     pub(super) fn has_stalled(&self, link: Link, now: Duration) -> bool {
         self.transfers

@@ -68,6 +68,7 @@ impl Laggard {
             stored: advance(&mut self.stored, stored),
             transferred: transferred
                 .saturating_sub(mem::replace(&mut self.transferred_bytes, transferred)),
+            limited_ticks: (awaits_snapshot && transport.is_at_snapshot_rate()).into(),
             has_backlog: awaits_snapshot || peer.next_index() <= group.committed(),
         };
         let stage = RepairStage {
@@ -95,6 +96,12 @@ impl Repairs {
     /// slowed.
     pub(super) fn room_of(&self, id: GroupId) -> Option<u64> {
         self.credits.get(&id).map(|&it| it.max(0) as u64)
+    }
+
+    /// Returns whether the writers of a group are slowed for this replica.
+    pub(super) fn awaits(&self, id: GroupId, replica: NodeId) -> bool {
+        let laggard = self.laggards.get(&(id, replica));
+        laggard.is_some_and(|it| it.catch_up.allowed_rate().is_some())
     }
 
     /// Gives each slowed group the allowance of one tick, and lets its waiting writes continue.

@@ -114,7 +114,15 @@ impl RunningGroup {
     /// Ends the retentions that are no longer needed, or that cost too much. `kept_bytes` is the
     /// size of the entries outside the log. A retention also ends after `RETENTION_TICKS` without
     /// progress. The others advance to the last entry that their replica has stored.
-    pub(crate) fn review_retentions(&mut self, kept_bytes: u64, max_log_bytes: u64) {
+    ///
+    /// `is_awaited` says whether the writers are slowed for a replica. Its progress then limits the
+    /// cost.
+    pub(crate) fn review_retentions(
+        &mut self,
+        kept_bytes: u64,
+        max_log_bytes: u64,
+        is_awaited: impl Fn(NodeId) -> bool,
+    ) {
         let node = self.raft.node();
         let now = self.raft.current_tick();
         self.retentions.reduce(|all| {
@@ -126,7 +134,8 @@ impl RunningGroup {
                     retention.after = stored;
                     retention.progressed = now;
                 }
-                let is_affordable = kept_bytes <= retention.affordable_bytes(max_log_bytes);
+                let is_affordable =
+                    kept_bytes <= retention.affordable_bytes(max_log_bytes) || is_awaited(to);
                 !self.raft.has_caught_up(stored)
                     && now - retention.progressed < RETENTION_TICKS
                     && is_affordable
