@@ -1,4 +1,5 @@
-//! When the writers of a group are slowed for a replica that is behind, and by how much.
+//! When the writers of a group are slowed for a replica that is behind, and which share of its link
+//! that replica gets.
 //!
 //! A quorum sets the pace of a group. If the writers fill a bottleneck, an equally fast replica
 //! gains nothing on them. That is harmless for most followers. But a *repair* has to end: a learner
@@ -159,7 +160,8 @@ impl CatchUp {
         self.written.per_tick()
     }
 
-    /// Once the writers are slowed, they stay so while the replica is worth waiting for.
+    /// Decides whether the writers are slowed. They then stay so while the replica is worth waiting
+    /// for.
     pub(crate) fn tick(&mut self, progress: RepairProgress, stage: RepairStage) {
         if !stage.has_to_finish {
             *self = Self {
