@@ -155,7 +155,7 @@ pub(crate) fn a_repair_ends_with_a_low_rate_of_snapshots(world: &mut World<'_>) 
     let state_bytes = 5 << 18;
     let mut load = Load::new(world, (4, [1; 4]), (512 << 10, state_bytes));
     load.percent = 400;
-    let seconds = load.repair(60, 50);
+    let seconds = load.repair(45, 50);
     let shortest = state_bytes / SNAPSHOT_RATE;
     load.callers.expect(seconds, shortest.., "s at this rate");
 }
