@@ -9,7 +9,7 @@ use std::mem;
 use almadia::{Body, Message, NodeId, ReadyPool, SnapshotStatus};
 use bytes::Bytes;
 
-use super::{Groups, budgets, current};
+use super::{Groups, current};
 use crate::flow::Sender;
 use crate::group::pipeline::Work;
 use crate::group::running::RunningGroup;
