@@ -124,3 +124,9 @@ fn nodes_share_the_memory_of_their_output() {
     }
     assert_eq!(places[0], places[1]);
 }
+
+/// Three of these are most of the memory of an idle group, which the README states.
+#[test]
+fn a_node_stays_small() {
+    assert!(size_of::<almadia::RawNode<almadia::MemStorage>>() <= 872);
+}

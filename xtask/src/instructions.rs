@@ -18,6 +18,7 @@ use crate::program;
 struct Counter {
     package: &'static str,
     program: &'static str,
+    profile: &'static str,
     /// Each workload with its number of iterations.
     workloads: &'static [(&'static str, u32)],
 }
@@ -26,11 +27,14 @@ const COUNTERS: [Counter; 2] = [
     Counter {
         package: "almadia-peers",
         program: "peers-count",
+        profile: "bench",
         workloads: &CORE_WORKLOADS,
     },
     Counter {
         package: "almadia-cost",
         program: "cost-count",
+        // As one unit of code generation, the host would take much longer to build.
+        profile: "release",
         // These writes last for two periods in which the followers apply their entries.
         workloads: &[("floor_busy", 40_000), ("plain_busy", 40_000)],
     },
@@ -141,11 +145,11 @@ fn total(output: &str) -> Option<u64> {
     rest.split_whitespace().next()?.parse().ok()
 }
 
-/// Builds the program with the profile of the benchmarks, and returns its path.
+/// Builds the program, and returns its path.
 fn build(root: &Path, counter: &Counter) -> Outcome<PathBuf> {
     let mut cargo = Command::new("cargo");
     cargo
-        .args(["build", "--profile", "bench", "--locked"])
+        .args(["build", "--profile", counter.profile, "--locked"])
         .args(["--package", counter.package, "--bin", counter.program])
         .current_dir(root);
     program::build(counter.program, &mut cargo)
