@@ -202,6 +202,8 @@ impl Connections {
     /// Adds the result of DNS to the reason for a failure at a name, because it may be outdated.
     fn describe_failure(&self, address: &str, reason: &str) -> String {
         let mut sockets = self.names.sockets(address);
+        // With the user's connector, nothing is resolved, and a placeholder has the port 0.
+        sockets.retain(|it| it.port() != 0);
         if sockets.is_empty() || address.parse::<SocketAddr>().is_ok() {
             return reason.to_owned();
         }

@@ -163,6 +163,30 @@ fn the_status_names_a_member_that_has_stopped() {
 }
 
 #[test]
+fn a_stream_that_closes_is_not_blamed_on_dns() {
+    let directories = [(); 2].map(|()| TempDir::new().unwrap());
+    let (runtime, switch) = (runtime(), Switch::default());
+    let _entered = runtime.enter();
+    let [first, second] = [(0, "a"), (1, "b")].map(|(at, address)| {
+        let builder = quick(directories[at].path()).cluster(["a", "b"]);
+        let builder = switch.attach(builder, address, Ok);
+        builder.open(Counter::default()).unwrap()
+    });
+    wait_until(|| first.write_blocking("x").is_ok());
+    // Its acceptor stays in the switch, and closes each stream.
+    drop(second);
+    wait_until(|| {
+        first.status().problems.iter().any(|problem| {
+            let Problem::Unreachable { last_attempt, .. } = problem else {
+                return false;
+            };
+            assert!(!problem.to_string().contains("DNS"), "{problem}");
+            last_attempt.is_some()
+        })
+    });
+}
+
+#[test]
 fn a_host_outlives_a_runtime_that_is_blocked_or_has_shut_down() {
     let directory = TempDir::new().unwrap();
     // No thread drives this runtime.

@@ -23,7 +23,7 @@ pub(crate) fn share_port(builder: HostBuilder, listener: TcpListener, app: Route
     let app = app.route(PATH, get(accept).with_state(acceptor));
     // Nagle's algorithm would delay small messages.
     let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
-    tokio::spawn(axum::serve(listener, app).into_future());
+    tokio::spawn(async move { axum::serve(listener, app).await });
     builder
 }
 
