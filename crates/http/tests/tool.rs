@@ -176,10 +176,6 @@ fn a_change_of_a_policy_keeps_the_other_parts() {
         cluster.start_with_its_file(name, false);
     }
     cluster.wait_for_each("abc", "ready");
-    // A host can be ready before the catalog has its new zone.
-    for zone in ["east", "west"] {
-        cluster.wait_for_text("a", "groups --json", zone);
-    }
     cluster.ctl(
         "a",
         "group create wallet acme --replicas 2 --leader-zone east",

@@ -42,9 +42,10 @@ fn every_method_that_changes_a_node_is_recorded_and_was_called_here() {
     );
     // Other ways to do what `tick` and `step` do, for tests.
     assert!(methods.remove("tick_in_full") && methods.remove("step_in_full"));
-    // These return or free memory, and change nothing else.
+    // These move or free memory, and change nothing else.
     assert!(methods.remove("recycle"));
     assert!(methods.remove("shrink_to_fit"));
+    assert!(methods.remove("borrow_buffers") && methods.remove("return_buffers"));
     assert_eq!(changing_methods(&read("src/recorder.rs")), methods);
     // What is written to the storage is no input; what it answers is recorded.
     assert!(methods.remove("storage_mut"));
