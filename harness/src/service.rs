@@ -55,6 +55,7 @@
 //   it relies.
 // * `world` holds these parts together, and makes the random runs. `scenarios` contains the runs
 //   with fixed steps.
+// * `mixes` runs callers on the cluster without a world, and checks their shares.
 // * `totals` and `pairs` count what has happened. `bootstrap` tests only how hosts form a cluster.
 mod background_clients;
 mod bootstrap;
@@ -64,6 +65,7 @@ mod cluster;
 mod code;
 mod faults;
 mod history;
+mod mixes;
 mod operator;
 mod pairs;
 mod plan;
@@ -83,6 +85,7 @@ use self::code::{
     AnyEngine, Code, Duties, EngineDisks, Placeably, PlacedProgram, Sort, Subject, Upgrade,
 };
 pub use self::code::{Engine, Location};
+pub use self::mixes::{MIXES, NamedMix, check_mix};
 use self::pairs::Aim;
 pub use self::pairs::Pairs;
 use self::plan::Plan;

@@ -15,6 +15,8 @@ mod faulty_embedders;
 #[cfg(feature = "cli")]
 mod host_log;
 #[cfg(feature = "host")]
+mod host_mixes;
+#[cfg(feature = "host")]
 mod host_scenarios;
 #[cfg(feature = "cli")]
 mod host_transcripts;

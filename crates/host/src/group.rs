@@ -31,7 +31,7 @@ mod watchdog;
 mod writes;
 
 pub(crate) use self::compaction::{Compaction, CompactionDone};
-pub(crate) use self::groups::{GroupDone, Groups, GroupsView, HostHealth};
+pub(crate) use self::groups::{FinishedTask, GroupDone, Groups, GroupsView, HostHealth};
 pub(crate) use self::life_cycle::{LifeCycle, LifeDone, LifeEvent, OpenRequest, Opened};
 pub(crate) use self::proposals::{Proposals, WriteNumber, WriteResult};
 pub(crate) use self::running::{FailedEvaluation, OwnCommand, RunningGroup};

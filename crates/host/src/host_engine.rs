@@ -71,6 +71,7 @@
 //! 7. answer  Router::receive  placement/router.rs  answers the caller
 //! ```
 
+mod admission;
 mod calls;
 pub(crate) mod event;
 mod exports;
@@ -83,6 +84,7 @@ mod linger;
 mod placement;
 mod polling;
 mod recovery;
+mod reports;
 mod results;
 mod round;
 mod status;
@@ -313,7 +315,7 @@ impl Engine {
         self.storage.check_invariants();
         self.transport.check_invariants();
         self.groups.check_invariants();
-        self.flow.admission.check_invariants();
+        self.flow.admission.control.check_invariants();
         self.life_cycle.check_invariants(&self.groups);
         self.compaction.check_invariants(&self.groups);
         self.members.check_invariants(self.groups.wanted());

@@ -47,6 +47,7 @@ mod planner;
 mod reconciler;
 mod record;
 mod relay;
+mod replies;
 pub(crate) mod report;
 pub(crate) mod request;
 mod restoring;
@@ -85,8 +86,11 @@ pub(crate) use self::reconciler::{
 };
 pub(crate) use self::record::{BackupToken, Continuation, Description, Record, RestoreOrigin};
 pub(crate) use self::relay::{ReadRequest, Relay, RelayOutbox};
+pub(crate) use self::replies::{Replies, sender_of};
 pub(crate) use self::report::PlacementReport;
-pub(crate) use self::request::{OrderSender, PlacedReplica, PlacementRequest, WatchContext};
+pub(crate) use self::request::{
+    AnswerSender, OrderSender, PlacedReplica, PlacementRequest, WatchContext,
+};
 pub(crate) use self::restoring::{NONE_UNFINISHED, NameUse, RestoreStep};
 pub(crate) use self::retirements::Retirements;
 pub(crate) use self::router::Router;

@@ -379,6 +379,8 @@ impl Transport {
         if matches!(frame, Frame::Clock(_) | Frame::Saving(..)) && !channel.has(Features::QUIET)
             || matches!(frame, Frame::SyncTime(_) | Frame::ApplyLag(_))
                 && !channel.has(Features::FLOW)
+            || matches!(frame, Frame::ReportRequest(..) | Frame::FlowReport(..))
+                && !channel.has(Features::REPORTS)
         {
             return;
         }
@@ -550,7 +552,7 @@ impl Transport {
         }
         self.expire_path_tests();
         self.review_one_way_peers();
-        self.tick_budgets();
+        self.tick_budgets(elapsed);
         self.foreign_hosts
             .retain(|_, (_, called)| now - *called < FOREIGN_HOST_TIME);
         // Makes `actions` look at all channels, which may have new pings or be due to connect

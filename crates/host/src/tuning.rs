@@ -206,9 +206,11 @@ pub(crate) const LONG_JOB_PERIOD: Duration = Duration::from_millis(40);
 pub(crate) const MAX_HANGING_CALLS: usize = 64;
 
 /// A state machine in memory gets as many entries at once as it applies in about this time. Readers
-/// and callers then do not wait for all unapplied entries. A state machine on a disk gets all
-/// entries, because each transaction has a fixed cost.
+/// and callers then do not wait for all unapplied entries. A job also ends after this time.
 pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
+/// A state machine on a disk gets larger batches, because each commit has a fixed cost. They stay
+/// below this time.
+pub(crate) const MAX_COMMIT_TIME: Duration = Duration::from_secs(2);
 
 /// For each such time that a task has taken, one more task has to be faster before a job runs
 /// inline. A single late task is often no fault of the state machine: a caller that it has woken

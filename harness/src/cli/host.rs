@@ -15,7 +15,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use almadia_harness::service::{
-    Pairs, SCENARIOS, Selection, Totals, check_collision, check_large_cluster, check_world,
+    MIXES, Pairs, SCENARIOS, Selection, Totals, check_collision, check_large_cluster, check_mix,
+    check_world,
 };
 use almadia_host::host_engine::with_situations;
 use clap::builder::PossibleValuesParser;
@@ -26,6 +27,10 @@ use clap::builder::PossibleValuesParser;
 /// processes crash, disks and state machines fail, connections die, files are lost, and groups and
 /// members come and go. A failed run prints its events.
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("callers").conflicts_with_all([
+    "services", "no_services", "placement", "no_placement", "recovery", "restore", "upgrade",
+    "permanent", "database", "large", "scenario", "collisions", "pairs",
+]))]
 pub(crate) struct Arguments {
     /// The number of runs.
     #[arg(long, value_name = "N")]
@@ -81,6 +86,22 @@ pub(crate) struct Arguments {
     /// Make only the short runs in which one fault begins in the middle of one operation.
     #[arg(long, conflicts_with_all = ["services", "no_services", "placement", "no_placement", "recovery", "upgrade", "permanent", "scenario"])]
     collisions: bool,
+    /// Make runs without faults, in which random callers compete for links, state machines and
+    /// keys. Each caller must get its fair share.
+    #[arg(long, group = "callers")]
+    mixes: bool,
+    /// Like `--mixes`, with this fixed mix of callers. An unknown name lists them.
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_parser = PossibleValuesParser::new(MIXES.iter().map(|it| it.name)),
+        hide_possible_values = true,
+        group = "callers"
+    )]
+    mix: Option<String>,
+    /// Print the table of the callers and the resources also for the mixes that pass.
+    #[arg(long, requires = "callers")]
+    tables: bool,
     /// List each pair of a fault and an operation with the number of runs in which they have
     /// overlapped.
     #[arg(long, conflicts_with_all = ["scenario", "large"])]
@@ -122,7 +143,21 @@ impl Arguments {
         selection
     }
 
-    fn check(&self, seed: u64) -> Summary {
+    const fn has_mixes(&self) -> bool {
+        self.mixes || self.mix.is_some()
+    }
+
+    /// Returns the summary of a run, and its table if it has one to print.
+    fn check(&self, seed: u64) -> (Summary, Option<String>) {
+        if !self.has_mixes() {
+            return (self.check_faults(seed), None);
+        }
+        let named = MIXES.iter().find(|it| self.mix.as_deref() == Some(it.name));
+        let (totals, table) = named.map_or_else(|| check_mix(seed), |it| it.check(seed));
+        ((totals, Pairs::default()), self.tables.then_some(table))
+    }
+
+    fn check_faults(&self, seed: u64) -> Summary {
         let mut totals = Totals::default();
         match &self.scenario {
             Some(name) => {
@@ -140,8 +175,8 @@ impl Arguments {
 }
 
 type Summary = (Totals, Pairs);
-/// The summary and the situations of a run, or the reason for its failure.
-type Outcome = Result<(Summary, BTreeSet<&'static str>), String>;
+/// The summary, the table and the situations of a run, or the reason for its failure.
+type Outcome = Result<((Summary, Option<String>), BTreeSet<&'static str>), String>;
 
 /// The time between two progress reports.
 const REPORT: Duration = Duration::from_secs(10);
@@ -189,7 +224,10 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
         next = block.end;
         for (seed, outcome) in run_all(&block, arguments) {
             match outcome {
-                Ok((run, reached)) => {
+                Ok(((run, table), reached)) => {
+                    if let Some(table) = table {
+                        writeln!(out, "seed {seed}: passed\n{table}")?;
+                    }
                     reached
                         .into_iter()
                         .for_each(|it| situations.entry(it).or_default().push(seed));
@@ -209,7 +247,7 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
         }
     }
     drop(panic::take_hook());
-    if arguments.scenario.is_none() && !arguments.large {
+    if arguments.scenario.is_none() && !arguments.large && !arguments.has_mixes() {
         match arguments.pairs {
             true => writeln!(out, "{pairs:#}")?,
             false => writeln!(out, "{pairs}")?,

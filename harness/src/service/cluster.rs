@@ -166,14 +166,20 @@ impl<'a> Cluster<'a> {
         match self.code {
             Code::Service(programs) => programs[usize::from(is_new)],
             Code::Placed(programs) => programs[usize::from(is_new)].program(),
-            Code::Own | Code::Machine(..) | Code::Engine(_) => self.config.upgrade.program(is_new),
+            Code::Own | Code::Costly(_) | Code::Machine(..) | Code::Engine(_) => {
+                self.config.upgrade.program(is_new)
+            }
         }
     }
 
     fn placed_program_of(&self, is_new: bool) -> Option<&'a Arc<dyn PlacedProgram>> {
         match self.code {
             Code::Placed(programs) => Some(&programs[usize::from(is_new)]),
-            Code::Own | Code::Machine(..) | Code::Engine(_) | Code::Service(_) => None,
+            Code::Own
+            | Code::Costly(_)
+            | Code::Machine(..)
+            | Code::Engine(_)
+            | Code::Service(_) => None,
         }
     }
 

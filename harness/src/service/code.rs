@@ -7,12 +7,14 @@
 //! * `transaction` lets them evaluate transactions.
 //! * `engine` is the storage engine of a user. `duties` tests its single calls, without a cluster.
 //! * `checkpoint` has the snapshots that only their own machine can restore.
+//! * `costly` is the state machine of the mixes, whose calls take time.
 //! * `injector` holds the defects of one machine, which make calls of this code fail, panic or
 //!   hang.
 //! * `factory` opens state machines, and contains the kinds of placed groups.
 
 mod chain;
 mod checkpoint;
+mod costly;
 mod duties;
 mod engine;
 mod factory;
@@ -27,6 +29,7 @@ mod typed;
 use std::sync::Arc;
 
 pub(crate) use self::chain::Disks;
+pub(crate) use self::costly::{AnyCostly, CommitTimes, Costly, CostlyCommand, InstantHandler};
 pub(crate) use self::duties::Duties;
 pub(crate) use self::engine::{AnyEngine, EngineDisks};
 pub use self::engine::{Engine, Location};
@@ -96,6 +99,8 @@ impl Upgrade {
 pub(crate) enum Code<'a> {
     /// Those of the simulator.
     Own,
+    /// That of the mixes.
+    Costly(&'a CommitTimes),
     /// A function that opens the state machine on the disk with a number, and one that creates a
     /// command.
     Machine(

@@ -125,7 +125,7 @@ impl Admin {
                 };
                 // If the timeout wins, the long poll cancels the request, which would otherwise
                 // stay with the leader.
-                let read = self.client.long_poll_leader(id, name, ReadRequest::Ready);
+                let read = self.client.ask_leader(id, name, ReadRequest::Ready);
                 race(
                     async { read.await.map(drop).map_err(|it| it.to_string()) },
                     timeout,

@@ -11,13 +11,14 @@ use tokio::sync::oneshot::{self, Sender};
 
 use super::Host;
 use super::timeout::{race, within};
+use crate::flow::{Deadline, OnOverload};
 use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
 use crate::machine::Backup;
 use crate::membership::HostId;
 use crate::placement::{
-    Description, Order, OrderSender, PlacementError, PlacementReport, PlacementRequest,
-    ReadRequest, Record, WatchContext, decode_verification,
+    AnswerSender, Description, Order, OrderSender, PlacementError, PlacementReport,
+    PlacementRequest, ReadRequest, Record, WatchContext, decode_verification,
 };
 use crate::status::Verification;
 use crate::tuning::{ELECTION_TICKS, VERSION_WAIT_TICKS};
@@ -75,42 +76,54 @@ impl Client {
     }
 
     /// Sends a read request to the leader of a placed group, within the timeout of this handle.
-    /// `name` is only for the error.
-    pub(super) async fn ask_leader(
+    /// Cancels the request if the call fails or is dropped. `name` is only for the error.
+    async fn read_on_leader(
         &self,
         id: GroupId,
         name: &str,
-        request: ReadRequest,
+        request: impl FnOnce(AnswerSender) -> PlacementRequest,
     ) -> PlacementResult<Bytes> {
-        let ask = |caller| PlacementRequest::Ask(id, request, caller);
-        let answer = self.within_timeout(self.ask(ask)).await?;
+        let guard = CancelOnDrop {
+            host: &self.host,
+            group: id,
+        };
+        let answer = self.within_timeout(self.ask(request)).await?;
+        // The request has its answer, so the guard must not cancel it.
+        mem::forget(guard);
         // `None` means that the group does not exist. The inner error is the message of a leader
         // that could not answer.
         let answer = answer.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))?;
         answer.map_err(PlacementError::Machine)
     }
 
-    /// Like `ask_leader`, for a request that the leader can keep open for a long time, such as a
-    /// watch. Cancels the request if the call fails or is dropped.
-    pub(super) async fn long_poll_leader(
+    /// Sends the read request of a procedure to the leader. It needs no admission.
+    pub(super) async fn ask_leader(
         &self,
         id: GroupId,
         name: &str,
         request: ReadRequest,
     ) -> PlacementResult<Bytes> {
-        let guard = CancelOnDrop {
-            host: &self.host,
-            group: id,
-        };
-        let answer = self.ask_leader(id, name, request).await?;
-        // The request has its answer, so the guard must not cancel it.
-        mem::forget(guard);
-        Ok(answer)
+        let request = |caller| PlacementRequest::Ask(id, request, caller);
+        self.read_on_leader(id, name, request).await
+    }
+
+    /// Sends a query or a watch to the leader, when admission control allows it. `shedding` is the
+    /// time after which a caller with its own timer gives up.
+    pub(super) async fn query_leader(
+        &self,
+        id: GroupId,
+        name: &str,
+        request: ReadRequest,
+        shedding: Option<Duration>,
+    ) -> PlacementResult<Bytes> {
+        let deadline = Deadline::new([self.timeout, shedding], OnOverload::Wait);
+        let request = |caller| PlacementRequest::Query(id, request, deadline, caller);
+        self.read_on_leader(id, name, request).await
     }
 
     /// Asks the leader of a placed group to compare its replicas.
     pub(super) async fn verify(&self, id: GroupId, name: &str) -> PlacementResult<Verification> {
-        let answer = self.long_poll_leader(id, name, ReadRequest::Verify).await?;
+        let answer = self.ask_leader(id, name, ReadRequest::Verify).await?;
         let unknown = || PlacementError::Machine("the result has an unknown format".to_owned());
         decode_verification(&answer).ok_or_else(unknown)
     }

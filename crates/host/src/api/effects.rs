@@ -3,7 +3,7 @@
 //! handler returns, which removes the effect.
 //!
 //! One list reads only a window of the pending effects. The window grows with the retried effects,
-//! so that they block no later ones.
+//! and with those whose commands are being written, so that they block no later ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
@@ -168,6 +168,14 @@ impl<S: Effects> EffectRunner<Served<S>> {
     }
 }
 
+/// One attempt at an effect: a call of the handler, and then the write of its command.
+struct EffectAttempt {
+    source: EffectSource,
+    id: EffectId,
+    number: u32,
+    start: Instant,
+}
+
 enum RunnerEvent {
     Changed(BTreeMap<GroupId, EffectSource>),
     Listed {
@@ -175,6 +183,8 @@ enum RunnerEvent {
         pending: BTreeSet<EffectId>,
         window: usize,
     },
+    /// The handler has returned this command.
+    Handled(EffectAttempt, Bytes),
     Ended {
         group: GroupId,
         id: EffectId,
@@ -226,6 +236,7 @@ impl<M: Machine> EffectRunner<M> {
             limits: EffectLimits {
                 total: 256,
                 per_group: 16,
+                max_completing: MAX_WINDOW / 2,
                 max_pause: Duration::from_secs(60),
             },
             time_limit: Duration::from_secs(60),
@@ -234,10 +245,15 @@ impl<M: Machine> EffectRunner<M> {
     }
 
     /// Limits the number of attempts that run at the same time, in all groups together and in each
-    /// one. Default: 256 and 16. Minimum: 1.
+    /// one. An attempt includes the write of its command. Minimum: 1.
+    ///
+    /// By default, 256 and 16 handlers run at the same time, and the commands of a few seconds can
+    /// wait in addition. So the effects keep up with their causes under overload, but a change of
+    /// the leader repeats more of them.
     pub fn concurrency(mut self, total: usize, per_group: usize) -> Self {
         self.limits.total = total.max(1);
         self.limits.per_group = per_group.max(1);
+        self.limits.max_completing = 0;
         self
     }
 
@@ -301,6 +317,7 @@ impl<M: Machine> EffectRunner<M> {
     async fn work(&self, inbox: &Inbox, handler: &impl EffectHandler<M>) {
         let mut lists = FuturesUnordered::new();
         let mut attempts = FuturesUnordered::new();
+        let mut completions = FuturesUnordered::new();
         let mut schedule = EffectSchedule::<EffectSource>::new(self.limits);
         // The groups whose effects are being listed. Those with a source have changed again
         // meanwhile.
@@ -309,7 +326,13 @@ impl<M: Machine> EffectRunner<M> {
             let ticked = self.client.host.published.ticked.notified();
             let now = self.now();
             while let Some((source, id, number)) = schedule.begin(now) {
-                attempts.push(self.attempt(source.clone(), id, number, handler));
+                let attempt = EffectAttempt {
+                    source: source.clone(),
+                    id,
+                    number,
+                    start: now,
+                };
+                attempts.push(self.handle(attempt, handler));
             }
             // A tick matters only while an effect waits for the end of its backoff.
             let has_backoffs = schedule.has_backoffs();
@@ -320,7 +343,8 @@ impl<M: Machine> EffectRunner<M> {
                     pending().await
                 }
             };
-            let ended = race(next_of(&mut attempts), next_of(&mut lists));
+            let ended = race(next_of(&mut completions), next_of(&mut attempts));
+            let ended = race(ended, next_of(&mut lists));
             let mut changed = Vec::new();
             match race(ended, race(inbox.take().map(RunnerEvent::Changed), ticked)).await {
                 RunnerEvent::Changed(sources) => changed.extend(sources.into_values()),
@@ -332,6 +356,13 @@ impl<M: Machine> EffectRunner<M> {
                     // A group that has changed during its list needs another one.
                     changed.extend(listing.remove(&source.id).flatten());
                     schedule.found(source.id, source, &pending, window);
+                }
+                RunnerEvent::Handled(attempt, command) => {
+                    let group = attempt.source.id;
+                    schedule.complete(group, attempt.id, self.now());
+                    completions.push(self.complete(attempt, command, handler));
+                    let longer = schedule.source_to_list_again(group).cloned();
+                    changed.extend(longer.filter(|it| !listing.contains_key(&it.id)));
                 }
                 RunnerEvent::Ended {
                     group,
@@ -374,47 +405,94 @@ impl<M: Machine> EffectRunner<M> {
         }
     }
 
-    /// Makes one attempt at an effect, within the timeout, and records its outcome. A panic of the
-    /// handler counts as a failure. Logs only the attempts 1, 2, 4, 8 and so on.
-    async fn attempt(
+    /// Runs a step of an attempt within its time limit. A panic counts as a failure.
+    async fn limit<T>(
         &self,
-        source: EffectSource,
-        id: EffectId,
-        attempt: u32,
-        handler: &impl EffectHandler<M>,
-    ) -> RunnerEvent {
-        let group = source.id;
-        let start = self.now();
+        attempt: &EffectAttempt,
+        step: impl Future<Output = Result<T, String>>,
+    ) -> Result<T, String> {
         let late = async {
-            while self.now() - start < self.time_limit {
+            while self.now() - attempt.start < self.time_limit {
                 self.client.host.published.ticked.notified().await;
             }
-            Some(Err("the time limit has passed".to_owned()))
+            Err("the time limit has passed".to_owned())
         };
-        let carried_out = AssertUnwindSafe(self.carry_out(&source, id, attempt, handler));
-        let panicked = |_| Some(Err("the handler has panicked".to_owned()));
-        let carried_out = carried_out.catch_unwind();
-        match race(carried_out.map(|it| it.unwrap_or_else(panicked)), late).await {
-            None => {
-                return RunnerEvent::Ended {
-                    group,
-                    id,
-                    outdated: Some(source),
-                };
-            }
-            Some(Ok(())) => counter!("almadia_effects", "outcome" => "ok").increment(1),
-            Some(Err(error)) => {
+        let panicked = |_| Err("the handler has panicked".to_owned());
+        let step = AssertUnwindSafe(step).catch_unwind();
+        race(step.map(|it| it.unwrap_or_else(panicked)), late).await
+    }
+
+    /// Runs the handler for one effect, unless the effect is no longer pending, or this host no
+    /// longer leads.
+    async fn handle(&self, attempt: EffectAttempt, handler: &impl EffectHandler<M>) -> RunnerEvent {
+        let EffectAttempt { source, id, .. } = &attempt;
+        let handled = async {
+            let found = read_if_leading(source, |it| handler.find(it, MAX_WINDOW, *id)).await;
+            let Some(effect) = found.flatten() else {
+                return Ok(None);
+            };
+            let work = Work {
+                id: *id,
+                effect,
+                group: source.name.as_deref().map(str::to_owned),
+                attempt: attempt.number,
+            };
+            handler.handle(work).await.map(Some)
+        };
+        match self.limit(&attempt, handled).await {
+            Ok(Some(command)) => RunnerEvent::Handled(attempt, command),
+            Ok(None) => RunnerEvent::Ended {
+                group: source.id,
+                id: *id,
+                outdated: Some(attempt.source),
+            },
+            Err(error) => self.end(&attempt, Err(error)),
+        }
+    }
+
+    /// Writes the command that the handler has returned. It goes before the writes of callers,
+    /// which would otherwise cause effects faster than they end.
+    async fn complete(
+        &self,
+        attempt: EffectAttempt,
+        command: Bytes,
+        handler: &impl EffectHandler<M>,
+    ) -> RunnerEvent {
+        let writes = match &self.groups {
+            EffectSources::OfKind(_) => &WritePath::placed(attempt.source.id),
+            EffectSources::One(_, writes) => writes,
+        };
+        let applied = async {
+            let command = GuardedCommand::plain(command);
+            let host = &self.client.host;
+            let result = writes.write(host, None, command, OnOverload::GoFirst, |_| ());
+            let result = result.await.map_err(|it| it.to_string())?;
+            handler.refusal(&result).map_or(Ok(()), Err)
+        };
+        let outcome = self.limit(&attempt, applied).await;
+        self.end(&attempt, outcome)
+    }
+
+    /// Records the outcome of an attempt. Logs only the failures of the attempts 1, 2, 4, 8 and so
+    /// on.
+    fn end(&self, attempt: &EffectAttempt, outcome: Result<(), String>) -> RunnerEvent {
+        let &EffectAttempt {
+            ref source,
+            id,
+            number: attempt,
+            ..
+        } = attempt;
+        let group = source.id;
+        match outcome {
+            Ok(()) => counter!("almadia_effects", "outcome" => "ok").increment(1),
+            Err(error) => {
                 counter!("almadia_effects", "outcome" => "failed").increment(1);
                 // The error can quote a command, so a caller could fill the log of the program.
                 let error = String::from_iter(error.chars().take(MAX_LOGGED_CHARS));
                 let name = source.name.as_deref();
+                let event_log = &self.client.host.published.event_log;
                 if attempt.is_power_of_two()
-                    && self
-                        .client
-                        .host
-                        .published
-                        .event_log
-                        .admits(LogLine::warn("further effects have failed"))
+                    && event_log.admits(LogLine::warn("further effects have failed"))
                 {
                     tracing::warn!(group = group.0, name, %id, attempt, error, "an effect has failed, and will be tried again");
                 }
@@ -425,41 +503,5 @@ impl<M: Machine> EffectRunner<M> {
             id,
             outdated: None,
         }
-    }
-
-    /// Runs the handler for one effect, and writes the command that it returns to the group.
-    /// Returns `None` if the effect is no longer pending, or if this host no longer leads.
-    async fn carry_out(
-        &self,
-        source: &EffectSource,
-        id: EffectId,
-        attempt: u32,
-        handler: &impl EffectHandler<M>,
-    ) -> Option<Result<(), String>> {
-        let effect = read_if_leading(source, |it| handler.find(it, MAX_WINDOW, id)).await??;
-        let work = Work {
-            id,
-            effect,
-            group: source.name.as_deref().map(str::to_owned),
-            attempt,
-        };
-        let writes = match &self.groups {
-            EffectSources::OfKind(_) => &WritePath::placed(source.id),
-            EffectSources::One(_, writes) => writes,
-        };
-        let applied = async {
-            let command = handler.handle(work).await?;
-            // The timeout of the attempt also limits its write.
-            let result = writes.write(
-                &self.client.host,
-                None,
-                GuardedCommand::plain(command),
-                OnOverload::Wait,
-                |_| (),
-            );
-            let result = result.await.map_err(|it| it.to_string())?;
-            handler.refusal(&result).map_or(Ok(()), Err)
-        };
-        Some(applied.await)
     }
 }

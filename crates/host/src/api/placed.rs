@@ -108,7 +108,9 @@ impl<M: Machine + Placeable> Placed<M> {
         }
     }
 
-    /// Like [`Replicated::with_load_shedding`](crate::Replicated::with_load_shedding).
+    /// Like [`Replicated::with_load_shedding`](crate::Replicated::with_load_shedding). A query that
+    /// is shed returns no error. It is tried again if its caller still waits after two election
+    /// timeouts.
     #[must_use]
     pub fn with_load_shedding(&self, timeout: Duration) -> Self {
         let mut handle = self.clone();
@@ -221,8 +223,17 @@ impl<M: Machine + Placeable> Placed<M> {
         // Only the encoding, whose size is limited, stays in memory while the call waits.
         let encoded = encode_limited(&question).map_err(PlacementError::Machine)?;
         drop(question);
-        let answer = measure_read(pin!(self.ask(kind(encoded)))).await;
+        let answer = measure_read(pin!(self.ask_as_user(kind(encoded)))).await;
         decode_answer::<M>(&answer?).map_err(PlacementError::Machine)
+    }
+
+    /// Like [`ask`](Self::ask), for a query or a watch, which admission control can delay or shed.
+    pub(super) async fn ask_as_user(&self, request: ReadRequest) -> PlacementResult<Bytes> {
+        let shedding = self.writes.shedding;
+        (self
+            .client
+            .query_leader(self.id, &self.name, request, shedding))
+        .await
     }
 
     /// Sends a read request to the leader of this group, and returns the encoded answer within the

@@ -87,10 +87,8 @@ impl<M: Machine + Placeable> Watch<M> {
         let query = self.query.clone().map_err(PlacementError::Machine)?;
         let answer = match &self.group {
             WatchedGroup::Placed(group) => {
-                let request = ReadRequest::Watch(query, self.seen);
                 group
-                    .client
-                    .long_poll_leader(group.id, group.name(), request)
+                    .ask_as_user(ReadRequest::Watch(query, self.seen))
                     .await
             }
             WatchedGroup::Local(group) => group.next_answer(&query, self.seen).await,

@@ -8,7 +8,6 @@
 //! waits.
 
 use std::future::poll_fn;
-use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -132,7 +131,7 @@ impl WritePath {
         let bytes = (WRITE_BYTES + size) as u32;
         match Arc::clone(&self.room).try_acquire_many_owned(bytes) {
             Ok(permit) => WriteStage::send(host, self.to, write, permit, deadline),
-            Err(_) if deadline.on_overload == OnOverload::Wait => {
+            Err(_) if deadline.on_overload != OnOverload::Reject => {
                 WriteStage::WaitsForMemory(Box::pin(async move {
                     // `updated` is the time of the last tick of the engine. The wait for memory
                     // counts against the timeout.
@@ -160,22 +159,9 @@ impl WritePath {
     ) -> impl Future<Output = Result<O, WriteError>> {
         let is_fenced = write.guard.is_some();
         let is_transaction = matches!(write.guard, Some(Guard::Latches));
-        // The engine gets the shorter of the two limits. A limit is at least 1 ms.
-        let timeout_millis = timeout
-            .into_iter()
-            .chain(self.shedding)
-            .min()
-            .and_then(|limit| NonZeroU32::new(millis(limit).max(1)));
         let shows_overload = on_overload == OnOverload::Reject || self.shedding.is_some();
-        let mut stage = self.begin(
-            host,
-            write,
-            Deadline {
-                timeout_millis,
-                waited_millis: 0,
-                on_overload,
-            },
-        );
+        let deadline = Deadline::new([timeout, self.shedding], on_overload);
+        let mut stage = self.begin(host, write, deadline);
         let mut write = within(
             timeout,
             poll_fn(move |context| stage.poll(context, shows_overload)),

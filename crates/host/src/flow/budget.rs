@@ -1,4 +1,4 @@
-//! The budget for the entries and the commands that all groups send to one peer.
+//! The budget for the entries, the commands and the answers that all groups send to one peer.
 //!
 //! The sender puts ack requests between its frames, and the peer answers each one with a receipt.
 //! The window limits the bytes without a receipt, wherever they wait. Receipts come from the
@@ -11,8 +11,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use super::fair_queue::FairQueue;
 use super::repair::LinkLoad;
-use super::window::{LatencySample, Window};
+use super::window::{ByteTime, ByteTimeMeter, LatencySample, LoadMeter, Window};
 use crate::log::GroupId;
 
 /// The queue of a link may take this time, and half of a round trip.
@@ -20,6 +21,8 @@ const QUEUE_TIME: Duration = Duration::from_millis(20);
 /// A link in use is measured again after this time, or after this number of round trips.
 const PROBE_TIME: Duration = Duration::from_secs(1);
 const PROBE_ROUND_TRIPS: u32 = 8;
+/// The number of oversized entries that can stop counting before their receipts.
+const MAX_RELEASED: usize = 2;
 /// Reads from the disk keep their part of the budget for this number of ticks. Later ones may hang.
 const RESERVATION_TICKS: u32 = 10;
 /// A link counts as contended for this number of ticks after a quorum has waited, and as working
@@ -33,6 +36,10 @@ pub(crate) enum Sender {
     Replica(GroupId),
     /// The calls to a placed group.
     Route(GroupId),
+    /// The replies of the leader of a placed group to queries, to watches and to writes.
+    Answers(GroupId),
+    Watches(GroupId),
+    Results(GroupId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,9 +66,8 @@ impl Priority {
     }
 }
 
-#[derive(Default)]
 struct SenderQueue {
-    senders: VecDeque<Sender>,
+    senders: FairQueue<Sender>,
     /// The cost of the bytes that this queue is ahead of the others.
     debt: u64,
 }
@@ -72,6 +78,10 @@ struct SentAckRequest {
     /// an empty link.
     bytes: u64,
     in_flight: u64,
+    /// For an oversized entry: the expected time at which the link will have carried it.
+    carried: Option<Instant>,
+    /// Whether its bytes are part of `Budget::released`.
+    is_released: bool,
 }
 
 pub(crate) struct Budget {
@@ -82,11 +92,20 @@ pub(crate) struct Budget {
     window: Window,
     ack_requests: VecDeque<SentAckRequest>,
     in_flight: u64,
+    /// The part of `in_flight` in oversized entries that the link has probably carried. It would
+    /// otherwise be idle until their receipts.
+    released: u64,
+    /// The expected time at which the link will have carried all bytes with an ack request.
+    idle_at: Option<Instant>,
     /// The part of `in_flight` that was sent after the last ack request.
     bytes_since_request: u64,
     /// The size of the entries that are being read for this peer.
     reserved: u64,
     round_trip: Option<Duration>,
+    /// The speed of the link, from the distances between its receipts.
+    meter: ByteTimeMeter,
+    last_receipt: Option<Instant>,
+    busy: LoadMeter,
     next_probe: Option<Instant>,
     /// Whether the link has to become empty for a probe, because even the smallest window misses
     /// its target.
@@ -96,6 +115,8 @@ pub(crate) struct Budget {
     /// The sender between `begin_turn` and `end_turn`. It may send although others wait, and its
     /// bytes are charged to its priority.
     turn: Option<(Priority, Sender)>,
+    /// The number of shares that this sender gets among those of its priority.
+    turn_weight: f64,
     /// The bytes since the last tick.
     spent: u64,
     pub(crate) load: LinkLoad,
@@ -116,14 +137,23 @@ impl Budget {
             window: Window::new(4 * unit_bytes, unit_bytes),
             ack_requests: VecDeque::new(),
             in_flight: 0,
+            released: 0,
+            idle_at: None,
             bytes_since_request: 0,
             reserved: 0,
             round_trip: None,
+            meter: ByteTimeMeter::new(),
+            last_receipt: None,
+            busy: LoadMeter::new(),
             next_probe: None,
             is_draining: false,
-            queues: Default::default(),
+            queues: Priority::ALL.map(|_| SenderQueue {
+                senders: FairQueue::new(),
+                debt: 0,
+            }),
             waiting: BTreeSet::new(),
             turn: None,
+            turn_weight: 1.0,
             spent: 0,
             load: LinkLoad::default(),
             reservation_ticks: 0,
@@ -137,6 +167,8 @@ impl Budget {
     /// Forgets the bytes on the last connection. The path of the new one can be slower.
     pub(crate) fn reconnect(&mut self) {
         self.ack_requests.clear();
+        self.released = 0;
+        self.idle_at = None;
         // The bytes after the last ack request still count, unless no receipts can be expected.
         if !self.is_limited {
             self.bytes_since_request = 0;
@@ -148,7 +180,9 @@ impl Budget {
     }
 
     const fn has_room(&self) -> bool {
-        !self.is_limited || !self.is_draining && self.in_flight + self.reserved < self.window.bytes
+        !self.is_limited
+            || !self.is_draining
+                && self.in_flight - self.released + self.reserved < self.window.bytes
     }
 
     /// Returns the number of bytes that a sender may send now. Its last entry can exceed this.
@@ -175,11 +209,15 @@ impl Budget {
         }
     }
 
-    /// Charges bytes to the priority of the sender whose turn it is. This delays the next turn of
-    /// that priority.
+    /// Charges bytes to the sender whose turn it is, and to its priority. This delays their next
+    /// turns.
     fn charge_turn(&mut self, bytes: u64) {
-        if let Some((priority, _)) = self.turn {
-            self.queues[priority as usize].debt += bytes * priority.cost();
+        if let Some((priority, sender)) = self.turn {
+            let queue = &mut self.queues[priority as usize];
+            queue.debt += bytes * priority.cost();
+            queue
+                .senders
+                .charge(sender, (bytes as f64 / self.turn_weight) as u64);
         }
     }
 
@@ -200,7 +238,7 @@ impl Budget {
     /// it continue. A sender is queued at most once for each priority.
     pub(crate) fn wait(&mut self, sender: Sender, priority: Priority) {
         if self.is_limited && self.waiting.insert((priority, sender)) {
-            self.queues[priority as usize].senders.push_back(sender);
+            self.queues[priority as usize].senders.push(sender);
         }
     }
 
@@ -224,13 +262,19 @@ impl Budget {
         self.queues
             .iter_mut()
             .for_each(|it| it.debt = it.debt.saturating_sub(debt));
-        let sender = self.queues[priority as usize].senders.pop_front()?;
+        let sender = self.queues[priority as usize].senders.pop()?;
         self.turn = self.waiting.take(&(priority, sender));
         Some(sender)
     }
 
+    /// Gives the sender of the current turn several shares, because it sends for several callers.
+    pub(crate) const fn weigh_turn(&mut self, weight: f64) {
+        self.turn_weight = weight;
+    }
+
     pub(crate) const fn end_turn(&mut self) {
         self.turn = None;
+        self.turn_weight = 1.0;
     }
 
     /// Returns whether to send an empty ack request before the next frame, and records it as sent.
@@ -242,6 +286,8 @@ impl Budget {
                 sent: now,
                 bytes: 0,
                 in_flight: 0,
+                carried: None,
+                is_released: false,
             });
             self.next_probe =
                 Some(now + PROBE_TIME.max(PROBE_ROUND_TRIPS * self.round_trip.unwrap_or_default()));
@@ -254,13 +300,45 @@ impl Budget {
     pub(crate) fn takes_ack_request(&mut self, now: Instant) -> bool {
         let is_due = self.bytes_since_request >= self.window.bytes / 8;
         if is_due {
+            let bytes = std::mem::take(&mut self.bytes_since_request);
+            let idle_at = self.idle_at.map_or(now, |it| it.max(now)) + self.transfer_time(bytes);
+            self.idle_at = Some(idle_at);
             self.ack_requests.push_back(SentAckRequest {
                 sent: now,
-                bytes: std::mem::take(&mut self.bytes_since_request),
+                bytes,
                 in_flight: self.in_flight,
+                carried: self.is_oversized(bytes).then_some(idle_at),
+                is_released: false,
             });
         }
         is_due
+    }
+
+    fn transfer_time(&self, bytes: u64) -> Duration {
+        Duration::from_secs_f64(self.byte_time().seconds_for(bytes))
+    }
+
+    /// Returns whether a single entry has made these bytes too many for the window.
+    const fn is_oversized(&self, bytes: u64) -> bool {
+        bytes > self.window.bytes / 2
+    }
+
+    /// Opens the window for the next entry if the link will have carried an oversized one by the
+    /// time `soon`. This holds for at most `MAX_RELEASED` entries, in case the link has become
+    /// slower.
+    pub(crate) fn release_carried(&mut self, soon: Instant) {
+        if self.byte_time().per_mebibyte.is_zero() {
+            return;
+        }
+        let oversized = self
+            .ack_requests
+            .iter_mut()
+            .filter(|it| it.carried.is_some());
+        for request in oversized.take(MAX_RELEASED) {
+            if request.carried <= Some(soon) && !std::mem::replace(&mut request.is_released, true) {
+                self.released += request.bytes;
+            }
+        }
     }
 
     /// Frees the bytes of the oldest ack request when its receipt arrives, and adapts the window to
@@ -271,13 +349,29 @@ impl Budget {
             sent,
             bytes,
             in_flight,
+            carried,
+            is_released,
         }) = self.ack_requests.pop_front()
         else {
             return;
         };
         let took = now.saturating_duration_since(sent);
         self.in_flight -= bytes;
+        if is_released {
+            self.released -= bytes;
+        }
+        if self.ack_requests.is_empty() {
+            self.idle_at = None;
+        }
         self.working_ticks = WORKING_TICKS;
+        let previous = self.last_receipt.replace(now);
+        if bytes > 0 {
+            // On an infinitely fast link, the receipt would have arrived at this time.
+            let earliest = previous.max(self.round_trip.map(|it| sent + it));
+            let transfer = now.saturating_duration_since(earliest.unwrap_or(now));
+            self.meter.add(bytes, transfer);
+            self.busy.add(transfer.as_secs_f64(), now);
+        }
         if has_waited {
             self.peer_disk_ticks = WORKING_TICKS;
         } else if bytes == 0 {
@@ -306,8 +400,11 @@ impl Budget {
                 },
                 target,
             );
-            self.is_draining |=
-                took > target && self.window.is_smallest() && self.next_probe <= Some(now);
+            // An oversized entry is late even on an empty link.
+            let own_time = carried.map_or(Duration::ZERO, |it| it - sent);
+            self.is_draining |= took > target + own_time
+                && self.window.is_smallest()
+                && self.next_probe <= Some(now);
         }
         self.is_draining &= !self.ack_requests.is_empty();
     }
@@ -329,6 +426,20 @@ impl Budget {
         self.round_trip
     }
 
+    pub(crate) fn byte_time(&self) -> ByteTime {
+        self.meter.estimate()
+    }
+
+    /// Returns the time for which the link has carried data in a recent second.
+    pub(crate) fn busy_time(&self) -> Duration {
+        Duration::from_secs_f64(self.busy.get())
+    }
+
+    /// Returns the mean time until a busy link has carried its current message.
+    pub(crate) fn residual_time(&self) -> Duration {
+        self.transfer_time(self.meter.usual_bytes()) / 2
+    }
+
     /// Advances the timers of this link by one tick. Returns the number of bytes that snapshot
     /// transfers may send on the link in this tick.
     ///
@@ -345,6 +456,7 @@ impl Budget {
         ] {
             *ticks = ticks.saturating_sub(1);
         }
+        self.queues.iter_mut().for_each(|it| it.senders.trim());
         if self.reservation_ticks == 0 {
             self.reserved = 0;
         }

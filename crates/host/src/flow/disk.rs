@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::window::{LatencySample, Window};
+use super::window::{ByteTime, ByteTimeMeter, LatencySample, Window};
 use crate::clock::Tick;
 use crate::membership::HostId;
 use crate::small::SortedMap;
@@ -27,6 +27,7 @@ pub(crate) struct DiskPace {
     tick: Duration,
     window: Window,
     last_times: [Duration; 4],
+    meter: ByteTimeMeter,
 }
 
 impl DiskPace {
@@ -37,11 +38,16 @@ impl DiskPace {
             tick,
             window: Window::new(16 * unit_bytes, 4 * unit_bytes),
             last_times: [Duration::ZERO; 4],
+            meter: ByteTimeMeter::new(),
         }
     }
 
     pub(crate) fn sync_time(&self) -> Duration {
         self.last_times.into_iter().min().unwrap_or_default()
+    }
+
+    pub(crate) fn byte_time(&self) -> ByteTime {
+        self.meter.estimate()
     }
 
     /// Returns the sync time to announce to the other hosts, or `None` if it is below `FAST_TIME`.
@@ -66,6 +72,9 @@ impl DiskPace {
         if let Some(time) = time {
             self.last_times.rotate_right(1);
             self.last_times[0] = time;
+        }
+        if bytes >= SMALL_BYTES / 4 {
+            self.meter.add(bytes, took.saturating_sub(self.sync_time()));
         }
         self.window.adjust(
             LatencySample {
@@ -103,6 +112,13 @@ impl PeerDisks {
     /// `REACHABLE_TICKS`.
     pub(crate) fn note(&mut self, host: HostId, sync_time: Duration, now: Tick) {
         self.times.insert(host, (sync_time, now));
+    }
+
+    /// Returns the sync time of a peer. Without an announcement, its disk is fast, and probably
+    /// like that with the sync time `own`.
+    pub(crate) fn sync_time(&self, host: HostId, own: Duration) -> Duration {
+        let announced = self.times.get(&host);
+        announced.map_or(own.min(FAST_TIME), |&(time, _)| time)
     }
 
     pub(crate) fn slowest(&self) -> Duration {

@@ -4,10 +4,15 @@
 //! least `n / t`. The window approaches this rate times a target latency. So it fills the
 //! bottleneck, and the queue in front of it stays within the target.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A window grows to at most this multiple of the bytes that were really in flight.
 const MAX_GROWTH: f64 = 4.0;
+/// The time after which work has lost most of its weight in a load.
+const LOAD_SECONDS: f64 = 2.0;
+const MEBIBYTE: f64 = (1 << 20) as f64;
+/// The weight that the earlier transfers keep with each further one.
+const MEMORY: f64 = 15.0 / 16.0;
 
 /// Work that has ended.
 #[derive(Clone, Copy)]
@@ -26,6 +31,11 @@ pub(super) struct Window {
 impl Window {
     pub(super) const fn new(bytes: u64, min_bytes: u64) -> Self {
         Self { bytes, min_bytes }
+    }
+
+    /// Keeps the window from shrinking below these bytes. A smaller one grows only as usual.
+    pub(super) fn limit_shrinking(&mut self, bytes: u64) {
+        self.min_bytes = bytes.min(self.bytes);
     }
 
     pub(super) const fn is_smallest(&self) -> bool {
@@ -50,5 +60,86 @@ impl Window {
             (goal - current).min(0.0) * share.min(0.5)
         };
         self.bytes = ((current + change) as u64).max(self.min_bytes);
+    }
+}
+
+/// The time that a link or a disk needs for data, apart from its latency.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ByteTime {
+    pub(crate) per_mebibyte: Duration,
+}
+
+impl ByteTime {
+    pub(super) fn seconds_for(self, bytes: u64) -> f64 {
+        self.per_mebibyte.as_secs_f64() * bytes as f64 / MEBIBYTE
+    }
+}
+
+/// Estimates a [`ByteTime`] from recent transfers, by least squares. So the large ones count most,
+/// and the jitter of small ones hardly matters.
+pub(super) struct ByteTimeMeter {
+    sizes: f64,
+    products: f64,
+    squares: f64,
+}
+
+impl ByteTimeMeter {
+    pub(super) const fn new() -> Self {
+        Self {
+            sizes: 0.0,
+            products: 0.0,
+            squares: 0.0,
+        }
+    }
+
+    pub(super) fn add(&mut self, bytes: u64, took: Duration) {
+        let size = bytes as f64 / MEBIBYTE;
+        self.sizes = self.sizes * MEMORY + size;
+        self.products = self.products * MEMORY + size * took.as_secs_f64();
+        self.squares = self.squares * MEMORY + size * size;
+    }
+
+    /// Returns the mean size of the transfer to which a random byte belongs.
+    pub(super) fn usual_bytes(&self) -> u64 {
+        (self.squares / self.sizes * MEBIBYTE) as u64
+    }
+
+    pub(super) fn estimate(&self) -> ByteTime {
+        let time = Duration::try_from_secs_f64(self.products / self.squares);
+        ByteTime {
+            per_mebibyte: time.unwrap_or_default(),
+        }
+    }
+}
+
+/// Measures the part of the last seconds in which a resource was busy.
+pub(super) struct LoadMeter {
+    busy: f64,
+    period: f64,
+    last: Option<Instant>,
+}
+
+impl LoadMeter {
+    pub(super) const fn new() -> Self {
+        Self {
+            busy: 0.0,
+            period: 0.0,
+            last: None,
+        }
+    }
+
+    /// Counts work of these seconds, which has just ended.
+    pub(super) fn add(&mut self, seconds: f64, now: Instant) {
+        let gap = self
+            .last
+            .replace(now)
+            .map_or(seconds, |last| (now - last).as_secs_f64());
+        let kept = (-gap / LOAD_SECONDS).exp();
+        self.busy = self.busy * kept + seconds;
+        self.period = self.period * kept + gap;
+    }
+
+    pub(super) fn get(&self) -> f64 {
+        (self.busy / self.period.max(f64::MIN_POSITIVE)).min(1.0)
     }
 }

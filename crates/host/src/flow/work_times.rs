@@ -1,24 +1,32 @@
 //! The time that a state machine needs for the calls of each host. A leader reports it to its
 //! callers, which could not separate it from the time in a queue.
 //!
-//! One batch has the commands of several hosts, and only its total time is known. Each host is
-//! charged in proportion to its earlier estimate. The batches differ in their composition, so the
-//! estimates converge to the true times (expectation maximization).
+//! One batch has the commands of several hosts, and only its total time is known. But the batches
+//! differ in their composition. So an adaptive filter (proportionate least mean squares) finds the
+//! time of each host, and the fixed time of a commit.
 
-use std::time::Duration;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::{Duration, Instant};
 
+use super::window::LoadMeter;
 use crate::small::SortedMap;
 
-/// Measuring begins with work that takes this time, and ends when the batches take a tenth of it.
+/// Measuring begins with work that takes this time, and ends after `QUIET_TIME` without such work.
 const NOTABLE_TIME: Duration = Duration::from_millis(1);
+const QUIET_TIME: Duration = Duration::from_secs(10);
 
 /// A sort of work of a state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum MachineWork {
     Command,
+    /// A command that finishes earlier work.
+    Completion,
     /// The entry of a transaction.
     Transaction,
     Evaluation,
+    /// The time from the evaluation of a transaction to the release of its latches.
+    Latch,
     Query,
     Watch,
 }
@@ -30,95 +38,173 @@ pub(crate) type WorkSource = (u64, MachineWork);
 #[derive(Default)]
 pub(crate) struct WorkTimes(Option<Box<MeasuredTimes>>);
 
-#[derive(Default)]
 struct MeasuredTimes {
-    calls: SortedMap<WorkSource, Duration>,
-    /// The mean time of all recent work, including that of reads.
-    mean: Duration,
-    batches: BatchTimes,
-}
-
-/// The times of whole batches of commands.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct BatchTimes {
-    /// The shortest time since the last batch with a single command. No queue raises it. For a
-    /// database, it is the fixed time of a commit.
-    pub(crate) shortest: Duration,
-    pub(crate) mean: Duration,
+    /// The time of one call of each source, and the fixed time of a commit, in seconds.
+    calls: SortedMap<WorkSource, f64>,
+    commit: f64,
+    /// The time of the shortest batch. Only batches with a single command raise it, so no queue
+    /// does.
+    shortest: Option<f64>,
+    /// The times of the last batches. One slow command among others must not raise `shortest`.
+    last_batches: [f64; 4],
+    /// The sum of the times of all recent work, and that of their squares.
+    busy: (f64, f64),
+    load: LoadMeter,
+    last_notable: Instant,
+    /// The origins and the numbers of the unapplied completions of this host. Their entries look
+    /// like those of other commands.
+    completions: VecDeque<(u64, u64)>,
 }
 
 /// Moves a mean by a quarter towards a new value.
-fn smooth(mean: &mut Duration, new: Duration) {
-    *mean = (*mean * 3 + new) / 4;
+fn smooth(mean: &mut f64, new: f64) {
+    *mean += (new - *mean) / 4.0;
 }
 
-impl WorkTimes {
-    /// Returns the measurements, if work of this duration has to be recorded.
-    fn measured(&mut self, took: Duration) -> Option<&mut MeasuredTimes> {
-        if self.0.is_none() && took >= NOTABLE_TIME {
-            self.0 = Some(Box::new(MeasuredTimes {
-                mean: took,
-                ..MeasuredTimes::default()
-            }));
-        }
-        self.0.take_if(|times| {
-            smooth(&mut times.mean, took);
-            times.mean < NOTABLE_TIME / 10
-        });
-        self.0.as_deref_mut()
+impl MeasuredTimes {
+    /// Counts work that no other call can interrupt. Earlier work fades within some seconds of it.
+    fn add_busy(&mut self, took: f64, end: Instant) {
+        self.load.add(took, end);
+        let kept = (-took / 2.0).exp();
+        self.busy = (self.busy.0 * kept + took, self.busy.1 * kept + took * took);
     }
 
-    /// Records the time of one query or evaluation.
-    pub(crate) fn record_call(&mut self, source: WorkSource, took: Duration) {
-        if let Some(times) = self.measured(took) {
-            smooth(times.calls.entry(source).or_insert(took), took);
+    /// Corrects the estimates by their error for a batch with these numbers of commands.
+    fn fit(&mut self, counts: &SortedMap<WorkSource, u32>, took: f64, has_commits: bool) {
+        let commits = f64::from(u8::from(has_commits));
+        let mean = took / f64::from(counts.values().sum::<u32>());
+        if self.shortest.is_none() {
+            self.commit = commits * took / 2.0;
         }
-    }
-
-    /// Records the time of a batch. `commands` has the source of each of its commands.
-    pub(crate) fn record_batch(
-        &mut self,
-        commands: impl Iterator<Item = WorkSource>,
-        took: Duration,
-    ) {
-        let Some(times) = self.measured(took) else {
-            return;
-        };
-        let mut counts = SortedMap::<WorkSource, u32>::new();
-        commands.for_each(|source| *counts.entry(source).or_default() += 1);
-        let total: u32 = counts.values().sum();
-        if total == 0 {
-            return;
-        }
-        let batches = &mut times.batches;
-        if total == 1 || batches.shortest.is_zero() || took < batches.shortest {
-            batches.shortest = took;
-        }
-        smooth(&mut batches.mean, took);
-
-        // An estimate of zero could never rise again.
-        let least = Duration::from_nanos(100);
-        let mut expected = Duration::ZERO;
+        // Larger estimates take more of the error. The constant part lets a small one rise. The
+        // commit takes more, because it is in each batch and a command should not pay for it.
+        let gain = |time: f64| time + mean / 8.0;
+        let commit_gain = commits * (self.commit + took / 32.0) * 4.0;
+        let (mut expected, mut norm) = (self.commit, commit_gain);
         for (&source, &count) in counts.iter() {
-            let time = times.calls.entry(source).or_insert(took / total);
-            *time = least.max(*time);
-            expected += *time * count;
+            let first = mean * (1.0 - commits / 2.0);
+            let (time, count) = (*self.calls.entry(source).or_insert(first), f64::from(count));
+            expected += time * count;
+            norm += gain(time) * count * count;
         }
-        let correction = took.div_duration_f64(expected);
-        for source in counts.keys() {
-            if let Some(time) = times.calls.get_mut(source) {
-                smooth(time, time.mul_f64(correction));
+        let step = (took - expected) / norm.max(f64::MIN_POSITIVE) / 2.0;
+        self.commit = (self.commit + step * commit_gain).max(0.0);
+        for (source, &count) in counts.iter() {
+            if let Some(time) = self.calls.get_mut(source) {
+                *time = (*time + step * gain(*time) * f64::from(count)).max(0.0);
             }
         }
     }
 
-    /// Returns the time for one call, if it is known.
-    pub(crate) fn of(&self, source: WorkSource) -> Option<Duration> {
-        self.0.as_ref()?.calls.get(&source).copied()
+    /// Returns the source that is charged for the command with this number.
+    fn source_of(&mut self, (origin, work): WorkSource, number: u64) -> WorkSource {
+        while let Some(&(_, next)) = self.completions.front().filter(|it| it.0 == origin) {
+            if next > number {
+                break;
+            }
+            self.completions.pop_front();
+            if next == number {
+                return (origin, MachineWork::Completion);
+            }
+        }
+        (origin, work)
+    }
+}
+
+impl WorkTimes {
+    /// Returns the measurements, if the work of this period has to be recorded.
+    fn measured(&mut self, period: &Range<Instant>) -> Option<&mut MeasuredTimes> {
+        if period.end - period.start >= NOTABLE_TIME {
+            let times = self.0.get_or_insert_with(|| {
+                Box::new(MeasuredTimes {
+                    calls: SortedMap::new(),
+                    commit: 0.0,
+                    shortest: None,
+                    last_batches: [f64::INFINITY; 4],
+                    busy: (0.0, 0.0),
+                    load: LoadMeter::new(),
+                    last_notable: period.end,
+                    completions: VecDeque::new(),
+                })
+            });
+            times.last_notable = period.end;
+        }
+        self.0
+            .take_if(|times| period.end > times.last_notable + QUIET_TIME);
+        self.0.as_deref_mut()
     }
 
-    pub(crate) fn batches(&self) -> BatchTimes {
-        self.0.as_ref().map(|it| it.batches).unwrap_or_default()
+    /// Notes that this host has sent a completion with this origin and number.
+    pub(crate) fn expect_completion(&mut self, origin: u64, number: u64) {
+        if let Some(times) = &mut self.0 {
+            times.completions.push_back((origin, number));
+        }
+    }
+
+    /// Records the period of one query, evaluation or latch.
+    pub(crate) fn record_call(&mut self, source: WorkSource, period: Range<Instant>) {
+        let took = (period.end - period.start).as_secs_f64();
+        if let Some(times) = self.measured(&period) {
+            smooth(times.calls.entry(source).or_insert(took), took);
+            if source.1 != MachineWork::Latch {
+                times.add_busy(took, period.end);
+            }
+        }
+    }
+
+    /// Records the period of a batch. `commands` has the source and the number of each of its
+    /// commands. `has_commits` means that a batch has a fixed cost.
+    pub(crate) fn record_batch(
+        &mut self,
+        commands: impl Iterator<Item = (WorkSource, u64)>,
+        period: Range<Instant>,
+        has_commits: bool,
+    ) {
+        let took = (period.end - period.start).as_secs_f64();
+        let Some(times) = self.measured(&period) else {
+            return;
+        };
+        let mut counts = SortedMap::<WorkSource, u32>::new();
+        for (source, number) in commands {
+            *counts.entry(times.source_of(source, number)).or_default() += 1;
+        }
+        let total: u32 = counts.values().sum();
+        if total == 0 {
+            return;
+        }
+        times.add_busy(took, period.end);
+        times.fit(&counts, took, has_commits);
+        times.last_batches.rotate_right(1);
+        times.last_batches[0] = took;
+        let recent = times.last_batches.into_iter().fold(took, f64::min);
+        let earlier = times.shortest.filter(|_| total > 1);
+        times.shortest = Some(earlier.map_or(recent, |it| it.min(took)));
+    }
+
+    fn time(&self, seconds: impl FnOnce(&MeasuredTimes) -> Option<f64>) -> Duration {
+        let seconds = self.0.as_deref().and_then(seconds).unwrap_or(0.0);
+        Duration::try_from_secs_f64(seconds).unwrap_or_default()
+    }
+
+    /// Returns the time for one call, without the fixed time of a commit.
+    pub(crate) fn of(&self, source: WorkSource) -> Duration {
+        self.time(|times| times.calls.get(&source).copied())
+    }
+
+    /// Returns the time of the shortest batch. For a database, this is about the time of a commit.
+    pub(crate) fn shortest_batch(&self) -> Duration {
+        self.time(|times| times.shortest)
+    }
+
+    /// Returns the time for which the state machine has worked in a recent second.
+    pub(crate) fn load(&self) -> Duration {
+        self.time(|times| Some(times.load.get()))
+    }
+
+    /// Returns the mean time until the running work ends, for a call that finds the state machine
+    /// busy.
+    pub(crate) fn residual_time(&self) -> Duration {
+        self.time(|times| Some(times.busy.1 / times.busy.0 / 2.0))
     }
 }
 
@@ -131,24 +217,51 @@ mod tests {
     const SLOW: WorkSource = (1, MachineWork::Command);
     const FAST: WorkSource = (2, MachineWork::Command);
 
+    fn period(start: Instant, millis: usize) -> Range<Instant> {
+        start..start + Duration::from_millis(millis as u64)
+    }
+
+    fn millis(times: &WorkTimes, source: WorkSource) -> f64 {
+        (times.of(source).as_secs_f64() * 1e3).round()
+    }
+
     #[test]
     fn mixed_batches_show_the_time_of_each_host() {
-        let mut times = WorkTimes::default();
-        for (slow, fast) in [(1, 9), (2, 1), (0, 4), (1, 2), (3, 20)].repeat(20) {
-            let commands = repeat_n(SLOW, slow).chain(repeat_n(FAST, fast));
-            let took = Duration::from_millis((50 * slow + 2 * fast) as u64);
-            times.record_batch(commands, took);
+        let (mut times, now) = (WorkTimes::default(), Instant::now());
+        for (slow, fast) in [(1, 9), (2, 1), (0, 4), (1, 2), (3, 20)].repeat(60) {
+            let commands = repeat_n((SLOW, 0), slow).chain(repeat_n((FAST, 0), fast));
+            times.record_batch(commands, period(now, 50 * slow + 2 * fast), false);
         }
-        let millis = |source| (times.of(source).unwrap().as_secs_f64() * 1e3).round();
-        assert_eq!([SLOW, FAST].map(millis), [50.0, 2.0]);
+        assert_eq!([SLOW, FAST].map(|it| millis(&times, it)), [50.0, 2.0]);
+    }
+
+    #[test]
+    fn the_time_of_a_commit_is_charged_to_no_host() {
+        let (mut times, now) = (WorkTimes::default(), Instant::now());
+        for (rare, frequent) in [(0, 2), (12, 3), (0, 4), (20, 1), (7, 2)].repeat(600) {
+            let commands = repeat_n((SLOW, 0), rare).chain(repeat_n((FAST, 0), frequent));
+            times.record_batch(commands, period(now, 200 + 20 * (rare + frequent)), true);
+        }
+        assert_eq!([SLOW, FAST].map(|it| millis(&times, it)), [20.0, 20.0]);
+    }
+
+    #[test]
+    fn completions_do_not_lower_the_time_of_other_commands() {
+        let (mut times, now) = (WorkTimes::default(), Instant::now());
+        times.record_batch([(SLOW, 0)].into_iter(), period(now, 50), false);
+        times.expect_completion(SLOW.0, 1);
+        times.record_batch([(SLOW, 1)].into_iter(), period(now, 2), false);
+        let completion = (SLOW.0, MachineWork::Completion);
+        assert_eq!([SLOW, completion].map(|it| millis(&times, it)), [50.0, 2.0]);
     }
 
     #[test]
     fn a_state_machine_that_has_become_fast_is_not_measured() {
-        let mut times = WorkTimes::default();
-        times.record_call(SLOW, Duration::from_millis(5));
-        assert!(times.of(SLOW).is_some());
-        (0..20).for_each(|_| times.record_call(SLOW, Duration::from_micros(5)));
+        let (mut times, now) = (WorkTimes::default(), Instant::now());
+        times.record_call(SLOW, period(now, 5));
+        (0..100).for_each(|_| times.record_call(FAST, period(now, 0)));
+        assert_eq!(millis(&times, SLOW), 5.0);
+        times.record_call(FAST, period(now + 2 * QUIET_TIME, 0));
         assert!(times.0.is_none());
     }
 }

@@ -60,6 +60,7 @@ use crate::status::problem::Problem;
 use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
 use crate::tuning::RECENT_TICKS;
 
+pub(crate) use self::applying::FinishedTask;
 pub(crate) use self::output::GroupOutput;
 pub(crate) use self::scheduler::HostHealth;
 pub(crate) use self::view::GroupsView;

@@ -35,6 +35,8 @@ pub(crate) struct Writes<T = Bytes> {
     since: Tick,
     /// In ticks.
     retry_timeout: u64,
+    /// How often all unfinished writes were sent again.
+    attempt: u32,
 }
 
 impl<T> Writes<T> {
@@ -48,6 +50,7 @@ impl<T> Writes<T> {
             overtaken: 0,
             since: Tick::START,
             retry_timeout: FIRST_RETRY_TIMEOUT_TICKS,
+            attempt: 0,
         }
     }
 
@@ -67,6 +70,11 @@ impl<T> Writes<T> {
         self.commands
             .get(number.checked_sub(self.oldest)? as usize)?
             .as_ref()
+    }
+
+    /// Returns whether the current leader was sent this write.
+    pub(crate) const fn is_sent(&self, number: u64) -> bool {
+        number < self.next
     }
 
     pub(crate) fn has_unsent(&self) -> bool {
@@ -109,6 +117,12 @@ impl<T> Writes<T> {
     /// Makes the next call of [`send`](Self::send) send all unfinished writes again.
     pub(crate) const fn rewind(&mut self) {
         self.next = self.oldest;
+        self.attempt = self.attempt.wrapping_add(1);
+    }
+
+    /// Returns a number that changes with each [`rewind`](Self::rewind).
+    pub(crate) const fn attempt(&self) -> u32 {
+        self.attempt
     }
 
     /// Returns whether `waited` ticks have reached the retry timeout. If so, this doubles the

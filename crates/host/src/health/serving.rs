@@ -17,8 +17,7 @@ use crate::machine::Delivery;
 use crate::membership::{CATALOG, FIRST_GROUP, HostId, Liveness, ReplicaId};
 use crate::placement::{ReadRequest, Record, Router};
 use crate::status::State;
-use crate::tuning::MAX_SAMPLED;
-use crate::tuning::SAMPLE_TICKS;
+use crate::tuning::{MAX_SAMPLED, SAMPLE_TICKS, SERVING_TICKS};
 
 /// The groups from which one step of a probe reads.
 #[derive(Clone, Copy, PartialEq)]
@@ -54,8 +53,15 @@ pub(crate) struct Sampler {
     /// The last sampled group on all hosts, and the last placed one.
     cursors: [Option<GroupId>; 2],
     /// The last group that has answered a write of this host, or has applied one beside an
-    /// overloaded state machine, and the tick.
-    pub(crate) last_write: Option<(GroupId, Tick)>,
+    /// overloaded state machine, and the tick until which this proves that the host serves.
+    last_write: Option<(GroupId, Tick)>,
+}
+
+impl Sampler {
+    /// Records a finished write. If writes need many ticks, the next one can be that far away.
+    pub(crate) fn note_write(&mut self, id: GroupId, needed_ticks: u64, now: Tick) {
+        self.last_write = Some((id, now + needed_ticks.clamp(SAMPLE_TICKS, SERVING_TICKS)));
+    }
 }
 
 /// The parts that a probe reads and calls.
@@ -121,13 +127,10 @@ impl Prober<'_> {
         if starts_reads && !has_catalog {
             ids.push(CATALOG);
         }
-        // Under overload, a read can wait for longer than a probe. A write that has returned since
-        // the first sample proves as much.
-        let recent_write = sampler.last_write.filter(|&(id, tick)| {
-            sample == ProbedGroups::Next
-                && now - tick < SAMPLE_TICKS
-                && id != CATALOG
-                && self.may_answer(id)
+        // Under overload, a read can wait for longer than a probe. A write that has just returned
+        // proves as much.
+        let recent_write = sampler.last_write.filter(|&(id, end)| {
+            sample == ProbedGroups::Next && now < end && id != CATALOG && self.may_answer(id)
         });
         let mut calls = Vec::from_iter(
             ids.into_iter()

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
 
 use super::Engine;
+use super::admission::{HostCall, StreamKey};
 use super::event::{CallerRequest, Destination};
 use crate::error::WriteError;
 use crate::jobs::reply;
@@ -119,7 +120,7 @@ impl Engine {
         }
         // A round can wait briefly for the writes that it expects, so each one is counted.
         self.linger.write_arrived();
-        self.admit(to, command, caller);
+        self.admit(StreamKey::Writes(to), HostCall::Write(command, caller));
     }
 
     /// Changes the metadata of this host, and writes it to the log. The caller gets its answer when

@@ -159,12 +159,12 @@ impl Engine {
             // The sender is saving a large state, and accepts only this number of bytes in a tick.
             Frame::Saving(id, bytes) => self.compaction.note_saving(id, from, bytes, groups.now()),
             Frame::SyncTime(micros) => {
-                self.flow
-                    .disks
-                    .note(from, Duration::from_micros(micros), groups.now())
+                (self.flow.disks).note(from, Duration::from_micros(micros), groups.now())
             }
             // The replica of the sender has many entries to apply, so it should not lead.
             Frame::ApplyLag(id) => _ = groups.get_mut(id).map(|it| it.note_apply_lag(from)),
+            Frame::ReportRequest(id, request) => self.answer_report_request(from, id, request),
+            Frame::FlowReport(id, report) => self.take_report(from, id, &report),
             Frame::Epoch(_) | Frame::Ping | Frame::AckRequest => {}
         }
     }

@@ -10,9 +10,11 @@ use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
 
 use super::Engine;
+use super::admission::{HostCall, StreamKey};
 use super::event::Destination;
 use crate::cluster::OwnRequest;
 use crate::cluster::scatter_gather::RpcId;
+use crate::flow::Sender as LinkSender;
 use crate::group::GroupsView;
 use crate::jobs::reply;
 use crate::log::GroupId;
@@ -22,8 +24,8 @@ use crate::placement::machine::{decode, encode};
 use crate::placement::{
     Announcer, BackupToken, CallAddress, CatalogCopy, Coordinator, Kinds, Leaderships, LocalRead,
     Meter, Order, PlacedReplica, PlacementError, PlacementRequest, ReadRequest, Reconciler,
-    ReconcilerContext, Relay, RelayOutbox, Retirements, Router, Server, StatusCollector,
-    Transactions, collector, local_replicas, read_replica_metadata,
+    ReconcilerContext, Relay, RelayOutbox, Replies, Retirements, Router, Server, StatusCollector,
+    Transactions, collector, local_replicas, read_replica_metadata, sender_of,
 };
 use crate::status::published::Published;
 use crate::storage::Storage;
@@ -35,6 +37,7 @@ pub(super) struct PlacementParts {
     pub(super) reconciler: Reconciler,
     pub(super) router: Router,
     pub(super) server: Server,
+    pub(super) replies: Replies,
     pub(super) transactions: Transactions,
     pub(super) collector: StatusCollector,
     retirements: Retirements,
@@ -55,6 +58,7 @@ impl PlacementParts {
             reconciler: Reconciler::default(),
             router: Router::new(storage.me(), storage.metadata.starts),
             server: Server::default(),
+            replies: Replies::default(),
             transactions: Transactions::new(storage.event_log.clone()),
             collector: StatusCollector::new(storage.metadata.starts),
             meter: Meter::new(),
@@ -201,7 +205,10 @@ impl Engine {
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
             PlacementRequest::Ask(id, request, caller) => {
-                parts.router.ask(id, request, caller, catalog, now)
+                parts.router.ask(id, request, caller, catalog, now);
+            }
+            PlacementRequest::Query(id, query, limit, caller) => {
+                self.admit(StreamKey::Reads(id), HostCall::Read(query, limit, caller));
             }
         }
     }
@@ -298,7 +305,10 @@ impl Engine {
             Relay::Keeps(replica) => {
                 outbox.push_back((from, id, parts.router.release_results(id, replica)))
             }
-            Relay::Cancel(rpc_ids) => parts.server.cancel(from, id, &rpc_ids),
+            Relay::Cancel(rpc_ids) => {
+                parts.server.cancel(from, id, &rpc_ids, groups.now());
+                parts.replies.cancel(from, id, &rpc_ids);
+            }
             Relay::Status(rpc_id) => {
                 let request = (from, rpc_id, self.storage.log(id));
                 let others = (hosts, &self.transport, &parts.catalog);
@@ -328,14 +338,27 @@ impl Engine {
                     self.transport.send(to, relay.to_frame(id));
                 }
             }
-            Relay::Results(_) => {
-                parts.router.receive(id, relay, groups.now());
-                self.writes_finished(Destination::Placed(id));
-            }
-            Relay::Leads(_) | Relay::Dropped(_) | Relay::Answer(..) | Relay::LongPolling(..) => {
-                parts.router.receive(id, relay, groups.now())
-            }
+            Relay::Results(_)
+            | Relay::Leads(_)
+            | Relay::Dropped(_)
+            | Relay::Answer(..)
+            | Relay::LongPolling(..) => self.receive_reply(id, relay),
         }
+    }
+
+    /// Passes the reply of a replica to the router. A result or an answer also frees the share of
+    /// its call, even if the caller has left.
+    fn receive_reply(&mut self, id: GroupId, relay: Relay) {
+        let start = self.storage.metadata.starts;
+        let replies = relay.replies().filter(|(rpc_id, _)| rpc_id.start == start);
+        (self.flow.admission).resolve(replies.map(|(rpc_id, reply)| (rpc_id.number, reply)));
+        let key = if matches!(relay, Relay::Results(_)) {
+            StreamKey::Writes(Destination::Placed(id))
+        } else {
+            StreamKey::Reads(id)
+        };
+        self.placement.router.receive(id, relay, self.groups.now());
+        self.calls_finished(key);
     }
 
     /// Passes routed calls to the local replica, unless it is a recovered one that must not serve
@@ -344,7 +367,7 @@ impl Engine {
         &mut self,
         address: CallAddress,
         commands: Vec<Bytes>,
-        requests: Vec<(RpcId, ReadRequest)>,
+        mut requests: Vec<(RpcId, ReadRequest)>,
     ) {
         let id = address.group;
         let groups = &mut self.groups;
@@ -353,6 +376,11 @@ impl Engine {
         if parts.retirements.delays_calls(id, &parts.catalog)
             && parts.server.delay(address, reconciler, groups)
         {
+            return;
+        }
+        let count = requests.len();
+        requests.retain(|&(rpc_id, _)| !parts.replies.has_answer(address.from, rpc_id));
+        if count > 0 && requests.is_empty() && commands.is_empty() {
             return;
         }
         let queries = requests.iter().filter(|(_, request)| request.is_query());
@@ -367,8 +395,7 @@ impl Engine {
     }
 
     /// Passes the changed records of the catalog to the parts that depend on them, and sends the
-    /// queued messages. A message for an unreachable host also goes through a third host, in case
-    /// of a partial partition.
+    /// queued messages.
     pub(super) fn follow_up_placement(&mut self) {
         let placement = &mut self.placement;
         placement.router.deliver_results();
@@ -388,18 +415,35 @@ impl Engine {
         for id in placement.retirements.resumed.drain(..) {
             (placement.server).make_clients_retry(id, &self.groups, &mut placement.outbox);
         }
-        while let Some((host, id, relay)) = placement.outbox.pop_front() {
-            let me = self.storage.me();
-            let Some(to) = host.non_zero().filter(|&to| to != me) else {
-                placement.loopback.push((id, relay));
-                continue;
-            };
-            if let Some(other) = self.neighbors.hosts.relay_for(to) {
-                let relay = Relay::Via(me, host, encode(&relay).into());
-                self.transport.send(other, relay.to_frame(id));
-            }
-            self.transport.send(to, relay.to_frame(id));
+        while let Some((host, id, relay)) = self.placement.outbox.pop_front() {
+            self.send_relay((host, sender_of(id, &relay)), id, relay);
         }
+        while let Some((host, id, relay)) = self.placement.server.watch_answers.pop_front() {
+            self.send_relay((host, Some(LinkSender::Watches(id))), id, relay);
+        }
+    }
+
+    /// Sends a message to a host, within the budget of a sender if it has one. A message for an
+    /// unreachable host also goes through a third host, in case of a partial partition.
+    fn send_relay(
+        &mut self,
+        (host, sender): (HostId, Option<LinkSender>),
+        id: GroupId,
+        relay: Relay,
+    ) {
+        let me = self.storage.me();
+        let Some(to) = host.non_zero().filter(|&to| to != me) else {
+            return self.placement.loopback.push((id, relay));
+        };
+        // An earlier release does not limit its reads, so their answers would pile up.
+        let sender = sender.filter(|_| self.flow.admission.control.do_all_ask());
+        if let Some(other) = self.neighbors.hosts.relay_for(to) {
+            let relay = Relay::Via(me, host, encode(&relay).into());
+            self.transport.send(other, relay.to_frame(id));
+        } else if let Some(sender) = sender {
+            return (self.placement.replies).send((to, sender), id, relay, &mut self.transport);
+        }
+        self.transport.send(to, relay.to_frame(id));
     }
 
     /// Matches the local replicas to the catalog, sends routed calls, and delivers the messages of

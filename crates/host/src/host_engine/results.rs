@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Engine;
+use super::admission::StreamKey;
 use super::event::Destination;
 use super::event::JobOutcome;
 use crate::cluster::{OwnRequest, upgrade};
-use crate::group::{GroupDone, LifeEvent};
+use crate::group::{FinishedTask, GroupDone, LifeEvent};
 use crate::jobs::reply;
 use crate::machine::{MachineReport, StateSummary};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, Wanted};
@@ -117,6 +118,7 @@ impl Engine {
     fn group_done(&mut self, done: GroupDone) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, placement) = (&mut self.transport, &mut self.placement);
+        let mut own_writes = None;
         if let GroupDone::Machine(key, MachineReport::Applied(writes, _, is_restored)) = &done {
             if *is_restored && key.group == CATALOG {
                 placement.catalog.snapshots += 1;
@@ -124,16 +126,34 @@ impl Engine {
             send_results(key.group, writes, groups, &mut placement.outbox);
             placement.transactions.applied(key.group, writes, groups);
             placement.meter.changed(key.group, writes.len(), groups);
+            // This includes the writes whose callers have left.
+            if let Some(group) = groups.get(key.group).filter(|it| it.key() == *key) {
+                let origin = group.applier.callers.origin;
+                let own = writes.iter().filter(|it| it.id.origin == origin);
+                (self.flow.admission).resolve(own.map(|it| (it.id.number, None)));
+                let target = Some(*key).filter(|it| it.group != FIRST_GROUP);
+                own_writes = Some(StreamKey::Writes(Destination::Local(target)));
+            }
         }
-        let Some(finished) = groups.done(done, storage, transport) else {
-            return;
-        };
+        let finished = groups.done(done, storage, transport);
+        if let Some(key) = own_writes {
+            self.calls_finished(key);
+        }
+        if let Some(finished) = finished {
+            self.task_finished(finished);
+        }
+    }
+
+    /// Informs the other parts that a state machine has finished a task.
+    fn task_finished(&mut self, finished: FinishedTask) {
+        let (groups, transport) = (&mut self.groups, &mut self.transport);
+        let placement = &mut self.placement;
         let id = finished.id;
         let results = finished.results;
         // An overloaded state machine that still applies entries counts as serving in the health
         // probes.
         if groups.has_late_machine && groups.get(id).is_some_and(|it| it.leader().is_some()) {
-            self.health.sampler.last_write = Some((id, groups.now()));
+            self.health.sampler.note_write(id, 0, groups.now());
         }
         // A group stores results for duplicates. The senders of writes with large results are asked
         // to release them.
@@ -156,14 +176,6 @@ impl Engine {
         (placement.announcer).applied(id, &placement.reconciler, groups);
         // These callers will probably write again, and the next round can wait briefly for them.
         self.linger.answered(finished.answered, groups.instant);
-        if !results.is_empty() {
-            let target = if id == FIRST_GROUP {
-                None
-            } else {
-                groups.get(id).map(|it| it.key())
-            };
-            self.writes_finished(Destination::Local(target));
-        }
         if id == FIRST_GROUP || id == CATALOG {
             // The parts that follow these groups can add requests to them.
             self.groups.touch(id);

@@ -132,13 +132,14 @@ impl Engine {
             }
         }
         let placement = &mut self.placement;
-        take(&mut self.groups.jobs, JobOutcome::Group, jobs);
         take(&mut placement.server.jobs, JobOutcome::Answer, jobs);
         take(
             &mut placement.transactions.jobs,
             JobOutcome::Evaluation,
             jobs,
         );
+        // Queries and evaluations go before the next commands of their group.
+        take(&mut self.groups.jobs, JobOutcome::Group, jobs);
         take(&mut placement.collector.jobs, JobOutcome::Collector, jobs);
         take(&mut placement.meter.jobs, JobOutcome::Meter, jobs);
         take(

@@ -181,7 +181,8 @@ impl Engine {
                 .for_each(|it| it.replica = ReplicaId(it.replica).host().0);
         }
         let (writes, reads) = self.placement.router.waiting_callers();
-        groups.record_metrics(writes + self.flow.admission.waiting_writes(), reads);
+        let (unsent_writes, unsent_reads) = self.flow.admission.control.waiting_calls();
+        groups.record_metrics(writes + unsent_writes, reads + unsent_reads);
         self.flow.bottlenecks.record_metrics();
         let status = HostStatus {
             problems: self.problems(),

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::hash::Hasher;
 use std::io::{self, Read};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -31,7 +32,7 @@ use crate::membership::ReplicaKey;
 use crate::small::grow_queue;
 use crate::snapshots::Snapshots;
 use crate::status::problem::Operation;
-use crate::tuning::{INLINE_APPLY_TIME, MAX_NEEDED_FAST_TASKS, SLICE_TIME};
+use crate::tuning::{INLINE_APPLY_TIME, MAX_COMMIT_TIME, MAX_NEEDED_FAST_TASKS, SLICE_TIME};
 
 /// The result of a job of a state machine.
 pub(crate) enum MachineReport {
@@ -123,6 +124,8 @@ struct ApplyProgress {
     is_stuck: bool,
     /// Whether the replica has taken entries whose commands the state machine still has to apply.
     is_incomplete: bool,
+    /// Whether the last job has taken much longer than `SLICE_TIME`.
+    was_long: bool,
     /// The maximum number of entries in one call of the state machine.
     slice: usize,
 }
@@ -150,6 +153,7 @@ impl Applier {
             progress: Mutex::new(ApplyProgress {
                 is_stuck: false,
                 is_incomplete: false,
+                was_long: false,
                 slice,
             }),
             is_stopped: AtomicBool::new(false),
@@ -285,6 +289,11 @@ impl Applier {
         if progress.is_stuck && scope != ApplyScope::Retry {
             return;
         }
+        // The reads that have waited for a long job get their turn before the next one. They can be
+        // queued only after the engine has got its report, and so behind this job.
+        if std::mem::take(&mut progress.was_long) && scope == ApplyScope::Slice {
+            return report(MachineReport::Unfinished);
+        }
         let mut spent = Duration::ZERO;
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         while !self.is_stopped.load(Ordering::Relaxed)
@@ -334,23 +343,29 @@ impl Applier {
             }
             let took = clock() - start;
             spent += took;
+            progress.was_long = spent >= 2 * SLICE_TIME;
             if let Some(Task::Apply(runs)) = task {
-                self.measure(&mut progress, &runs, took);
+                self.measure(&mut progress, &runs, start..start + took);
             }
         }
     }
 
-    /// Records the time of a batch. A state machine in memory gets a new batch size, so that one
-    /// call takes about `SLICE_TIME`.
-    fn measure(&self, progress: &mut ApplyProgress, runs: &[Entries], took: Duration) {
+    /// Records the time of a batch. Also adapts the size of the next one.
+    fn measure(&self, progress: &mut ApplyProgress, runs: &[Entries], period: Range<Instant>) {
+        let took = period.end - period.start;
         metrics::histogram!("almadia_apply_seconds").record(took);
         let commands = runs.iter().flatten().filter_map(|it| match &it.payload {
             Payload::Data(data) => work_source(data),
             Payload::Change(_) => None,
         });
-        self.times.lock().record_batch(commands, took);
-        if !self.replica.has_disk() {
-            self.adapt_to_speed(progress, runs.iter().map(Entries::len).sum(), took);
+        let mut times = self.times.lock();
+        times.record_batch(commands, period, self.replica.has_disk());
+        let count = runs.iter().map(Entries::len).sum();
+        if self.replica.has_disk() {
+            progress.slice =
+                next_commit_size(progress.slice, (count, took), times.shortest_batch());
+        } else {
+            self.adapt_to_speed(progress, count, took);
         }
     }
 
@@ -549,6 +564,23 @@ impl Applier {
             Err(error) => SaveReport::Saved(Err((Operation::Snapshot, error))),
         }
     }
+}
+
+/// Returns the most entries for the next commit of a state machine with a disk, after `count` of
+/// them have taken the time `took` with the limit `slice`.
+///
+/// A commit may take several times as long as the `shortest` one, so that its fixed cost is small.
+/// It must stay below `MAX_COMMIT_TIME` even if it has no fixed cost, because it would look like a
+/// hang.
+fn next_commit_size(slice: usize, (count, took): (usize, Duration), shortest: Duration) -> usize {
+    let fitting = |time: Duration| (count as f64 * time.div_duration_f64(took)) as usize;
+    let usual = (8 * shortest).max(5 * SLICE_TIME);
+    let size = if took > usual {
+        fitting(usual)
+    } else {
+        fitting(usual).max(slice)
+    };
+    size.min(fitting(MAX_COMMIT_TIME.max(2 * shortest))).max(1)
 }
 
 /// Returns whether these entries can share their transaction with further ones.

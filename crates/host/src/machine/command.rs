@@ -166,14 +166,15 @@ pub fn write_id(command: &[u8]) -> Option<RequestId> {
     }
 }
 
-/// Returns the sender that is charged for the time of a write, or `None` for any other command.
-pub(crate) fn work_source(command: &[u8]) -> Option<WorkSource> {
-    let origin = write_id(command)?.origin;
+/// Returns the sender that is charged for the time of a write, and the number of the write. Returns
+/// `None` for any other command.
+pub(crate) fn work_source(command: &[u8]) -> Option<(WorkSource, u64)> {
+    let RequestId { origin, number } = write_id(command)?;
     let work = match command[0] {
         TRANSACTION | RESPONSE => MachineWork::Transaction,
         _ => MachineWork::Command,
     };
-    Some((origin.replica, work))
+    Some(((origin.replica, work), number))
 }
 
 /// Reads the id from the header of a command of any kind. Returns `None` if the header is

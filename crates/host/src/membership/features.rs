@@ -68,13 +68,15 @@ impl Features {
     pub(crate) const PROBATION: Self = Self(16777216);
     /// The command that releases single results, and version 3 of positions.
     pub(crate) const SINGLE_RELEASES: Self = Self(33554432);
+    /// `Frame::ReportRequest` and `Frame::FlowReport`.
+    pub(crate) const REPORTS: Self = Self(67108864);
     /// The stored formats that begin only with the record that ends an upgrade.
     pub(crate) const FORMATS: Self = Self::FORMATS_OF_0_1_3
         .with(Self::RETIREMENTS)
         .with(Self::SINGLE_RELEASES);
     const FORMATS_OF_0_1_3: Self = Self::BOUNDS.with(Self::TRANSACTIONS);
     /// All features of this release.
-    pub const ALL: Self = Self(67108863);
+    pub const ALL: Self = Self(134217727);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f, 39292e2f,

@@ -44,7 +44,7 @@ pub(crate) enum Relay {
     /// answer.
     #[serde(rename = "Held")]
     LongPolling(ReplicaId, RpcId),
-    /// The callers of these long polls have given up.
+    /// The callers of these read requests have given up.
     #[serde(rename = "Quit")]
     Cancel(Vec<RpcId>),
     /// Like `Status` for the catalog, but only about this group.
@@ -105,7 +105,7 @@ impl ReadRequest {
 
     /// Estimates the size of this request in a message, with a flat 32 bytes for everything but the
     /// query.
-    pub(super) fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         32 + match self {
             Self::Query(it) | Self::Confirmed(it) | Self::Watch(it, _) => it.len() as u64,
             Self::Chunk(..) | Self::Ready | Self::Verify | Self::KeySpan(_) => 0,
@@ -137,6 +137,29 @@ pub(crate) type Outgoing = (HostId, GroupId, Relay);
 pub(crate) type RelayOutbox = VecDeque<Outgoing>;
 
 impl Relay {
+    /// Returns the calls for which this message ends the wait, with their results or answers.
+    pub(crate) fn replies(&self) -> impl Iterator<Item = (RpcId, Option<&Bytes>)> {
+        let (results, read) = match self {
+            Self::Results(results) => (&results[..], None),
+            Self::Answer(rpc_id, answer) => (&[][..], Some((*rpc_id, answer.as_ref().ok()))),
+            Self::LongPolling(_, rpc_id) => (&[][..], Some((*rpc_id, None))),
+            Self::Calls(..)
+            | Self::Leads(_)
+            | Self::Dropped(_)
+            | Self::Status(_)
+            | Self::Summaries(..)
+            | Self::Stalled(..)
+            | Self::Via(..)
+            | Self::Cancel(_)
+            | Self::Describe(_)
+            | Self::Retire(..)
+            | Self::Retired(_)
+            | Self::Keeps(_) => (&[][..], None),
+        };
+        let results = results.iter();
+        (results.map(|(rpc_id, result)| (*rpc_id, result.as_ref()))).chain(read)
+    }
+
     pub(crate) fn to_frame(&self, id: GroupId) -> Frame {
         Frame::Relay(id, encode(self).into())
     }

@@ -14,6 +14,7 @@ use super::relay::ReadRequest;
 use super::report::PlacementReport;
 use super::view::{ClusterView, CollectedStatus};
 use super::{GroupInfo, PlacementError};
+use crate::flow::Deadline;
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Reader};
 use crate::membership::{HostId, Wanted};
@@ -76,7 +77,10 @@ pub(crate) enum PlacementRequest {
     Locals(Sender<Vec<LocalParts>>),
     /// Returns a number that no other call receives.
     Number(Sender<u64>),
+    /// A request of a procedure of the host, which needs no admission.
     Ask(GroupId, ReadRequest, AnswerSender),
+    /// A query or a watch of a user.
+    Query(GroupId, ReadRequest, Deadline, AnswerSender),
     /// A caller of this group has given up.
     Cancel(GroupId),
     /// Adds a runner for the effects of a kind.

@@ -30,7 +30,7 @@ use crate::transport::Transport;
 use crate::tuning::{CALL_WAITING_TICKS, MAX_INSPECTED, ROUTE_IDLE_TICKS};
 
 pub(crate) struct Router {
-    origin: Origin,
+    pub(crate) origin: Origin,
     routes: IdMap<GroupId, Box<Route>>,
     /// The routes that may have messages.
     touched: BTreeSet<GroupId>,
@@ -51,6 +51,17 @@ fn release(id: GroupId, route: &mut Route, groups: &GroupsView) -> Option<Outgoi
     let formats = groups.wanted().roles().formats;
     let calls = Relay::Calls(leader, vec![command], Vec::new());
     (formats.has(Features::SINGLE_RELEASES)).then_some((leader.host(), id, calls))
+}
+
+/// Describes a group for which no call is unfinished. Returns `None` if it cannot be called.
+fn state_without_route(id: GroupId, catalog: &CatalogCopy) -> Option<GroupState> {
+    let record = catalog.record(id).filter(|_| !catalog.is_lost())?;
+    Some(GroupState {
+        leader: record.leader.non_zero(),
+        oldest: u64::MAX,
+        abandoned_end: 0,
+        attempt: 0,
+    })
 }
 
 impl Router {
@@ -113,8 +124,7 @@ impl Router {
         route
     }
 
-    /// Queues a write for the leader of a group. Returns the number that the next write to this
-    /// group gets.
+    /// Queues a write for the leader of a group. Returns its number.
     pub(crate) fn write(
         &mut self,
         id: GroupId,
@@ -125,29 +135,29 @@ impl Router {
     ) -> u64 {
         let writes = &mut self.route(id, catalog, now).writes;
         writes.push((command, caller), now);
-        writes.numbers().end
+        writes.numbers().end - 1
     }
 
-    /// Returns the host of the leader and the number of the oldest unfinished write, for flow
-    /// control. Returns `None` if the writes to the group fail.
-    pub(crate) fn state(&self, id: GroupId, catalog: &CatalogCopy) -> Option<GroupState> {
-        // Without a route, no write is unfinished.
-        let (leader, oldest) = match self.routes.get(&id) {
-            Some(route) if route.has_failed => return None,
-            Some(route) => (
-                route.leader.map_or(HostId::NONE, ReplicaId::host),
-                route.writes.numbers().start,
-            ),
-            None if catalog.is_lost() => return None,
-            None => (catalog.record(id)?.leader, u64::MAX),
-        };
-        Some(GroupState {
-            leader: leader.non_zero(),
-            oldest,
-        })
+    /// Describes the writes to a group for admission control. Returns `None` if they fail.
+    pub(crate) fn state_of_writes(&self, id: GroupId, catalog: &CatalogCopy) -> Option<GroupState> {
+        match self.routes.get(&id) {
+            Some(route) if route.has_failed => None,
+            Some(route) => Some(route.state_of_writes()),
+            None => state_without_route(id, catalog),
+        }
     }
 
-    /// Queues a read request for the leader of a group.
+    /// Like [`state_of_writes`](Self::state_of_writes), for the read requests.
+    pub(crate) fn state_of_reads(&self, id: GroupId, catalog: &CatalogCopy) -> Option<GroupState> {
+        match self.routes.get(&id) {
+            // Then `tick` ends the watches, and has to see all of them.
+            Some(route) if route.leader.is_none() && catalog.is_outdated => None,
+            Some(route) => Some(route.state_of_reads()),
+            None => state_without_route(id, catalog),
+        }
+    }
+
+    /// Queues a read request for the leader of a group. Returns its number.
     pub(crate) fn ask(
         &mut self,
         id: GroupId,
@@ -155,9 +165,10 @@ impl Router {
         caller: AnswerSender,
         catalog: &CatalogCopy,
         now: Tick,
-    ) {
+    ) -> u64 {
         let number = ReadNumber(self.calls);
         self.route(id, catalog, now).ask(number, request, caller);
+        number.0
     }
 
     /// Returns the message that lets a group drop the results that this host has received.
@@ -174,11 +185,13 @@ impl Router {
         )
     }
 
-    /// Notes that a caller has given up. If this route has long polls, a later tick cancels those
+    /// Notes that the caller of a read request has given up. A later tick cancels the requests
     /// without a caller.
     pub(crate) fn cancel(&mut self, id: GroupId, now: Tick) {
-        if let Some(route) = self.routes.get_mut(&id).filter(|it| it.has_long_polls()) {
-            route.has_abandoned_polls = true;
+        let has_reads =
+            |route: &&mut Box<Route>| route.has_long_polls() || route.waiting_reads() > 0;
+        if let Some(route) = self.routes.get_mut(&id).filter(has_reads) {
+            route.has_abandoned_reads = true;
             self.active.extend(route.resume(now).then_some(id));
         }
     }

@@ -5,6 +5,7 @@
 //! their hosts, which send them again. Watches and verifications stay open as long polls until they
 //! have an answer.
 
+mod cancellations;
 mod verifications;
 mod watches;
 
@@ -19,20 +20,22 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
+use self::cancellations::Cancellations;
 use self::verifications::Verifications;
 pub(crate) use self::verifications::decode_verification;
-use self::watches::{ChangedAnswer, Changes, ClientRpc, WatchedQuery, Watches};
+use self::watches::{ChangedAnswer, ClientRpc, Review, WatchedQuery, Watches};
 use super::kinds::Kind;
 use super::reconciler::Reconciler;
 use super::relay::{CHECKS_CHUNKS, ReadRequest, Relay, RelayOutbox, RpcId};
 use crate::clock::Tick;
 
 use crate::error::{MAX_WRITE_BYTES, ReadError};
+use crate::flow::MachineWork;
 use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
 use crate::machine::{Applied, Delivery, is_transaction_request};
-use crate::membership::{HostId, ReplicaId};
+use crate::membership::{HostId, ROUTE, ReplicaId};
 use crate::small::{IdMap, SortedMap, grow_map};
 use crate::transport::in_parts;
 use crate::tuning::{CLIENT_IDLE_TICKS, ELECTION_TICKS};
@@ -113,6 +116,7 @@ pub(crate) struct Answered {
 
 enum ServerJobResult {
     Reply(HostId, Relay),
+    WatchReply(HostId, Relay),
     /// A replica that has led in this term has found the answer that the watcher has.
     Unchanged {
         replica: ReplicaId,
@@ -120,13 +124,16 @@ enum ServerJobResult {
         client: ClientRpc,
         watched: WatchedQuery,
     },
-    Reviewed(Changes),
+    Reviewed(Review),
 }
 
 #[derive(Default)]
 pub(crate) struct Server {
     clients: IdMap<GroupId, ReplicaClients>,
     verifications: Verifications,
+    cancellations: Cancellations,
+    /// The answers to watches. They have their own turns on a link, so that they delay no queries.
+    pub(crate) watch_answers: RelayOutbox,
     pub(crate) jobs: Jobs<Answered>,
 }
 
@@ -333,10 +340,12 @@ impl Server {
         transactions
     }
 
-    /// Drops the long polls whose callers on `host` have given up.
-    pub(crate) fn cancel(&mut self, host: HostId, id: GroupId, rpc_ids: &[RpcId]) {
+    /// Drops the long polls whose callers on `host` have given up, and spares the state machine
+    /// their other requests.
+    pub(crate) fn cancel(&mut self, host: HostId, id: GroupId, rpc_ids: &[RpcId], now: Tick) {
         for &rpc_id in rpc_ids {
             let client = ClientRpc { host, rpc_id };
+            self.cancellations.add(client, now);
             if let Some(watches) = self.watches(id) {
                 watches.release(client);
             }
@@ -368,10 +377,10 @@ impl Server {
         group.queries += 1;
         self.jobs
             .push(TypedJob::new(Queue::Apply(id.0), move |worker| {
-                let changes = watches::review(watches, &kind, &*replica);
+                let review = watches::review(watches, &kind, &*replica, worker.now);
                 (worker.report)(Answered {
                     group: id,
-                    result: ServerJobResult::Reviewed(changes),
+                    result: ServerJobResult::Reviewed(review),
                     ends_query_job: true,
                 });
             }));
@@ -399,6 +408,7 @@ impl Server {
         }
         match answered.result {
             ServerJobResult::Reply(to, relay) => outbox.push_back((to, id, relay)),
+            ServerJobResult::WatchReply(to, relay) => self.watch_answers.push_back((to, id, relay)),
             ServerJobResult::Unchanged {
                 replica,
                 term,
@@ -415,11 +425,12 @@ impl Server {
                 watches.begin_long_poll(client, watched, groups.now());
                 outbox.push_back((client.host, id, Relay::LongPolling(replica, client.rpc_id)));
             }
-            ServerJobResult::Reviewed(changes) => {
-                self.watches(id)?.end_review(&changes);
+            ServerJobResult::Reviewed(review) => {
+                let changes = self.watches(id)?.end_review(review);
                 let own = self.clients.get(&id)?.replica;
                 for ChangedAnswer { client, answer } in changes {
-                    outbox.push_back((client.host, id, reply_of(own, client.rpc_id, answer)));
+                    let relay = reply_of(own, client.rpc_id, answer);
+                    self.watch_answers.push_back((client.host, id, relay));
                 }
                 self.review(id, reconciler, groups);
             }
@@ -489,7 +500,9 @@ impl Server {
                 Err(TryRecvError::Empty) => clients.waiting.push(waiting),
                 Ok(Ok(_)) if !is_tentative_child => {
                     queries += u32::from(waiting.has_only_queries());
-                    self.jobs.push(clients.answer_job(waiting, group, groups))
+                    let cancellations = self.cancellations.clone();
+                    self.jobs
+                        .push(clients.answer_job(waiting, cancellations, group, groups))
                 }
                 Ok(_) | Err(TryRecvError::Closed) => {}
             }
@@ -505,8 +518,10 @@ impl Server {
         // This frees the memory of a burst. It keeps room for one message from each of the groups
         // that can wake at once (`turns`).
         outbox.shrink_to(groups.settings.limits.turns);
+        self.watch_answers.shrink_to(groups.settings.limits.turns);
         self.verifications.tick(groups, outbox);
         let now = groups.now();
+        self.cancellations.tick(now);
         let limits = &groups.settings.limits;
         // The cleanup runs once in an election timeout, and less often with very many groups.
         if limits.is_time_for(self.clients.len(), ELECTION_TICKS, now) {
@@ -559,6 +574,7 @@ impl ReplicaClients {
     fn answer_job(
         &mut self,
         waiting: WaitingQueries,
+        cancellations: Cancellations,
         group: &RunningGroup,
         groups: &GroupsView,
     ) -> TypedJob<Answered> {
@@ -571,48 +587,63 @@ impl ReplicaClients {
         let id = group.id();
         let term = group.term();
         let own = self.replica;
-        let replica = Arc::clone(&group.applier.replica);
+        let applier = Arc::clone(&group.applier);
         let copies = self.copies.clone();
         let chunk_bytes = groups.settings.max_message_bytes();
         // The state machine is dropped in the same queue, and so only afterwards.
         TypedJob::new(Queue::Apply(id.0), move |worker| {
             let is_query_job = waiting.has_only_queries();
             let count = waiting.requests.len();
-            for (position, (rpc_id, request)) in (1..).zip(waiting.requests) {
-                let answer = match &request {
-                    ReadRequest::Query(query)
-                    | ReadRequest::Confirmed(query)
-                    | ReadRequest::Watch(query, _) => waiting.kind.answer(&*replica, query),
+            let (host, replica) = (waiting.from, &applier.replica);
+            let timed = |work, query| {
+                let start = (worker.now)();
+                let answer = waiting.kind.answer(&**replica, query);
+                let source = (host.replica(ROUTE).0, work);
+                (applier.times.lock()).record_call(source, start..(worker.now)());
+                applier.steps.add();
+                answer
+            };
+            for (position, &(rpc_id, ref request)) in (1..).zip(&waiting.requests) {
+                let client = ClientRpc { host, rpc_id };
+                let answer = match request {
+                    // The empty answer frees the share of the request on its host.
+                    _ if cancellations.contains(client) => Some(Err(String::new())),
+                    ReadRequest::Query(query) | ReadRequest::Confirmed(query) => {
+                        timed(MachineWork::Query, query)
+                    }
+                    ReadRequest::Watch(query, _) => timed(MachineWork::Watch, query),
                     &ReadRequest::Chunk(copy, number) => {
                         let mut copy = copies[&CopyId(copy)].copy.lock();
                         let chunk = copy.chunk(|| replica.backup(), number, chunk_bytes);
                         Some(chunk.map_err(|error| error.to_string()))
                     }
                     &ReadRequest::KeySpan(limits) => {
-                        let span = waiting.kind.key_span(&*replica, limits);
+                        let span = waiting.kind.key_span(&**replica, limits);
                         span.map(|millis| Ok(Bytes::copy_from_slice(&millis.to_le_bytes())))
                     }
                     ReadRequest::Ready | ReadRequest::Verify => Some(Ok(Bytes::new())),
                 };
-                let host = waiting.from;
                 let result = match request {
-                    ReadRequest::Watch(query, Some(digest))
+                    &ReadRequest::Watch(ref query, Some(digest))
                         if watches::is_unchanged(&answer, digest) =>
                     {
+                        let query = query.clone();
                         ServerJobResult::Unchanged {
                             replica: own,
                             term,
-                            client: ClientRpc { host, rpc_id },
+                            client,
                             watched: WatchedQuery { query, digest },
                         }
+                    }
+                    ReadRequest::Watch(..) => {
+                        ServerJobResult::WatchReply(host, reply_of(own, rpc_id, answer))
                     }
                     ReadRequest::Query(_)
                     | ReadRequest::Chunk(..)
                     | ReadRequest::Confirmed(_)
-                    | ReadRequest::Watch(..)
                     | ReadRequest::Ready
-                    | ReadRequest::KeySpan(_)
-                    | ReadRequest::Verify => {
+                    | ReadRequest::Verify
+                    | ReadRequest::KeySpan(_) => {
                         ServerJobResult::Reply(host, reply_of(own, rpc_id, answer))
                     }
                 };

@@ -252,6 +252,12 @@ pub(crate) fn encode_request<M: Transactional>(request: &M::Request) -> Result<B
     Ok(bytes.into())
 }
 
+/// Returns the hashes of the keys of an encoded request. The whole group counts as one key.
+pub(crate) fn key_hashes(mut request: &[u8]) -> Vec<u64> {
+    let hashes = Keys::take_from(&mut request).and_then(|keys| keys.hashes);
+    hashes.unwrap_or_else(|| vec![u64::MAX])
+}
+
 pub(crate) fn decode_response<M: Transactional>(response: &[u8]) -> Result<M::Response, CallError> {
     match response {
         [SUCCESS, value @ ..] => reading::reply(value).map_err(CallError::Reply),

@@ -26,6 +26,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Instant;
 
 use almadia::LogIndex;
 use bytes::Bytes;
@@ -38,6 +39,7 @@ use super::server::send_results;
 use super::transactional::{Evaluate, Evaluation, Keys, shorten};
 use crate::error::MAX_WRITE_BYTES;
 use crate::event_log::{EventLog, LogLine};
+use crate::flow::MachineWork;
 use crate::group::{FailedEvaluation, Groups, GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
@@ -70,6 +72,8 @@ struct Transaction {
     after: LogIndex,
     /// `None` until the entry is on its way to the log.
     entry_bytes: Option<usize>,
+    /// The time at which its evaluation was ordered.
+    began: Option<Instant>,
 }
 
 /// What a leader knows about the router of one host.
@@ -209,24 +213,33 @@ impl Transactions {
     /// latches. A transaction that this leader has not logged yet stays open. Its evaluation then
     /// finds that it is a duplicate.
     pub(crate) fn applied(&mut self, id: GroupId, writes: &[Applied], groups: &mut Groups) {
-        if let Some(group) = groups.get_mut(id) {
+        let now = groups.instant;
+        let mut group = groups.get_mut(id);
+        if let Some(group) = &mut group {
             group.compare_evaluations(writes);
         }
-        if let Some(table) = self.tables.get_mut(&id) {
-            writes.iter().for_each(|it| table.finish(it.id));
+        let Some(table) = self.tables.get_mut(&id) else {
+            return;
+        };
+        for write in writes {
+            if let Some((began, group)) = table.finish(write.id).zip(group.as_ref()) {
+                let source = (write.id.origin.replica, MachineWork::Latch);
+                group.applier.times.lock().record_call(source, began..now);
+            }
         }
     }
 
     /// Begins the evaluations that are due. Call this after each change of the state or of the role
     /// of a replica. Returns `None` if no job was started.
     pub(crate) fn advance(&mut self, id: GroupId, groups: &mut Groups) -> Option<()> {
+        let now = groups.instant;
         let table = self.table(id, groups)?;
         // The leader must have applied an entry of its term, and neither a split nor a transfer may
         // be stopping its writes.
         let group = groups
             .get_mut(id)
             .filter(|it| it.is_current() && !it.is_frozen() && !it.is_handing_over())?;
-        let job = table.next_job(group)?;
+        let job = table.next_job(group, now)?;
         group.queries += 1;
         group.set_evaluating(true);
         self.jobs.push(job);
@@ -386,6 +399,7 @@ impl Table {
             request,
             after,
             entry_bytes: None,
+            began: None,
         });
         true
     }
@@ -414,14 +428,12 @@ impl Table {
     }
 
     /// Ends a transaction because an entry with its id was applied, unless this leader has not
-    /// logged it yet.
-    fn finish(&mut self, id: RequestId) {
-        if let Entry::Occupied(open) = self.open.entry(id) {
-            if open.get().entry_bytes.is_some() {
-                let transaction = open.remove();
-                self.release(id, &transaction);
-            }
-        }
+    /// logged it yet. Returns the time at which its evaluation was ordered.
+    fn finish(&mut self, id: RequestId) -> Option<Instant> {
+        self.open.get(&id)?.entry_bytes?;
+        let transaction = self.open.remove(&id)?;
+        self.release(id, &transaction);
+        transaction.began
     }
 
     /// Ends a transaction that has its latches, without logging an entry for it.
@@ -456,7 +468,7 @@ impl Table {
 
     /// Returns a job that evaluates the next requests that have their latches. Returns `None` if
     /// none is due, a job is running, or too many bytes of entries are not applied yet.
-    fn next_job(&mut self, group: &RunningGroup) -> Option<TypedJob<Evaluated>> {
+    fn next_job(&mut self, group: &RunningGroup, now: Instant) -> Option<TypedJob<Evaluated>> {
         self.drop_abandoned();
         // Commands can be much larger than their requests, by which the callers are admitted.
         if self.job.is_some() || self.entry_bytes >= MAX_WRITE_BYTES {
@@ -476,7 +488,9 @@ impl Table {
         if due.is_empty() {
             return None;
         }
-        self.latches.granted.drain(..due.len());
+        for id in self.latches.granted.drain(..due.len()) {
+            self.open.entry(id).and_modify(|it| it.began = Some(now));
+        }
         let begun = Arc::new(AtomicUsize::new(0));
         self.job = Some(RunningEvaluation {
             requests: due.iter().map(|it| it.id).collect(),
@@ -494,7 +508,8 @@ impl Table {
         let group = group.id();
         let period = self.period;
         Some(TypedJob::new(Queue::Apply(group.0), move |worker| {
-            let end = (worker.now)() + EVALUATION_TIME;
+            let mut start = (worker.now)();
+            let end = start + EVALUATION_TIME;
             let mut bytes = 0;
             // The job stops at its limit of time or bytes. The remaining requests stay `Skipped`,
             // and are queued again.
@@ -506,7 +521,11 @@ impl Table {
                 if let EvaluationOutcome::Done(it) = attempt {
                     bytes += it.response.len() + it.command.as_ref().map_or(0, Bytes::len);
                 }
-                if bytes >= MAX_WRITE_BYTES || (worker.now)() >= end {
+                let period = start..(worker.now)();
+                start = period.end;
+                let source = (request.id.origin.replica, MachineWork::Evaluation);
+                evaluator.applier.times.lock().record_call(source, period);
+                if bytes >= MAX_WRITE_BYTES || start >= end {
                     break;
                 }
             }

@@ -13,7 +13,7 @@ use almadia::NodeId;
 
 use super::channel::ChannelKind;
 use super::{Peer, Role, Transport};
-use crate::flow::{Budget, Resource, Sender};
+use crate::flow::{Budget, PathTimes, Resource, Sender};
 use crate::membership::{Features, HostId};
 use crate::status::problem::Bottleneck;
 
@@ -144,8 +144,11 @@ impl Transport {
     /// Ticks the budget of each peer, and gives the snapshot transfers to this peer their share of
     /// the link. `Budget::tick` returns that share in bytes only while writes wait for the link.
     /// Otherwise the transfers are not limited by it.
-    pub(super) fn tick_budgets(&mut self) {
+    pub(super) fn tick_budgets(&mut self, tick: Duration) {
         for (&id, peer) in &mut self.peers {
+            if let Some((budget, now)) = peer.budget.as_mut().zip(self.instant) {
+                budget.release_carried(now + tick);
+            }
             self.sending
                 .share_link(id, peer.budget.as_mut().and_then(Budget::tick));
         }
@@ -162,23 +165,34 @@ impl Transport {
             .filter_map(|(&id, it)| Some((id, it.budget.as_ref()?)))
     }
 
-    /// Returns the longest round trip to a connected peer, or zero if there is none. A peer of an
-    /// earlier release sends no receipts, so its round trip cannot be measured. `unknown` is the
-    /// time that is assumed for such a peer.
+    /// Returns the round trip and the speed of the link to a peer, or `None` if it is not
+    /// connected. A peer of an earlier release sends no receipts, so its round trip cannot be
+    /// measured. `unknown` is the time that is assumed for such a peer.
+    pub(crate) fn link_times(&self, to: HostId, unknown: Duration) -> Option<PathTimes> {
+        let peer = self.peers.get(&self.resolve_host(to.member()))?;
+        let budget = peer.budget.as_ref()?;
+        let latency = if self.is_reliable(to) {
+            budget.round_trip().unwrap_or_default()
+        } else {
+            unknown
+        };
+        let is_open = peer.channels[ChannelKind::Data as usize].is_open();
+        is_open.then(|| PathTimes {
+            latency,
+            residual_time: budget.residual_time(),
+            load: budget.busy_time(),
+            byte_time: budget.byte_time(),
+        })
+    }
+
+    /// Returns the longest round trip of [`link_times`](Self::link_times), or zero without a
+    /// connected peer.
     pub(crate) fn longest_round_trip(&self, unknown: Duration) -> Duration {
-        let connected = self
-            .budgets()
-            .filter(|(id, _)| self.peers[id].channels[ChannelKind::Data as usize].is_open());
-        connected
-            .map(|(id, it)| {
-                if self.is_reliable(id) {
-                    it.round_trip().unwrap_or_default()
-                } else {
-                    unknown
-                }
-            })
-            .max()
-            .unwrap_or_default()
+        let links = self
+            .peers
+            .keys()
+            .filter_map(|&id| self.link_times(id, unknown));
+        links.map(|it| it.latency).max().unwrap_or_default()
     }
 
     /// Returns the links and the disks of peers that are bottlenecks now, because senders wait for

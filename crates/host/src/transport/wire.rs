@@ -16,6 +16,7 @@ use almadia_proto::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use crate::flow::{FlowReport, ReportRequest};
 use crate::log::GroupId;
 use crate::membership::{ClusterId, Features, Greeting, HostFence, HostId, Member, Start};
 
@@ -50,6 +51,8 @@ const SAVING: u8 = 17;
 const ACK_REQUEST: u8 = 18;
 const SYNC_TIME: u8 = 19;
 const APPLY_LAG: u8 = 20;
+const REPORT_REQUEST: u8 = 21;
+const LEADER_REPORT: u8 = 22;
 
 /// The first frame on a connection. The host that has opened the connection sends it. Later
 /// releases can add fields.
@@ -186,6 +189,9 @@ pub(crate) enum Frame {
     SyncTime(u64),
     /// The replica of the sender has many entries to apply, so another one should lead.
     ApplyLag(GroupId),
+    /// The calls of the sender to this group are late, so it asks the leader for its times.
+    ReportRequest(GroupId, ReportRequest),
+    FlowReport(GroupId, FlowReport),
 }
 
 /// What replicas tell each other so that their group can sleep.
@@ -289,6 +295,8 @@ impl Frame {
             Self::AckRequest => (ACK_REQUEST, 0),
             Self::SyncTime(micros) => (SYNC_TIME, micros),
             Self::ApplyLag(group) => (APPLY_LAG, group.0),
+            Self::ReportRequest(group, _) => (REPORT_REQUEST, group.0),
+            Self::FlowReport(group, _) => (LEADER_REPORT, group.0),
             Self::Ineligible(group) => (INELIGIBLE, group.0),
             Self::Needed(group, _) => (NEEDED, group.0),
             Self::Note(group, _) => (NOTE, group.0),
@@ -341,6 +349,8 @@ impl Frame {
                 }
             }
             Self::Saving(_, bytes) => out.put_u64_le(*bytes),
+            Self::ReportRequest(_, request) => request.encode(out),
+            Self::FlowReport(_, report) => report.encode(out),
             Self::Removed(_)
             | Self::Ping
             | Self::AckRequest
@@ -380,6 +390,12 @@ impl Frame {
             ACK_REQUEST if content.is_empty() => Ok(Self::AckRequest),
             SYNC_TIME if content.is_empty() => Ok(Self::SyncTime(group.0)),
             APPLY_LAG if content.is_empty() => Ok(Self::ApplyLag(group)),
+            REPORT_REQUEST => ReportRequest::decode(content)
+                .map(|it| Self::ReportRequest(group, it))
+                .ok_or(Malformed),
+            LEADER_REPORT => FlowReport::decode(content)
+                .map(|it| Self::FlowReport(group, it))
+                .ok_or(Malformed),
             INELIGIBLE if content.is_empty() => Ok(Self::Ineligible(group)),
             NEEDED if !content.is_empty() => Ok(Self::Needed(group, content)),
             NOTE => Ok(Self::Note(group, content)),
@@ -498,7 +514,7 @@ mod tests {
 
     use super::*;
 
-    fn frames() -> [Frame; 21] {
+    fn frames() -> [Frame; 23] {
         let message = Message {
             from: NodeId::new(7).unwrap(),
             to: NodeId::new(1 << 52).unwrap(),
@@ -529,6 +545,8 @@ mod tests {
             Frame::AckRequest,
             Frame::SyncTime(7),
             Frame::ApplyLag(GroupId(2)),
+            Frame::ReportRequest(GroupId(2), ReportRequest::sample()),
+            Frame::FlowReport(GroupId(2), FlowReport::sample()),
             Frame::SleepSignal(
                 GroupId(2),
                 SleepSignal::Sleep(

@@ -352,7 +352,7 @@ impl<'c, 'a> Console<'c, 'a> {
         match self.0.code {
             Code::Machine(_, command) => command(dice),
             Code::Engine(it) => it.engine.command(dice),
-            Code::Own | Code::Service(_) | Code::Placed(_) => {
+            Code::Own | Code::Costly(_) | Code::Service(_) | Code::Placed(_) => {
                 dice.below(u64::MAX).to_le_bytes().to_vec()
             }
         }

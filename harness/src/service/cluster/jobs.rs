@@ -89,7 +89,7 @@ impl Context<'_> {
         let late = self.late.take().into_iter().chain(end);
         let mut rest =
             Vec::from_iter(late.map(|(time, event)| Work::Slow(*busy_until + time, event)));
-        *busy_until += self.spent();
+        *busy_until += self.injector.speed.spent.swap(0, Relaxed);
         rest.extend(
             self.injector
                 .hung()
@@ -346,6 +346,7 @@ impl Cluster<'_> {
     fn work(&mut self, id: ProcessId, queue: JobQueue, injector: &FaultInjector) {
         let (now, clock) = (self.now, Cell::new(self.clock(id.machine)));
         let step = Duration::from_micros(self.dice.below(self.config.job_time));
+        let has_apply_threads = self.config.has_apply_threads;
         let Some(running) = self.process(id) else {
             return;
         };
@@ -360,6 +361,7 @@ impl Cluster<'_> {
             late: RefCell::default(),
         };
         let busy_until = match matches!(queue.0, Queue::Apply(_)) {
+            true if has_apply_threads => &mut 0,
             true => &mut running.processor_busy_until,
             false => &mut running.disk_busy_until,
         };

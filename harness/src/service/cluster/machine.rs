@@ -51,6 +51,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) has_low_limits: bool,
     /// Whether the run measures goodput. Its hosts then have the default limits, and many groups.
     pub(crate) is_loaded: bool,
+    /// Whether the state machine of each group has a thread and a processor of its own.
+    pub(crate) has_apply_threads: bool,
     /// Whether a diverged replica has to stop.
     pub(crate) is_compared: bool,
     /// Whether keys have little time and memory. A repeated key then comes with a new command,
@@ -100,6 +102,7 @@ impl ClusterConfig {
             },
             has_low_limits: false,
             is_loaded: false,
+            has_apply_threads: false,
             is_compared: first == Sort::Service,
             forgets_keys: false,
             has_kinds: false,

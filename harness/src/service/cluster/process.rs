@@ -18,7 +18,7 @@ use super::network::{ProcessId, SECOND, Time};
 use super::{Cluster, EQUAL_TIMERS, FIRST, SCRUB_RATE, name};
 use crate::service::checks::Record;
 use crate::service::code::{
-    Code, Observed, ProgramBug, Sort, StateMachineFactory, Upgrade, Wrapped,
+    Code, Costly, Observed, ProgramBug, Sort, StateMachineFactory, Upgrade, Wrapped,
 };
 use crate::service::history::Point;
 use crate::storage::{Place, SimDisk};
@@ -179,6 +179,7 @@ impl Cluster<'_> {
             Code::Service(programs) => {
                 return factory.open_service(programs[usize::from(factory.program.1)], group);
             }
+            Code::Costly(times) => Costly::first(times, &factory.injector),
             Code::Machine(open, _) => {
                 let next = self.machine_disks.len() as u64;
                 open(
@@ -260,7 +261,12 @@ impl Cluster<'_> {
                 .push_back(Signal::Record(Record::RanWithoutKinds(at)));
         }
         if self.config.has_kinds && !lacks_kinds {
-            either!(&mut started, it => it.0.set_kinds(self.factory(at).kinds()));
+            let kinds = if let Code::Costly(times) = self.code {
+                Costly::kinds(times, &self.machines[at].injector)
+            } else {
+                self.factory(at).kinds()
+            };
+            either!(&mut started, it => it.0.set_kinds(kinds));
         }
         let repeated_writes = either!(&started, (_, replica) => {
             let replica = Arc::clone(replica);

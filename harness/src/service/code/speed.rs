@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 /// All times are microseconds. By default, work takes no time.
 #[derive(Debug, Default)]
 pub(crate) struct Speed {
-    /// The time of one command. All groups share one processor.
+    /// The time of one command. Usually all groups share one processor.
     pub(crate) command_time: AtomicU64,
     /// The time of an fsync, and of writing one KiB.
     pub(crate) sync_time: AtomicU64,
@@ -17,9 +17,12 @@ pub(crate) struct Speed {
 }
 
 impl Speed {
+    pub(super) fn spend(&self, time: u64) {
+        self.spent.fetch_add(time, Relaxed);
+    }
+
     pub(super) fn apply(&self, commands: usize) {
-        self.spent
-            .fetch_add(commands as u64 * self.command_time.load(Relaxed), Relaxed);
+        self.spend(commands as u64 * self.command_time.load(Relaxed));
     }
 
     pub(crate) fn sync(&self) {

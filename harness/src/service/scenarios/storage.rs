@@ -61,6 +61,9 @@ pub(super) fn a_closed_group_stops_no_other(world: &mut World<'_>) {
 pub(super) fn entries_are_replaced_during_their_copy(world: &mut World<'_>) {
     let at = world.wait_until_healthy();
     let other = (at + 1) % 3;
+    // A result opens the window of admission control for the next writes.
+    world.write(at, FIRST, 0);
+    world.pass(SECOND / 4);
     world.cluster.network.isolate(at, FOREVER);
     world.cluster.machines[at].has_hanging_copies = true;
     for _ in 0..16 {
@@ -113,11 +116,15 @@ pub(super) fn an_unknown_member_does_not_lift_the_limit(world: &mut World<'_>) {
 
 pub(super) fn writers_wait_for_a_stuck_group(world: &mut World<'_>) {
     world.wait_until_healthy();
+    // After these results, admission control sends more than the log can take.
+    (0..60).for_each(|_| world.write(0, FIRST, 0));
+    world.pass(SECOND);
+    let earlier = world.status(0, FIRST).log_entries;
     world.cluster.machines[0].add_defect(Defect::new(Hook::Snapshot, FailureMode::Fails, FOREVER));
     world.break_database(0, FOREVER);
     (0..100).for_each(|_| world.write(0, FIRST, SMALL_LOG_BYTES / 16));
     world.pass(7 * SECOND);
-    let entries = world.status(0, FIRST).log_entries;
+    let entries = world.status(0, FIRST).log_entries.saturating_sub(earlier);
     assert!(
         entries <= 32,
         "the log has taken {entries} entries that it cannot remove"

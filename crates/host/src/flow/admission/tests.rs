@@ -1,174 +1,298 @@
-//! The admission of writes to groups that answer only when the test says so.
+//! The admission of calls to groups that answer only when the test says so.
 
-use std::cell::Cell;
-use std::ops::Range;
-use std::rc::Rc;
+use std::collections::BTreeSet;
 
 use super::*;
+use crate::error::WriteError;
+use crate::flow::report::CallKind;
 
-const UNIT: u64 = 1000;
+const UNIT: u64 = 64 << 10;
 const FIRST: u8 = 0;
+const LEADER: Option<HostId> = Some(HostId(1));
 
-type Refusal = Rc<Cell<Option<WriteError>>>;
-
+#[derive(Clone, Copy)]
 struct Command {
-    timeout_millis: u32,
-    refusal: Refusal,
+    kind: CallKind,
+    size_bytes: u64,
+    key: Option<u64>,
+    timeout_millis: u64,
 }
 
-impl QueuedWrite for Command {
-    fn cost_bytes(&self) -> u64 {
-        2 * UNIT
+/// Four of these fill a new pool.
+const LARGE: Command = Command {
+    kind: CallKind::Write,
+    size_bytes: 2 * UNIT - 1024,
+    key: None,
+    timeout_millis: 0,
+};
+const SMALL: Command = Command {
+    size_bytes: 0,
+    ..LARGE
+};
+
+impl Admissible for Command {
+    fn kind(&self) -> CallKind {
+        self.kind
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
+    fn keys(&self) -> Vec<u64> {
+        Vec::from_iter(self.key)
     }
 
     fn deadline(&self) -> Deadline {
-        Deadline {
-            timeout_millis: NonZeroU32::new(self.timeout_millis),
-            ..Deadline::default()
-        }
+        let timeout = Some(Duration::from_millis(self.timeout_millis));
+        Deadline::new([timeout.filter(|it| !it.is_zero()), None], OnOverload::Wait)
     }
 
     fn is_abandoned(&self) -> bool {
         false
     }
-
-    fn refuse(self, error: WriteError) {
-        self.refusal.set(Some(error));
-    }
 }
 
-/// The numbers of the writes in flight, for each group.
-type InFlight = [Range<u64>; 8];
+struct Groups {
+    /// The state of each group, and the number of its sent calls.
+    all: [(GroupState, u64); 8],
+    /// The sizes of the sent calls.
+    sizes: Vec<u64>,
+    /// The timeouts of the calls that were shed, with their errors.
+    refused: Vec<(u64, WriteError)>,
+}
 
-impl WriteSink<u8, Command> for InFlight {
+impl CallSink<u8, Command> for Groups {
     fn goes_first(&self, key: u8) -> bool {
         key == FIRST
     }
 
     fn state(&self, key: u8) -> Option<GroupState> {
-        Some(GroupState {
-            leader: Some(HostId(1)),
-            oldest: self[usize::from(key)].start,
-        })
+        Some(self.all[usize::from(key)].0)
     }
 
-    fn send(&mut self, key: u8, _: Command) -> u64 {
-        self[usize::from(key)].end += 1;
-        self[usize::from(key)].end
+    fn send(&mut self, key: u8, call: Command) -> Option<u64> {
+        self.sizes.push(call.size_bytes);
+        let sent = &mut self.all[usize::from(key)].1;
+        *sent += 1;
+        Some(*sent - 1)
+    }
+
+    fn refuse(&mut self, _: u8, call: Command, error: WriteError) {
+        self.refused.push((call.timeout_millis, error));
     }
 }
 
 struct Host {
     admission: AdmissionControl<u8, Command>,
-    groups: InFlight,
+    groups: Groups,
     now: Instant,
 }
 
 impl Host {
+    fn new() -> Self {
+        let state = GroupState {
+            leader: LEADER,
+            oldest: 0,
+            abandoned_end: u64::MAX,
+            attempt: 0,
+        };
+        let mut admission = AdmissionControl::new(UNIT, Duration::from_secs(1));
+        admission.set_defaults(Duration::ZERO, true);
+        Self {
+            admission,
+            groups: Groups {
+                all: [(state, 0); 8],
+                sizes: Vec::new(),
+                refused: Vec::new(),
+            },
+            now: Instant::now(),
+        }
+    }
+
     /// The groups 1 to 4 fill their windows, and that of their pool.
     fn full() -> Self {
-        let mut host = Self {
-            admission: AdmissionControl::new(UNIT, Duration::from_secs(1)),
-            groups: InFlight::default(),
-            now: Instant::now(),
-        };
-        (1..=4).for_each(|key| drop(host.write(key, 0)));
+        let mut host = Self::new();
+        (1..=4).for_each(|key| host.call(key, LARGE));
         host
     }
 
-    fn write(&mut self, key: u8, timeout_millis: u32) -> Refusal {
-        let refusal = Refusal::default();
-        self.admission.add(
-            key,
-            Command {
-                timeout_millis,
-                refusal: Rc::clone(&refusal),
-            },
-            &mut self.groups,
-            self.now,
-        );
-        refusal
+    fn call(&mut self, key: u8, call: Command) {
+        self.admission.add(key, call, &mut self.groups, self.now);
     }
 
-    fn pass(&mut self, seconds: u64) {
-        self.now += Duration::from_secs(seconds);
-        self.admission
-            .tick(Duration::ZERO, &mut self.groups, self.now);
+    fn finish(&mut self, key: u8, number: u64) {
+        let resolved = Resolved {
+            number,
+            reply_bytes: None,
+        };
+        (self.admission).finished(key, &[resolved], &mut self.groups, self.now);
+    }
+
+    /// Returns the groups that ask for reports.
+    fn pass(&mut self, millis: u64) -> BTreeSet<u8> {
+        self.now += Duration::from_millis(millis);
+        let needs = self.admission.tick(&mut self.groups, self.now);
         self.admission.check_invariants();
+        needs.requests.iter().map(|&(key, ..)| key).collect()
+    }
+
+    fn state(&mut self, key: u8) -> &mut GroupState {
+        &mut self.groups.all[usize::from(key)].0
+    }
+
+    fn sent(&self, key: u8) -> u64 {
+        self.groups.all[usize::from(key)].1
     }
 }
 
 #[test]
 fn a_short_timeout_is_shed_behind_a_long_one() {
     let mut host = Host::full();
-    let refusals = [0, 9000, 500, 9000].map(|it| host.write(1, it));
-    host.pass(1);
-    assert_eq!(
-        refusals.map(|it| it.get()),
-        [None, None, Some(WriteError::Busy), None]
-    );
-}
-
-#[test]
-fn the_first_group_needs_no_turn() {
-    let mut host = Host::full();
-    host.write(5, 0);
-    host.write(FIRST, 0);
-    assert_eq!([host.groups[5].end, host.groups[0].end], [0, 1]);
-}
-
-#[test]
-fn groups_whose_callers_give_up_leave_the_pool() {
-    let mut host = Host::full();
-    host.pass(1);
-    host.write(FIRST, 0);
-    host.groups[0].start = 1;
-    host.admission.finished(FIRST, &mut host.groups, host.now);
-    for key in 1..=4 {
-        host.groups[usize::from(key)].start = 1;
-        host.write(key, 0);
+    for timeout_millis in [0, 9000, 500, 9000] {
+        host.call(
+            1,
+            Command {
+                timeout_millis,
+                ..LARGE
+            },
+        );
     }
-    host.pass(1);
-    assert_eq!(host.admission.waiting_writes(), 0);
-    assert!(
-        host.admission
-            .pools
-            .values()
-            .all(|it| it.limit.in_flight == 0)
+    host.pass(1000);
+    assert_eq!(host.groups.refused, [(500, WriteError::Busy)]);
+}
+
+#[test]
+fn the_first_group_completions_and_small_flows_need_no_turn() {
+    let mut host = Host::full();
+    host.call(5, LARGE);
+    host.call(FIRST, LARGE);
+    host.call(
+        6,
+        Command {
+            kind: CallKind::Completion,
+            ..LARGE
+        },
     );
+    host.call(7, SMALL);
+    assert_eq!([5, FIRST, 6, 7].map(|key| host.sent(key)), [0, 1, 1, 1]);
+}
+
+#[test]
+fn groups_without_results_leave_a_pool_that_works() {
+    let mut host = Host::full();
+    host.call(5, LARGE);
+    host.pass(1500);
+    host.call(FIRST, SMALL);
+    assert_eq!(host.sent(5), 0);
+    host.finish(FIRST, 0);
+    host.pass(1000);
+    assert_eq!(host.sent(5), 1);
 }
 
 #[test]
 fn groups_that_lose_their_leaders_in_an_outage_stay_in_a_pool() {
-    struct Leaderless;
-
-    impl WriteSink<u8, Command> for Leaderless {
-        fn goes_first(&self, _: u8) -> bool {
-            false
-        }
-
-        fn state(&self, _: u8) -> Option<GroupState> {
-            Some(GroupState {
-                leader: None,
-                oldest: 0,
-            })
-        }
-
-        fn send(&mut self, _: u8, _: Command) -> u64 {
-            unreachable!("no write waits")
-        }
+    let mut host = Host::full();
+    for key in 1..=7 {
+        *host.state(key) = GroupState {
+            leader: None,
+            oldest: 0,
+            abandoned_end: u64::MAX,
+            attempt: 0,
+        };
     }
+    host.pass(3000);
+    // The callers give up, and new ones come.
+    (1..=4).for_each(|key| host.state(key).oldest = 1);
+    host.pass(50);
+    (1..=7).for_each(|key| host.call(key, LARGE));
+    assert_eq!(host.admission.waiting_calls(), (3, 0));
+}
 
-    let Host {
-        mut admission, now, ..
-    } = Host::full();
-    for seconds in [1, 4] {
-        admission.tick(
-            Duration::ZERO,
-            &mut Leaderless,
-            now + Duration::from_secs(seconds),
-        );
+#[test]
+fn a_write_counts_after_its_caller_has_left_until_it_is_resolved_or_lost() {
+    let mut host = Host::new();
+    (0..3).for_each(|_| host.call(1, LARGE));
+    host.state(1).oldest = 1;
+    host.pass(1000);
+    assert_eq!(host.sent(1), 1);
+    host.finish(1, 0);
+    assert_eq!(host.sent(1), 2);
+    // The second write is not sent again with the others.
+    *host.state(1) = GroupState {
+        leader: LEADER,
+        oldest: 2,
+        abandoned_end: u64::MAX,
+        attempt: 1,
+    };
+    host.pass(50);
+    assert_eq!(host.sent(1), 3);
+}
+
+#[test]
+fn a_key_in_flight_delays_no_other_key() {
+    let mut host = Host::new();
+    let with_key = |key| Command {
+        kind: CallKind::Transaction,
+        key: Some(key),
+        ..SMALL
+    };
+    (0..1000).for_each(|_| host.call(1, with_key(0)));
+    let hot = host.sent(1);
+    assert!(hot < 10, "{hot}");
+    for key in 1..=100 {
+        host.call(1, with_key(key));
+        assert_eq!(host.sent(1), hot + key);
+        host.finish(1, hot + key - 1);
     }
-    let stalled = admission.flows.values().map(|it| it.is_stalled);
-    assert_eq!(Vec::from_iter(stalled), [false; 4]);
+}
+
+#[test]
+fn transactions_with_a_common_key_keep_their_order() {
+    let mut host = Host::new();
+    let transaction = |key, size_bytes| Command {
+        kind: CallKind::Transaction,
+        key: Some(key),
+        size_bytes,
+        ..SMALL
+    };
+    // The first one with the key waits behind others, and the later ones get a flow of their own.
+    (1..=100).for_each(|key| host.call(1, transaction(key, 0)));
+    (1..=3).for_each(|size_bytes| host.call(1, transaction(0, size_bytes)));
+    for number in 0..103 {
+        host.pass(1);
+        host.finish(1, number);
+    }
+    host.groups.sizes.retain(|&it| it > 0);
+    assert_eq!(host.groups.sizes, [1, 2, 3]);
+}
+
+#[test]
+fn a_call_that_has_failed_blocks_no_later_one() {
+    let mut host = Host::new();
+    (0..2).for_each(|_| host.call(1, LARGE));
+    (host.state(1).oldest, host.state(1).abandoned_end) = (1, 0);
+    host.pass(50);
+    assert_eq!(host.sent(1), 2);
+}
+
+#[test]
+fn an_abandoned_call_to_an_earlier_release_blocks_no_later_one() {
+    let mut host = Host::new();
+    host.admission.set_defaults(Duration::ZERO, false);
+    (0..2).for_each(|_| host.call(1, LARGE));
+    host.state(1).oldest = 1;
+    host.pass(50);
+    assert_eq!(host.sent(1), 2);
+}
+
+#[test]
+fn only_a_flow_with_a_queue_asks_for_reports() {
+    let mut host = Host::new();
+    (1..=2).for_each(|key| host.call(key, SMALL));
+    host.pass(10);
+    host.finish(1, 0);
+    host.now += Duration::from_millis(500);
+    host.finish(2, 0);
+    assert_eq!(host.pass(50), [2].into());
 }

@@ -49,6 +49,10 @@ impl<F: Files> Group<F> {
         self.writing.writes.numbers()
     }
 
+    pub(crate) const fn write_attempt(&self) -> u32 {
+        self.writing.writes.attempt()
+    }
+
     /// Returns whether `peer` is a voter, and the voters that answer and have caught up form no
     /// quorum. Its catch-up is then urgent.
     pub(crate) fn needs_for_quorum(&self, peer: NodeId) -> bool {

@@ -66,25 +66,26 @@ impl RunningGroup {
     }
 
     /// Proposes the write of a caller, or refuses it if the replica is paused or its disk is full.
-    /// A removed replica drops the caller.
-    pub(crate) fn write(&mut self, command: Bytes, caller: Caller) {
+    /// A removed replica drops the caller. Returns the number of the write, if it has got one.
+    pub(crate) fn write(&mut self, command: Bytes, caller: Caller) -> Option<u64> {
         if self.raft.is_removed() {
-            return;
+            return None;
         }
         if self.is_paused() {
-            return reply(caller.result, Err(WriteError::Paused));
+            reply(caller.result, Err(WriteError::Paused));
+            return None;
         }
         if self.raft.is_disk_full() {
-            return reply(caller.result, Err(WriteError::DiskFull));
+            reply(caller.result, Err(WriteError::DiskFull));
+            return None;
         }
-        match self.raft.write_in(caller.guard.as_deref(), &command) {
+        let number = self.raft.write_in(caller.guard.as_deref(), &command);
+        match number {
             Some(number) => self.applier.callers.add(number, caller),
             // One unfinished write can block the numbers of many later ones that are finished.
-            None => self
-                .calls
-                .deferred
-                .push_back(DeferredWrite { command, caller }),
+            None => (self.calls.deferred).push_back(DeferredWrite { command, caller }),
         }
+        number
     }
 
     /// Starts a linearizable read. With `needs_majority`, a majority confirms the leader even if it

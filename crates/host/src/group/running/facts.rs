@@ -53,6 +53,11 @@ impl RunningGroup {
             .then(|| self.raft.write_numbers())
     }
 
+    /// Returns a number that changes whenever the unfinished writes of this host are sent again.
+    pub(crate) const fn write_attempt(&self) -> u32 {
+        self.raft.write_attempt()
+    }
+
     /// Returns whether this host can stop without an election, and the status shows this.
     pub(crate) fn has_handed_over(&self) -> bool {
         self.raft.is_led_elsewhere() && self.shows_leader()

@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use super::received::ReceivedResults;
 use crate::clock::Tick;
 use crate::error::WriteError;
-use crate::flow::reliable_delay_ticks;
+use crate::flow::{GroupState, reliable_delay_ticks};
 use crate::group::Writes;
 use crate::jobs::reply;
 use crate::machine::{Caller, Guard, LogCommand};
@@ -38,7 +38,8 @@ pub(super) struct SendLimits {
     pub(super) message_bytes: u64,
     /// The bytes that the send queue to the leader still takes.
     pub(super) lane_bytes: u64,
-    /// The part of the budget for the commands, and their size. Read requests need no budget.
+    /// The part of the budget for the commands, and the size of all calls. Read requests do not
+    /// wait for the budget, because they would wait behind the commands.
     pub(super) allowance: u64,
     pub(super) spent: u64,
 }
@@ -91,10 +92,13 @@ pub(super) struct Route {
     /// The reads that the leader keeps open, and the tick since which it has had the oldest one.
     long_polls: BTreeMap<ReadNumber, PendingRead>,
     polled_since: Tick,
-    /// Whether a caller may have given up a long poll, and the numbers of such polls that the
+    /// Whether a caller may have given up a read request, and the numbers of such requests that the
     /// leader still has.
-    pub(super) has_abandoned_polls: bool,
+    pub(super) has_abandoned_reads: bool,
     cancelled: Vec<ReadNumber>,
+    /// The numbers after the last write and the last read that were sent, and then given up.
+    abandoned_writes_end: u64,
+    abandoned_reads_end: u64,
     /// These two decide how long the route has waited.
     oldest_write: OldestCall,
     oldest_read: OldestCall,
@@ -126,8 +130,10 @@ impl Route {
             first_unsent_read: ReadNumber(0),
             long_polls: BTreeMap::new(),
             polled_since: now,
-            has_abandoned_polls: false,
+            has_abandoned_reads: false,
             cancelled: Vec::new(),
+            abandoned_writes_end: 0,
+            abandoned_reads_end: 0,
             oldest_write: OldestCall::none(now),
             oldest_read: OldestCall::none(now),
             sent_at: now,
@@ -167,6 +173,24 @@ impl Route {
     /// Returns whether no call is unfinished, apart from the long polls.
     pub(super) fn is_empty(&self) -> bool {
         self.writes.is_empty() && self.reads.is_empty()
+    }
+
+    /// Describes the writes for admission control.
+    pub(super) fn state_of_writes(&self) -> GroupState {
+        GroupState {
+            leader: self.leader.and_then(|it| it.host().non_zero()),
+            oldest: self.writes.numbers().start,
+            abandoned_end: self.abandoned_writes_end,
+            attempt: self.writes.attempt(),
+        }
+    }
+
+    pub(super) fn state_of_reads(&self) -> GroupState {
+        GroupState {
+            oldest: self.reads.keys().next().map_or(u64::MAX, |number| number.0),
+            abandoned_end: self.abandoned_reads_end,
+            ..self.state_of_writes()
+        }
     }
 
     pub(super) fn waiting_reads(&self) -> usize {
@@ -325,19 +349,25 @@ impl Route {
     /// so that `send` searches again. With `is_reliable`, the connection reports its losses, so
     /// writes get a longer timeout.
     pub(super) fn tick(&mut self, now: Tick, is_reliable: bool) {
-        if std::mem::take(&mut self.has_abandoned_polls) {
+        let is_sweep_due = now - self.swept_at >= ELECTION_TICKS;
+        if std::mem::take(&mut self.has_abandoned_reads) {
             self.long_polls.retain(|&number, read| {
                 let is_closed = read.caller.is_closed();
                 self.cancelled.extend(is_closed.then_some(number));
                 !is_closed
             });
+            self.drop_abandoned_reads(is_reliable);
+        } else if is_sweep_due {
+            self.drop_abandoned_reads(is_reliable);
         }
-        if now - self.swept_at >= ELECTION_TICKS {
+        if is_sweep_due {
             self.swept_at = now;
-            self.reads.retain(|_, read| !read.caller.is_closed());
             for number in self.writes.numbers() {
                 let write = self.writes.get(number);
                 if write.is_some_and(|(_, caller)| caller.result.is_closed()) {
+                    if self.writes.is_sent(number) {
+                        self.abandoned_writes_end = self.abandoned_writes_end.max(number + 1);
+                    }
                     self.take(number);
                     // The next write inherits the waiting time.
                     // Otherwise, callers with short timeouts would keep the long timer from firing.
@@ -362,6 +392,19 @@ impl Route {
         if self.leader.is_some() && self.writes.is_overdue(waited, MAX_ROUTE_TIMEOUT_TICKS) {
             self.leader = None;
         }
+    }
+
+    /// Drops the read requests without a caller. With `may_cancel`, the leader learns of those that
+    /// it has, and does not compute their answers. Early releases do not know that message.
+    fn drop_abandoned_reads(&mut self, may_cancel: bool) {
+        self.reads.retain(|&number, read| {
+            let is_closed = read.caller.is_closed();
+            if is_closed && may_cancel && number < self.first_unsent_read {
+                self.cancelled.push(number);
+                self.abandoned_reads_end = self.abandoned_reads_end.max(number.0 + 1);
+            }
+            !is_closed
+        });
     }
 
     /// Passes the messages that are due to `send`, each with the replica that receives it. With a
@@ -451,6 +494,7 @@ impl Route {
                 break;
             }
             bytes += request.size_bytes();
+            room.spent += request.size_bytes();
             reads.push((self.rpc_id(number), request.clone()));
             self.first_unsent_read = ReadNumber(number.0 + 1);
         }

@@ -1,7 +1,10 @@
 //! The watches that the leader of a placed group keeps open until their answers change.
 //!
 //! After each batch of commands, a job runs their queries again. A watcher asks again only when it
-//! wants the next answer, so nothing piles up for a slow one.
+//! wants the next answer, so nothing piles up for a slow one. A long review takes several jobs,
+//! which alternate with those for commands and queries.
+
+use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -12,7 +15,7 @@ use crate::placement::kinds::Kind;
 use crate::placement::relay::RpcId;
 use crate::service::digest_of;
 use crate::small::{SortedMap, sort_by};
-use crate::tuning::RENEWAL_TICKS;
+use crate::tuning::{RENEWAL_TICKS, SLICE_TIME};
 
 /// Identifies a request among those of all calling hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,12 +59,20 @@ pub(super) struct ChangedAnswer {
     pub(super) answer: Option<Result<Bytes, String>>,
 }
 
-pub(super) type Changes = Vec<ChangedAnswer>;
+/// The result of one job of a review.
+#[derive(Default)]
+pub(super) struct Review {
+    changes: Vec<ChangedAnswer>,
+    /// The watches for which the job had no time.
+    remaining: Vec<WatchToReview>,
+}
 
 #[derive(Default)]
 pub(super) struct Watches {
     long_polls: SortedMap<ClientRpc, OpenWatch>,
+    /// Whether a job is running, and the watches of the current review that still need one.
     is_reviewing: bool,
+    remaining: Vec<WatchToReview>,
     /// Whether the state has changed since the last review was ordered.
     is_outdated: bool,
 }
@@ -72,24 +83,28 @@ pub(super) fn is_unchanged(answer: &Option<Result<Bytes, String>>, seen: u64) ->
     matches!(answer, Some(Ok(answer)) if digest_of(answer) == seen)
 }
 
-/// Returns the answers that have changed. Equal queries are answered once.
+/// Looks for the answers that have changed, for about `SLICE_TIME`. Equal queries are answered
+/// once.
 pub(super) fn review(
     mut watches: Vec<WatchToReview>,
     kind: &Kind,
     replica: &dyn AnyReplica,
-) -> Changes {
+    clock: &dyn Fn() -> Instant,
+) -> Review {
     sort_by(&mut watches, |first, second| {
         first.watched.query.cmp(&second.watched.query)
     });
-    let mut changes = Changes::new();
-    for equal in watches.chunk_by(|first, second| first.watched.query == second.watched.query) {
-        let answer = kind.answer(replica, &equal[0].watched.query);
+    let end = clock() + SLICE_TIME;
+    let mut changes = Vec::new();
+    while let Some(query) = watches.last().map(|watch| watch.watched.query.clone()) {
+        let answer = kind.answer(replica, &query);
         // An error has no digest, so it ends all these watches.
         let digest = match &answer {
             Some(Ok(answer)) => Some(digest_of(answer)),
             Some(Err(_)) | None => None,
         };
-        for watch in equal {
+        let other = watches.iter().rposition(|it| it.watched.query != query);
+        for watch in watches.drain(other.map_or(0, |at| at + 1)..) {
             if Some(watch.watched.digest) != digest {
                 changes.push(ChangedAnswer {
                     client: watch.client,
@@ -97,8 +112,14 @@ pub(super) fn review(
                 });
             }
         }
+        if clock() >= end {
+            break;
+        }
     }
-    changes
+    Review {
+        changes,
+        remaining: watches,
+    }
 }
 
 impl Watches {
@@ -128,6 +149,7 @@ impl Watches {
 
     pub(super) fn release_all(&mut self) {
         self.long_polls.clear();
+        self.remaining.clear();
     }
 
     /// Returns whether any open watch belongs to this host.
@@ -152,6 +174,10 @@ impl Watches {
 
     /// Returns the watches for a review, if one is due and none is running.
     pub(super) fn begin_review(&mut self) -> Option<Vec<WatchToReview>> {
+        if !self.remaining.is_empty() {
+            self.is_reviewing = true;
+            return Some(std::mem::take(&mut self.remaining));
+        }
         // A change during a review stays noted, because the running job may have read the state
         // before it.
         if self.is_reviewing || !self.is_outdated {
@@ -172,12 +198,14 @@ impl Watches {
         Some(watches.collect())
     }
 
-    /// Ends a review, and drops the watches that have got new answers.
-    pub(super) fn end_review(&mut self, changes: &Changes) {
+    /// Ends a job of a review. Drops the watches that have got new answers, and returns these.
+    pub(super) fn end_review(&mut self, review: Review) -> Vec<ChangedAnswer> {
         self.is_reviewing = false;
-        for change in changes {
+        self.remaining = review.remaining;
+        for change in &review.changes {
             self.release(change.client);
         }
+        review.changes
     }
 }
 
@@ -210,10 +238,14 @@ mod tests {
         watches.begin_long_poll(late, WatchedQuery::default(), Tick::START);
         watches.note_change();
         assert_eq!(watches.begin_review(), None);
-        watches.end_review(&vec![ChangedAnswer {
+        let changes = vec![ChangedAnswer {
             client: early,
             answer: None,
-        }]);
+        }];
+        watches.end_review(Review {
+            changes,
+            ..Review::default()
+        });
         assert_eq!(watches.begin_review().unwrap()[0].client, late);
     }
 

@@ -15,12 +15,16 @@ use crate::log::GroupId;
 const WINDOW: usize = 256;
 pub(crate) const MAX_WINDOW: usize = 64 * WINDOW;
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+/// If the command of a handler needs longer, its group runs fewer attempts at the same time.
+const SLOW_COMPLETION: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EffectLimits {
     /// The numbers of the attempts that can run at the same time.
     pub(crate) total: usize,
     pub(crate) per_group: usize,
+    /// The number of further attempts of a group that may only wait for their commands.
+    pub(crate) max_completing: usize,
     pub(crate) max_pause: Duration,
 }
 
@@ -37,6 +41,10 @@ enum EffectStage {
 struct EffectProgress {
     stage: EffectStage,
     attempts: u32,
+    /// The time at which the handler has returned.
+    handled: Option<Instant>,
+    /// Whether the attempt has given up its place among the running ones.
+    is_completing: bool,
 }
 
 struct GroupEffects<T> {
@@ -44,6 +52,10 @@ struct GroupEffects<T> {
     effects: BTreeMap<EffectId, EffectProgress>,
     due: EffectQueue,
     running: usize,
+    /// The number of the further attempts that only wait for their commands, and its limit. The
+    /// limit grows while it holds effects back, and shrinks if the commands are slow.
+    completing: usize,
+    completing_limit: usize,
     /// The number of the effects that have needed a second attempt.
     retried: usize,
     /// The window of the last list, if that was full.
@@ -95,10 +107,13 @@ impl<T> EffectSchedule<T> {
     }
 
     /// Returns how many pending effects of a group to list. The number grows with the retried
-    /// effects, so that these do not block later ones.
+    /// and the completing effects, so that these do not block later ones.
     pub(crate) fn window(&self, id: GroupId) -> usize {
-        let retried = self.groups.get(&id).map_or(0, |it| it.retried);
-        MAX_WINDOW.min((retried + WINDOW / 2).next_multiple_of(WINDOW))
+        let waiting = self
+            .groups
+            .get(&id)
+            .map_or(0, |it| it.retried + it.completing);
+        MAX_WINDOW.min((waiting + WINDOW / 2).next_multiple_of(WINDOW))
     }
 
     /// Returns the source of a group whose effects should be listed again, because its last list
@@ -142,6 +157,8 @@ impl<T> EffectSchedule<T> {
             effects: BTreeMap::new(),
             due: EffectQueue::default(),
             running: 0,
+            completing: 0,
+            completing_limit: 0,
             retried: 0,
             filled: None,
             has_turn: false,
@@ -173,6 +190,8 @@ impl<T> EffectSchedule<T> {
             entry.or_insert_with(|| EffectProgress {
                 stage: group.due.push(effect),
                 attempts: 0,
+                handled: None,
+                is_completing: false,
             });
         }
         group.retried = group
@@ -215,22 +234,50 @@ impl<T> EffectSchedule<T> {
         None
     }
 
+    /// Records that the handler of an attempt has returned. If the limit allows it, another attempt
+    /// can begin. Under overload, the writes take so long that they would otherwise limit the rate
+    /// of the effects.
+    pub(crate) fn complete(&mut self, id: GroupId, effect: EffectId, now: Instant) -> Option<()> {
+        let group = self.groups.get_mut(&id)?;
+        let progress = group.effects.get_mut(&effect)?;
+        progress.handled = Some(now);
+        if group.completing >= group.completing_limit {
+            return Some(());
+        }
+        progress.is_completing = true;
+        group.completing += 1;
+        group.running -= 1;
+        self.running -= 1;
+        self.review(id);
+        Some(())
+    }
+
     /// Records that an attempt has ended. The effect then waits for its next attempt, with an
     /// exponential backoff. This applies even after a success, because the command of the handler
     /// may leave the effect in the state. An effect is dropped only when the list passed to
     /// [`found`](Self::found) lacks it. Returns `None` if the effect is unknown.
     pub(crate) fn end(&mut self, id: GroupId, effect: EffectId, now: Instant) -> Option<()> {
         let group = self.groups.get_mut(&id)?;
-        let EffectProgress { stage, attempts } = group.effects.remove(&effect)?;
-        group.running -= 1;
-        self.running -= 1;
-        if stage == EffectStage::Running {
-            let backoff = FIRST_BACKOFF * (1 << (attempts - 1).min(20));
+        let mut progress = group.effects.remove(&effect)?;
+        if let Some(handled) = progress.handled.take() {
+            let limit = &mut group.completing_limit;
+            if now - handled > SLOW_COMPLETION {
+                *limit = limit.saturating_sub(1);
+            } else if !group.due.waiting.is_empty() && group.completing >= *limit / 2 {
+                *limit = self.limits.max_completing.min(*limit + 1);
+            }
+        }
+        if std::mem::take(&mut progress.is_completing) {
+            group.completing -= 1;
+        } else {
+            group.running -= 1;
+            self.running -= 1;
+        }
+        if progress.stage == EffectStage::Running {
+            let backoff = FIRST_BACKOFF * (1 << (progress.attempts - 1).min(20));
             let end = now + backoff.min(self.limits.max_pause);
-            let stage = EffectStage::BackingOff(end);
-            group
-                .effects
-                .insert(effect, EffectProgress { stage, attempts });
+            progress.stage = EffectStage::BackingOff(end);
+            group.effects.insert(effect, progress);
             self.backoffs.insert((end, id, effect));
         }
         self.review(id);
@@ -245,6 +292,7 @@ mod tests {
     const LIMITS: EffectLimits = EffectLimits {
         total: 3,
         per_group: 2,
+        max_completing: MAX_WINDOW,
         max_pause: Duration::from_millis(500),
     };
 
@@ -271,6 +319,35 @@ mod tests {
         assert_eq!(begun(&mut schedule, now), [(8, 10)]);
         schedule.end(GroupId(7), *ids([0]).first().unwrap(), now);
         assert_eq!(begun(&mut schedule, now), [(8, 11)]);
+    }
+
+    /// Returns the highest number of commands that wait, if all handlers return at once and the
+    /// group applies one command in each 20 ms.
+    fn most_waiting_commands(limits: EffectLimits) -> usize {
+        let (mut schedule, mut now) = (EffectSchedule::new(limits), Instant::now());
+        schedule.found(GroupId(7), 7, &ids(0..5000), MAX_WINDOW);
+        let (mut commands, mut most) = (VecDeque::new(), 0);
+        for _ in 0..2000 {
+            while let Some((_, effect, _)) = schedule.begin(now) {
+                schedule.complete(GroupId(7), effect, now);
+                commands.push_back(effect);
+            }
+            most = most.max(commands.len());
+            now += Duration::from_millis(20);
+            schedule.end(GroupId(7), commands.pop_front().unwrap(), now);
+        }
+        most
+    }
+
+    #[test]
+    fn a_backlog_runs_only_a_few_seconds_ahead_of_its_commands() {
+        let most = most_waiting_commands(LIMITS);
+        assert!((100..=250).contains(&most), "{most}");
+        let strict = EffectLimits {
+            max_completing: 0,
+            ..LIMITS
+        };
+        assert_eq!(most_waiting_commands(strict), LIMITS.per_group);
     }
 
     #[test]

@@ -1,0 +1,377 @@
+//! One sort of calls of this host to one group: those that wait, and the window for those in
+//! flight.
+//!
+//! A window need not hold a whole number of calls. The call that only partly fits is paced, so that
+//! the window is met on average. So several hosts can share a group whose single commands take a
+//! large part of the timeout.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use super::call::{Admissible, OnOverload};
+use super::costs::{CallShape, ReportedCosts};
+use super::recent::{QUICK_LATENCY, RecentCalls};
+use super::target::{CallTimes, TargetRules};
+use crate::error::WriteError;
+use crate::flow::report::{FlowId, ReportRequest};
+use crate::flow::window::{LatencySample, Window};
+use crate::small::grow_queue;
+
+/// A call counts with these bytes in addition to its own, because even an empty one takes time.
+const CALL_BYTES: u64 = 1024;
+/// An idle flow or pool keeps its window for this multiple of `queue_time`, which is a minute.
+pub(super) const IDLE_TIMEOUTS: u32 = 60;
+/// After this number of calls without a late one, a window grows as fast as at the start.
+const CALM_CALLS: u32 = 8;
+
+/// Returns the bytes with which a call counts in the windows.
+pub(super) fn bytes_of(call: &impl Admissible) -> u64 {
+    CALL_BYTES + call.size_bytes()
+}
+
+/// A call without a result.
+#[derive(Clone, Copy)]
+pub(super) struct SentCall {
+    pub(super) number: u64,
+    pub(super) flow: FlowId,
+    pub(super) at: Instant,
+    /// The bytes with which it counts in the windows.
+    pub(super) bytes: u64,
+    /// The used parts of the windows when it was sent, including its own bytes.
+    pub(super) in_flow: u64,
+    pub(super) in_pool: u64,
+    pub(super) timeout: Option<Duration>,
+    pub(super) is_pooled: bool,
+}
+
+/// A call that was not sent.
+pub(super) struct WaitingCall<C> {
+    pub(super) arrival: Instant,
+    /// Its place in the order of arrival, among all flows of its stream.
+    pub(super) place: u64,
+    pub(super) call: C,
+}
+
+/// What a flow tells its leader, and when.
+#[derive(Default)]
+struct Asking {
+    /// Whether a call has waited or has shown a queue since the last request.
+    is_due: bool,
+    last: Option<Instant>,
+    /// The shortest slack of the calls since the last request, in seconds.
+    slack: Option<f64>,
+    shares: [f64; 2],
+}
+
+pub(super) struct Flow<C> {
+    id: FlowId,
+    window: Window,
+    pub(super) in_flight: u64,
+    pub(super) waiting: VecDeque<WaitingCall<C>>,
+    /// Whether any call had to wait.
+    has_waited: bool,
+    /// Whether a waiting call can be due before the one in front of it.
+    is_unordered: bool,
+    /// Whether the flow waits for a turn in its pool.
+    pub(super) is_queued: bool,
+    pub(super) costs: Option<ReportedCosts>,
+    asking: Asking,
+    recent: RecentCalls,
+    /// The last target, which limits the pauses.
+    target: Duration,
+    /// The time of the last late call, and the number of results since then.
+    last_late: Option<(Instant, u32)>,
+    /// The time and the bytes of the last call that was sent.
+    last_sent: (Instant, u64),
+    /// The mean size of the results.
+    reply_bytes: u64,
+    /// The number after that of the newest call with a result.
+    answered: u64,
+}
+
+impl<C: Admissible> Flow<C> {
+    pub(super) fn new(id: FlowId, rules: &TargetRules, now: Instant) -> Self {
+        // The first calls can be slow, and cannot be taken back. Those of a hot key run one after
+        // the other.
+        let first_divisor = if id.hot_key.is_some() { 16 } else { 4 };
+        Self {
+            id,
+            window: Window::new(rules.unit_bytes / first_divisor, 0),
+            has_waited: false,
+            in_flight: 0,
+            waiting: VecDeque::new(),
+            is_unordered: false,
+            is_queued: false,
+            costs: None,
+            asking: Asking::default(),
+            recent: RecentCalls::default(),
+            target: rules.queue_time(),
+            last_late: None,
+            last_sent: (now, 0),
+            reply_bytes: 0,
+            answered: 0,
+        }
+    }
+
+    /// Returns whether no recent call was late, so that the window is probably below the capacity.
+    fn is_starting(&self, now: Instant) -> bool {
+        self.last_late
+            .is_none_or(|(late, since)| since >= CALM_CALLS && now > late + 4 * self.target)
+    }
+
+    /// Returns whether the window may be smaller than one call. That helps only other flows.
+    fn may_pause(&self, now: Instant) -> bool {
+        self.costs.is_some_and(|it| it.report.rivals.exist) && !self.is_starting(now)
+    }
+
+    /// Returns whether the window takes a call with these bytes now.
+    pub(super) fn has_room_for(&self, bytes: u64, now: Instant) -> bool {
+        if self.in_flight + bytes <= self.window.bytes {
+            return true;
+        }
+        if self.in_flight == 0 && !self.may_pause(now) {
+            return true;
+        }
+        let (sent, sent_bytes) = self.last_sent;
+        let latency = self.recent.mean().min(self.target.as_secs_f64());
+        let interval = latency * sent_bytes as f64 / self.window.bytes.max(1) as f64;
+        self.in_flight < self.window.bytes
+            && now.saturating_duration_since(sent).as_secs_f64() >= interval
+    }
+
+    /// Counts a call that is sent. Returns the part of the window that is used now.
+    pub(super) fn count(&mut self, bytes: u64, now: Instant) -> u64 {
+        if self.in_flight == 0 && !self.may_pause(now) {
+            self.window.bytes = self.window.bytes.max(bytes);
+        }
+        self.in_flight += bytes;
+        self.last_sent = (now, bytes);
+        self.asking.is_due |= !self.waiting.is_empty();
+        self.in_flight.min(self.window.bytes)
+    }
+
+    /// Records the result of a call. Returns false if a later call has overtaken it. It has then
+    /// waited for a latch or for a large reply, and says nothing about the queue of the others.
+    pub(super) fn note_result(&mut self, number: u64, reply_bytes: Option<u64>) -> bool {
+        self.reply_bytes = match (self.reply_bytes, reply_bytes) {
+            (mean, None) => mean,
+            (0, Some(new)) => new,
+            (mean, Some(new)) => (3 * mean + new) / 4,
+        };
+        let is_in_order = number >= self.answered;
+        self.answered = self.answered.max(number + 1);
+        is_in_order
+    }
+
+    /// Returns whether a later call of this flow has got its result.
+    pub(super) const fn has_overtaken(&self, number: u64) -> bool {
+        number < self.answered
+    }
+
+    pub(super) fn times_of(&self, call: &SentCall, rules: &TargetRules) -> CallTimes {
+        let shape = CallShape {
+            flow: self.id,
+            size_bytes: call.bytes - CALL_BYTES,
+            reply_bytes: self.reply_bytes,
+            timeout: call.timeout,
+        };
+        CallTimes::new(shape, self.costs.as_ref(), rules)
+    }
+
+    /// Returns whether a result would change nothing, because it was quick and the window was far
+    /// from full. Most results of a host without overload are like that.
+    pub(super) fn is_underused(&self, call: &SentCall, took: Duration) -> bool {
+        took <= QUICK_LATENCY
+            && 4 * call.in_flow <= self.window.bytes
+            && call.timeout.is_none_or(|it| it >= 20 * QUICK_LATENCY)
+            && self.costs.is_none()
+            && self.recent.is_quick()
+    }
+
+    /// Adapts the window to the latency of a call.
+    pub(super) fn observe(
+        &mut self,
+        call: &SentCall,
+        (times, took): (&CallTimes, Duration),
+        rules: &TargetRules,
+        now: Instant,
+    ) {
+        self.recent.add(call.bytes, (times, took), now);
+        self.asking.is_due |= took > times.calm_latency();
+        let rate = self.recent.calls_per_second(call.bytes);
+        let slack = self.asking.slack.get_or_insert(f64::INFINITY);
+        *slack = slack.min(times.shared_slack());
+        self.asking.shares = times.shares(rate);
+        self.target = times.flow_target(rate);
+        let in_flight = self.recent.used_bytes(call.in_flow, self.window.bytes);
+        let sample = LatencySample {
+            bytes: call.bytes,
+            in_flight,
+            took,
+        };
+        let mut target = self.target;
+        if took > target {
+            self.last_late = Some((now, 0));
+        } else {
+            let is_starting = self.is_starting(now);
+            target = self.growth_target(sample, times, is_starting);
+            if is_starting && took <= times.calm_latency() {
+                let harmless = (call.bytes as f64 * times.harmless_calls(took)) as u64;
+                self.window.bytes = self.window.bytes.max(harmless.min(2 * rules.unit_bytes));
+            }
+            if let Some((_, since)) = &mut self.last_late {
+                *since = since.saturating_add(1);
+            }
+        }
+        self.window
+            .limit_shrinking(times.min_window_bytes(call.bytes, rules));
+        self.window.adjust(sample, target);
+    }
+
+    /// Returns the target for a call that was in time. The window grows by its ratio to the
+    /// latency.
+    fn growth_target(&self, call: LatencySample, times: &CallTimes, is_starting: bool) -> Duration {
+        if call.took > times.calm_latency() {
+            if is_starting {
+                return self.target;
+            }
+            // The other flows need time to yield.
+            return self.target.min(call.took.mul_f64(1.5));
+        }
+        let rate = self.recent.calls_per_second(call.bytes);
+        if !is_starting && times.total_share(rate) >= Some(0.5) {
+            return self.target;
+        }
+        // Otherwise a window would grow slowly if the base latency is most of the target.
+        let calls = call.in_flight as f64 / call.bytes as f64;
+        let growth = times.harmless_growth(calls, self.target - call.took);
+        let most = if is_starting { 4.0 } else { 2.0 };
+        self.target.max(call.took.mul_f64(growth.min(most)))
+    }
+
+    /// Returns the request for a report, if one is due. A flow without a queue needs none.
+    pub(super) fn takes_request(
+        &mut self,
+        rules: &TargetRules,
+        now: Instant,
+    ) -> Option<ReportRequest> {
+        let asking = &mut self.asking;
+        let pause = rules.election_timeout / 4;
+        if !asking.is_due || asking.last.is_some_and(|last| now < last + pause) {
+            return None;
+        }
+        let time = |seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+        let slack = time(asking.slack.take()?);
+        let [share, latch_share] = asking.shares.map(time);
+        asking.is_due = false;
+        asking.last = Some(now);
+        Some(ReportRequest {
+            flow: self.id,
+            is_waiting: !self.waiting.is_empty(),
+            slack,
+            share,
+            latch_share,
+        })
+    }
+
+    /// Returns whether a new call fails at once: its caller prefers an error, and others have
+    /// waited for long.
+    pub(super) fn rejects(&self, call: &C, rules: &TargetRules, now: Instant) -> bool {
+        let limit = self.target.max(rules.queue_time() * 3 / 4);
+        call.deadline().on_overload == OnOverload::Reject
+            && (self.waiting.front()).is_some_and(|it| now > it.arrival + limit)
+    }
+
+    /// Adds a call to the queue. If it can time out before its predecessor, `shed_all` later checks
+    /// the whole queue.
+    pub(super) fn enqueue(&mut self, waiting: WaitingCall<C>) {
+        self.has_waited = true;
+        let new = waiting.call.deadline();
+        self.is_unordered |= new.timeout().is_some()
+            && self.waiting.back().is_some_and(|last| {
+                let last = last.call.deadline();
+                last.timeout_millis != new.timeout_millis || last.waited_millis < new.waited_millis
+            });
+        grow_queue(&mut self.waiting).push_back(waiting);
+    }
+
+    /// Returns the error for a waiting call, if its result would come too late or is not wanted.
+    fn refusal(&self, waiting: &WaitingCall<C>, rule: &Shedding) -> Option<WriteError> {
+        let WaitingCall { arrival, call, .. } = waiting;
+        let deadline = call.deadline();
+        let waited = rule.now.saturating_duration_since(*arrival)
+            + Duration::from_millis(deadline.waited_millis.into());
+        if let Some(timeout) = deadline.timeout() {
+            let mut needed = self.recent.needed();
+            if self.is_queued {
+                needed = needed.max(rule.needed_in_pool);
+            }
+            // A new call is never shed. Otherwise an old, high measurement could shed all calls,
+            // and no new one would replace it.
+            if rule.has_leader && waited + needed.min(timeout * 7 / 8) >= timeout {
+                return Some(WriteError::Busy);
+            }
+            // This is no overload, so another host may help.
+            if waited >= timeout {
+                return Some(WriteError::TimedOut);
+            }
+        }
+        // A program may drop the future of a write that it still wants.
+        let may_drop = self.id.kind.is_read() || waited >= rule.election_timeout;
+        (may_drop && call.is_abandoned()).then_some(WriteError::TimedOut)
+    }
+
+    /// Sheds calls until the first one can still succeed.
+    pub(super) fn shed(
+        &mut self,
+        rule: &Shedding,
+        mut refuse: impl FnMut(WaitingCall<C>, WriteError),
+    ) {
+        while let Some(error) = self.waiting.front().and_then(|it| self.refusal(it, rule)) {
+            if let Some(waiting) = self.waiting.pop_front() {
+                refuse(waiting, error);
+            }
+        }
+    }
+
+    /// Also sheds the calls behind the first one, if they can have shorter timeouts.
+    pub(super) fn shed_all(
+        &mut self,
+        rule: &Shedding,
+        mut refuse: impl FnMut(WaitingCall<C>, WriteError),
+    ) {
+        if !std::mem::take(&mut self.is_unordered) {
+            return;
+        }
+        for waiting in std::mem::take(&mut self.waiting) {
+            match self.refusal(&waiting, rule) {
+                Some(error) => refuse(waiting, error),
+                None => self.enqueue(waiting),
+            }
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight == 0 && self.waiting.is_empty()
+    }
+
+    /// Returns whether a new flow may replace this one. A window that has mattered is kept for
+    /// longer, except that of a key, because keys can be very many.
+    pub(super) fn has_expired(&self, rules: &TargetRules, now: Instant) -> bool {
+        let has_mattered = self.has_waited || self.last_late.is_some();
+        let timeouts = if has_mattered && self.id.hot_key.is_none() {
+            IDLE_TIMEOUTS
+        } else {
+            2
+        };
+        self.is_idle() && !self.is_queued && now > self.last_sent.0 + timeouts * rules.queue_time()
+    }
+}
+
+/// What decides whether a waiting call is shed, apart from its flow.
+pub(super) struct Shedding {
+    pub(super) has_leader: bool,
+    pub(super) needed_in_pool: Duration,
+    pub(super) election_timeout: Duration,
+    pub(super) now: Instant,
+}

@@ -1,0 +1,240 @@
+//! The latency towards which a window is steered: the latency without a queue, plus a tolerated
+//! queueing delay.
+//!
+//! The flows of a group wait in the same queue. The one with the largest share of the resource that
+//! it needs most tolerates only a short queue, which suits the shortest timeout of all flows. A
+//! flow with a smaller share tolerates more, up to what its own timeout allows. So the largest
+//! flows yield until the shares are equal (dominant resource fairness), and a flow that needs less
+//! never yields. The congestion controls Swift and Poseidon scale their targets in a similar way.
+
+use std::time::Duration;
+
+use super::costs::{CallCost, CallShape, MIN_WORK, ReportedCosts};
+use crate::flow::report::{CallKind, Rivals};
+
+/// The part of the slack of the calls that the unit of the queueing delay may take.
+const SLACK_SHARE: f64 = 0.6;
+/// The timeouts of other flows count as at least this slack.
+const MIN_SLACK: Duration = Duration::from_millis(150);
+/// The smallest window of a flow has the calls for this time.
+const MIN_WINDOW_TIME: Duration = Duration::from_millis(50);
+/// A resource is the bottleneck at this load, and has room at four fifths of it.
+const FULL_LOAD: f64 = 0.95;
+
+// The tolerated queueing delays, as multiples of a unit that follows from the slack.
+/// For the largest flow, if the flows use all of their resource, and if they use only half of it.
+const OF_BUSY_GROUP: f64 = 0.35;
+const OF_IDLE_GROUP: f64 = 0.65;
+/// For a flow with at most `SMALL_SHARE` times the largest share.
+const OF_SMALL_FLOW: f64 = 0.95;
+const SMALL_SHARE: f64 = 0.35;
+/// For a flow that knows no shares.
+const OF_UNKNOWN_SHARE: f64 = 0.75;
+/// For a pool with all of a resource, and for one with an eighth of it.
+const OF_LARGE_POOL: f64 = 0.95;
+const OF_SMALL_POOL: f64 = 1.6;
+/// For the commands that finish earlier work. They yield to no flow.
+const OF_COMPLETIONS: f64 = 1.25;
+
+/// Returns `at_one` for a share of 1 or more, and `at_small` for a share of `small` or less.
+/// Between them, each halving of the share makes an equal step.
+fn scale(share: f64, small: f64, (at_one, at_small): (f64, f64)) -> f64 {
+    at_one + (at_small - at_one) * share.clamp(small, 1.0).log(small)
+}
+
+pub(super) struct TargetRules {
+    /// The smallest window of a link.
+    pub(super) unit_bytes: u64,
+    pub(super) election_timeout: Duration,
+    /// The latency of a write that waits in no queue, but needs the most distant host and the
+    /// slowest disk. It holds until the leader has reported, which an earlier release never does.
+    pub(super) default_latency: Duration,
+    /// Whether all hosts follow the reports. Otherwise no flow yields for its share, because the
+    /// other hosts would not do so.
+    pub(super) do_all_ask: bool,
+}
+
+impl TargetRules {
+    pub(super) const fn new(unit_bytes: u64, election_timeout: Duration) -> Self {
+        Self {
+            unit_bytes,
+            election_timeout,
+            default_latency: Duration::ZERO,
+            do_all_ask: false,
+        }
+    }
+
+    /// Returns the unit of the queueing delay if no timeout lowers it. Reads wait for the same
+    /// queues, so it is short.
+    pub(super) fn queue_time(&self) -> Duration {
+        self.election_timeout.max(Duration::from_secs(1))
+    }
+}
+
+/// The expected times of one call, in seconds.
+pub(super) struct CallTimes {
+    /// The latency without the queue that the flow steers by, and that without any queue.
+    pub(super) base: f64,
+    empty_base: f64,
+    /// The time that the call can spend in a queue before it misses its timeout.
+    slack: f64,
+    /// The unit of the queueing delay if no timeout lowers it.
+    longest_unit: f64,
+    /// No target is higher, so that a wrong report cannot make all calls late.
+    limit: f64,
+    /// `None` until the leader has reported.
+    cost: Option<CallCost>,
+    /// The time for which a transaction holds the latch of its hot key.
+    latch: Option<f64>,
+    /// `None` if they are unknown, or if some of them ignore their shares.
+    rivals: Option<Rivals>,
+    kind: CallKind,
+}
+
+impl CallTimes {
+    pub(super) fn new(call: CallShape, costs: Option<&ReportedCosts>, rules: &TargetRules) -> Self {
+        let timeout = call.timeout.map_or(f64::INFINITY, |it| it.as_secs_f64());
+        let cost = costs.map(|it| it.of(call));
+        let default_latency = rules.default_latency.as_secs_f64().min(timeout / 2.0);
+        let empty_base = cost.map_or(default_latency, |it| it.latency);
+        // The transactions of a hot key are steered by their wait for the latch. The queue of the
+        // log is part of their time with the latch.
+        let latched = costs.filter(|_| call.flow.hot_key.is_some());
+        let latch = latched.map(|it| it.report.latch_time.max(it.report.latency).as_secs_f64());
+        let base = latched.zip(latch).map_or(empty_base, |(it, latch)| {
+            empty_base.max(it.link.latency.as_secs_f64() + latch)
+        });
+        // Slow groups tolerate a longer queue. It must not depend on the host of the caller.
+        let on_leader = base - cost.map_or(0.0, |it| it.on_link);
+        Self {
+            base,
+            empty_base,
+            slack: (timeout - base).max(timeout / 10.0),
+            longest_unit: rules.queue_time().as_secs_f64().max(2.0 * on_leader),
+            limit: 0.9 * timeout,
+            cost,
+            latch,
+            rivals: costs
+                .filter(|_| rules.do_all_ask)
+                .map(|it| it.report.rivals),
+            kind: call.flow.kind,
+        }
+    }
+
+    /// Returns the slack that the other flows have to respect.
+    pub(super) fn shared_slack(&self) -> f64 {
+        // A transaction waits before its evaluation, and again with its entry.
+        match self.kind {
+            CallKind::Transaction => self.slack / 1.5,
+            CallKind::Write | CallKind::Completion | CallKind::Query | CallKind::Watch => {
+                self.slack
+            }
+        }
+    }
+
+    /// Returns the shares that this rate of such calls has in the resource that they need most,
+    /// and in their latch.
+    pub(super) fn shares(&self, calls_per_second: f64) -> [f64; 2] {
+        let work = self.cost.map(|it| it.work);
+        [work, self.latch].map(|time| time.unwrap_or(0.0) * calls_per_second)
+    }
+
+    /// Returns the time that counts for the share of the flow in the queue that it steers by.
+    fn work(&self) -> Option<f64> {
+        self.latch.or(self.cost.map(|it| it.work))
+    }
+
+    /// Returns the time by which one more such call delays the next one.
+    fn longest_step(&self) -> Option<f64> {
+        self.latch.or(self.cost.map(|it| it.longest_step))
+    }
+
+    fn unit(&self, slack: f64) -> f64 {
+        self.longest_unit.min(SLACK_SHARE * slack)
+    }
+
+    /// Returns the unit that suits the timeouts of all flows.
+    fn shared_unit(&self) -> f64 {
+        let of_rivals = self.rivals.map_or(Duration::MAX, |it| it.shortest_slack);
+        self.unit(self.slack.min(of_rivals.max(MIN_SLACK).as_secs_f64()))
+    }
+
+    fn target(&self, delay: f64) -> Duration {
+        Duration::from_secs_f64(self.limit.min(self.base + delay))
+    }
+
+    pub(super) fn flow_target(&self, calls_per_second: f64) -> Duration {
+        let own_unit = self.unit(self.slack);
+        if self.kind == CallKind::Completion {
+            return self.target(OF_COMPLETIONS * own_unit);
+        }
+        let Some(rivals) = self.rivals else {
+            return self.target(OF_UNKNOWN_SHARE * own_unit);
+        };
+        let share = self.work().unwrap_or(0.0) * calls_per_second;
+        let total = self.total_share(calls_per_second).unwrap_or(share);
+        let of_largest = scale(total, 0.5, (OF_BUSY_GROUP, OF_IDLE_GROUP))
+            * self.yield_factor(share, rivals)
+            * self.shared_unit();
+        let relative = share / rivals.largest_share.as_secs_f64().max(1e-6);
+        let delays = (of_largest, OF_SMALL_FLOW * own_unit);
+        self.target(scale(relative, SMALL_SHARE, delays))
+    }
+
+    /// Returns the factor by which the largest flow shortens its queue for a flow that waits with a
+    /// much smaller share. That flow may have a timeout that hardly allows any queue. If the
+    /// resources have room, it waits for another reason, and the factor is 1.
+    fn yield_factor(&self, share: f64, rivals: Rivals) -> f64 {
+        let of_waiting = rivals.smallest_waiting_share.as_secs_f64() / share.max(1e-6);
+        let at_full_load = scale(of_waiting, 0.25, (1.0, 0.1));
+        let load = self.cost.map_or(0.0, |it| it.highest_load);
+        scale(load / FULL_LOAD, 0.8, (at_full_load, 1.0))
+    }
+
+    /// Returns the sum of the shares of all flows in the same queue, if it is known.
+    pub(super) fn total_share(&self, calls_per_second: f64) -> Option<f64> {
+        let own = self.work()? * calls_per_second;
+        Some(own + self.rivals?.total_share.as_secs_f64())
+    }
+
+    /// Returns the part of a latency that concerns the pool, and its target. The wait for a latch
+    /// does not.
+    pub(super) fn in_pool(&self, took: Duration, calls_per_second: f64) -> (Duration, Duration) {
+        let [share, _] = self.shares(calls_per_second);
+        let tolerance = scale(share, 0.125, (OF_LARGE_POOL, OF_SMALL_POOL));
+        let target = self.target(self.empty_base - self.base + tolerance * self.unit(self.slack));
+        match self.latch {
+            Some(_) => (took.min(Duration::from_secs_f64(self.base)), target),
+            None => (took, target),
+        }
+    }
+
+    /// Returns the latency up to which a call shows no queue. It is below each target.
+    pub(super) fn calm_latency(&self) -> Duration {
+        self.target(OF_BUSY_GROUP / 2.0 * self.shared_unit())
+    }
+
+    /// Returns the number of such calls that cannot exceed the shortest target, even if they are
+    /// sent at once. One of them has taken the time `took`.
+    pub(super) fn harmless_calls(&self, took: Duration) -> f64 {
+        let step = self.longest_step().unwrap_or(took.as_secs_f64());
+        OF_BUSY_GROUP * self.shared_unit() / step.max(MIN_WORK)
+    }
+
+    /// Returns by which factor a number of such calls can grow before their queue takes `spare`.
+    pub(super) fn harmless_growth(&self, calls: f64, spare: Duration) -> f64 {
+        let step = self.longest_step().unwrap_or(0.0);
+        1.0 + spare.as_secs_f64() / (calls * step).max(f64::EPSILON)
+    }
+
+    /// Returns the smallest window for calls that count with these bytes. It is a time, so that
+    /// the queue of a heavy flow cannot shrink a light one to a single call.
+    pub(super) fn min_window_bytes(&self, call_bytes: u64, rules: &TargetRules) -> u64 {
+        let time = MIN_WINDOW_TIME.as_secs_f64().min(self.shared_unit() / 10.0);
+        let bytes = match self.longest_step() {
+            Some(work) => ((call_bytes as f64 * time / work) as u64).min(rules.unit_bytes / 2),
+            None => rules.unit_bytes / 16,
+        };
+        bytes.max(call_bytes / 8)
+    }
+}
