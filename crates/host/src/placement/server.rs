@@ -178,6 +178,32 @@ fn reply_of(replica: ReplicaId, rpc_id: RpcId, answer: Option<Result<Bytes, Stri
     answer.map_or(Relay::Dropped(replica), |it| Relay::Answer(rpc_id, it))
 }
 
+/// Returns what a job reports about the answer to a request. The leader has read it in `term`.
+fn result_of(
+    request: &ReadRequest,
+    answer: Option<Result<Bytes, String>>,
+    client: ClientRpc,
+    (replica, term): (ReplicaId, Term),
+) -> ServerJobResult {
+    let ReadRequest::Watch(query, digest) = request else {
+        return ServerJobResult::Reply(client.host, reply_of(replica, client.rpc_id, answer));
+    };
+    match *digest {
+        Some(digest) if watches::is_unchanged(&answer, digest) => {
+            let query = query.clone();
+            ServerJobResult::Unchanged {
+                replica,
+                term,
+                client,
+                watched: WatchedQuery { query, digest },
+            }
+        }
+        Some(_) | None => {
+            ServerJobResult::WatchReply(client.host, reply_of(replica, client.rpc_id, answer))
+        }
+    }
+}
+
 /// Removes the requests of transactions from `commands`, and returns them. Returns `None` if there
 /// are none.
 fn take_transactions(commands: &mut Vec<Bytes>) -> Option<Vec<Bytes>> {
@@ -623,30 +649,7 @@ impl ReplicaClients {
                     }
                     ReadRequest::Ready | ReadRequest::Verify => Some(Ok(Bytes::new())),
                 };
-                let result = match request {
-                    &ReadRequest::Watch(ref query, Some(digest))
-                        if watches::is_unchanged(&answer, digest) =>
-                    {
-                        let query = query.clone();
-                        ServerJobResult::Unchanged {
-                            replica: own,
-                            term,
-                            client,
-                            watched: WatchedQuery { query, digest },
-                        }
-                    }
-                    ReadRequest::Watch(..) => {
-                        ServerJobResult::WatchReply(host, reply_of(own, rpc_id, answer))
-                    }
-                    ReadRequest::Query(_)
-                    | ReadRequest::Chunk(..)
-                    | ReadRequest::Confirmed(_)
-                    | ReadRequest::Ready
-                    | ReadRequest::Verify
-                    | ReadRequest::KeySpan(_) => {
-                        ServerJobResult::Reply(host, reply_of(own, rpc_id, answer))
-                    }
-                };
+                let result = result_of(request, answer, client, (own, term));
                 (worker.report)(Answered {
                     group: id,
                     result,

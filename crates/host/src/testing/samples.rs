@@ -25,7 +25,7 @@ const RENAMED: [(&str, &str, &str); 43] = [
     ("catalog-change", "Change:", "CatalogChange:"),
     ("catalog-change", "Origin:", "RestoreOrigin:"),
     ("catalog-change", "Purpose:", "ReservationPurpose:"),
-    ("checkup", "Lead:", "FlowReport:"),
+    ("checkup", "Lead:", "LeaderReport:"),
     ("checkup", "Standing:", "ReplicaReport:"),
     ("", "Fence:", "HostFence:"),
     ("mark", "Mark:", "ReplicaMetadata:"),
