@@ -140,6 +140,8 @@ pub(crate) struct Operator {
     /// The members that do not vote.
     pub(crate) learners: BTreeSet<usize>,
     pub(crate) changes: Vec<Change>,
+    /// The hosts whose addition has ended while the rollout removed `compatible_with`.
+    late_members: BTreeSet<usize>,
     /// The machines whose removal or replacement has begun since the cluster has last healed, even
     /// if it was taken back.
     pub(crate) removed_lately: BTreeSet<usize>,
@@ -190,6 +192,7 @@ impl Operator {
             members: (0..plan.config.listed).collect(),
             learners: BTreeSet::new(),
             changes: Vec::new(),
+            late_members: BTreeSet::new(),
             removed_lately: BTreeSet::new(),
             groups: BTreeMap::new(),
             deleted: BTreeMap::new(),
@@ -438,10 +441,12 @@ impl Operator {
         } else if matches!(problem, Problem::RestoreUnfinished { .. }) {
             self.abandon_copy(console, at);
         } else if matches!(problem, Problem::UpgradeEnded { .. })
-            && (self.has_begun_recovery || self.changes.iter().any(|it| it.add == Some(at)))
+            && (self.has_begun_recovery
+                || self.late_members.contains(&at)
+                || self.changes.iter().any(|it| it.add == Some(at)))
             && self.rollout.goal() == Some(true)
         {
-            // All members had restarted without the setting. This host is only being added, or a
+            // All members had restarted without the setting. This host was only being added, or a
             // recovery has left only these members.
             console.shut_down(at);
         } else if matches!(problem, Problem::Diverged { .. }) && self.corrects_programs {

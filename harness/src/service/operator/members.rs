@@ -314,7 +314,11 @@ impl Operator {
         } = *change;
         match result {
             Ok(()) if std::mem::take(&mut change.is_to_repeat) => return change.stay_with(at),
-            Ok(()) => self.changes.retain(|it| it.number != number),
+            Ok(()) => {
+                let added = self.changes.remove(position).add;
+                let ends_upgrade = self.rollout.goal() == Some(true);
+                self.late_members.extend(added.filter(|_| ends_upgrade));
+            }
             Err(WriteError::TooFewHosts) => {
                 self.changes.remove(position);
                 add.into_iter().for_each(|it| Self::retire(console, it));
