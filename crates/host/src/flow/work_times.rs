@@ -15,6 +15,8 @@ use crate::small::SortedMap;
 /// Measuring begins with work that takes this time, and ends after `QUIET_TIME` without such work.
 const NOTABLE_TIME: Duration = Duration::from_millis(1);
 const QUIET_TIME: Duration = Duration::from_secs(10);
+/// For faster calls, in seconds, counting the commands of each batch would be a notable cost.
+const FAST_CALL: f64 = 20e-6;
 
 /// A sort of work of a state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -164,15 +166,21 @@ impl WorkTimes {
         let Some(times) = self.measured(&period) else {
             return;
         };
+        let mut commands = commands.peekable();
+        if commands.peek().is_none() {
+            return;
+        }
+        times.add_busy(took, period.end);
+        let is_fast = took < NOTABLE_TIME.as_secs_f64() && times.completions.is_empty();
+        if is_fast && times.calls.values().all(|&it| it < FAST_CALL) {
+            times.shortest = times.shortest.map(|it| it.min(took));
+            return;
+        }
         let mut counts = SortedMap::<WorkSource, u32>::new();
         for (source, number) in commands {
             *counts.entry(times.source_of(source, number)).or_default() += 1;
         }
         let total: u32 = counts.values().sum();
-        if total == 0 {
-            return;
-        }
-        times.add_busy(took, period.end);
         times.fit(&counts, took, has_commits);
         times.last_batches.rotate_right(1);
         times.last_batches[0] = took;
