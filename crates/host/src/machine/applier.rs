@@ -575,12 +575,10 @@ impl Applier {
 fn next_commit_size(slice: usize, (count, took): (usize, Duration), shortest: Duration) -> usize {
     let fitting = |time: Duration| (count as f64 * time.div_duration_f64(took)) as usize;
     let usual = (8 * shortest).max(5 * SLICE_TIME);
-    let size = if took > usual {
-        fitting(usual)
-    } else {
-        fitting(usual).max(slice)
-    };
-    size.min(fitting(MAX_COMMIT_TIME.max(2 * shortest))).max(1)
+    let limit = usual.min(MAX_COMMIT_TIME.max(2 * shortest));
+    // A small batch that was in time shows only the fixed cost, so it must not lower the size.
+    let least = if took > limit { 1 } else { slice.max(1) };
+    fitting(limit).max(least)
 }
 
 /// Returns whether these entries can share their transaction with further ones.
@@ -608,4 +606,16 @@ fn next_task(tasks: &mut VecDeque<Task>, slice: usize) -> Option<Task> {
         }
     }
     Some(task)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_slow_commit_lowers_the_size_of_the_next_one() {
+        let commit = Duration::from_millis(200);
+        assert_eq!(next_commit_size(100, (1, commit), commit), 100);
+        assert_eq!(next_commit_size(100, (100, 16 * commit), commit), 50);
+    }
 }
