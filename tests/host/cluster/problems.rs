@@ -137,6 +137,8 @@ fn a_backup_copies_another_replica_or_names_the_group() {
     // The log alone no longer gives the state.
     super::fill(&hosts[0], 3);
     block_on(hosts[0].transfer_leader(&addresses[0])).unwrap();
+    // A host that has not compacted its log when its snapshots break has no room for the group 2.
+    std::thread::sleep(std::time::Duration::from_secs(3));
     let (file, breaks) = (root.path().join("backup"), |at: usize| {
         databases[at].0.panics_in_snapshots.store(true, SeqCst)
     });
