@@ -189,10 +189,15 @@ async fn refused_callers_are_logged_once_for_each_reason() {
         let status = program.status("a-wrong-token", "GET /admin/status", "");
         assert_eq!(status.await, 401);
     }
-    let _idle = [(); 8].map(|()| TcpStream::connect(&program.at.address).unwrap());
-    for _ in 0..20 {
+    // The server can free the place of a closed connection after it has accepted the next ones.
+    let (mut idle, mut refusals) = (Vec::new(), 0);
+    while refusals < 20 {
         let status = program.status(CALLER, "POST /groups/acme/query", "\"balance\"");
-        assert_eq!(status.await, 503);
+        match status.await {
+            503 => refusals += 1,
+            200 if idle.len() < 40 => idle.push(TcpStream::connect(&program.at.address).unwrap()),
+            status => panic!("{status} beside {} idle connections", idle.len()),
+        }
     }
     program.wait_for(r#"reason="connections" count=1"#).await;
     let log = program.log();

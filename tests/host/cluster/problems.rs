@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use almadia_host::{
     BackupError, BackupFile, Bytes, Command, DiskStateMachine, OnDisk, OpenError, Operation,
-    Problem, ReplicaError, State,
+    Problem, ReplicaError, State, Status,
 };
 use pollster::block_on;
 use tempfile::TempDir;
@@ -138,7 +138,9 @@ fn a_backup_copies_another_replica_or_names_the_group() {
     super::fill(&hosts[0], 3);
     block_on(hosts[0].transfer_leader(&addresses[0])).unwrap();
     // A host that has not compacted its log when its snapshots break has no room for the group 2.
-    std::thread::sleep(std::time::Duration::from_secs(3));
+    let end = hosts[0].status().last_entry;
+    let has_compacted = |it: Status| it.last_applied >= end && it.log_entries < 40;
+    wait_until(|| hosts.iter().all(|it| has_compacted(it.status())));
     let (file, breaks) = (root.path().join("backup"), |at: usize| {
         databases[at].0.panics_in_snapshots.store(true, SeqCst)
     });
