@@ -7,7 +7,7 @@ use almadia_host::{Divergence, FirstMember, OpenError, Replicated, WriteError};
 use pollster::block_on;
 use tempfile::TempDir;
 
-use super::{Counter, builder, open, sockets, wait_until};
+use super::{Counter, TIMEOUT, builder, open, sockets, wait_until};
 
 const GROUPS: u64 = 12;
 
@@ -345,6 +345,6 @@ fn a_member_with_the_highest_id_recovers_its_cluster() {
         let plan = block_on(admin.plan_recovery(["1", "2"]));
         plan.is_ok_and(|it| block_on(admin.apply_recovery(it)).is_ok())
     });
-    let survivor = survivor.with_timeout(Duration::from_secs(30));
+    let survivor = survivor.with_timeout(TIMEOUT);
     assert_eq!(survivor.write_blocking("x"), Ok(2));
 }

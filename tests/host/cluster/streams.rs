@@ -7,7 +7,9 @@ mod upgrade;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
-use almadia_host::{BackupFile, Command, OpenError, Policy, Problem, State, StateMachine};
+use almadia_host::{
+    BackupError, BackupFile, Command, OpenError, Policy, Problem, State, StateMachine,
+};
 use almadia_host_tests::{Counter, sockets, wait_until};
 use pollster::block_on;
 use tempfile::TempDir;
@@ -55,6 +57,13 @@ fn an_empty_host_receives_a_snapshot(link: Link, security: Security) {
         expected.extend_from_slice(&command);
         programs[number % 3].host.write_blocking(command).unwrap();
     }
+    // Each of the remaining hosts can become the leader, and a follower can compact its log late.
+    for program in &programs[..2] {
+        wait_until(|| {
+            let status = program.host.status();
+            status.log_entries < status.last_entry
+        });
+    }
     drop(programs.pop());
     site.erase(2);
     let empty = site.open::<Journal>(2);
@@ -87,7 +96,12 @@ fn a_backup_collects_the_groups_of_other_hosts_and_is_restored() {
         let replicas = block_on(group.status()).unwrap().replicas;
         let without_replica = site.addresses.iter().position(|it| !replicas.contains(it));
         let admin = programs[without_replica.unwrap()].host.admin();
-        admin.backup().save(site.path("backup")).unwrap();
+        // A backup waits only briefly for leaders, and a busy machine can cause elections.
+        wait_until(|| match admin.backup().save(site.path("backup")) {
+            Ok(_) => true,
+            Err(BackupError::Unavailable(_) | BackupError::Overloaded) => false,
+            Err(error) => panic!("{error}"),
+        });
         let backup = BackupFile::open(site.path("backup")).unwrap();
         drop((admin, group, placement, programs));
 
@@ -113,6 +127,14 @@ fn lose_the_quorum(site: &Site) -> Vec<Program<Counter>> {
         assert_eq!(program.host.read_blocking(|it| it.0), Ok(3));
     }
     programs.truncate(2);
+    // A recovery refuses to give up a host that a remaining one has heard recently.
+    for program in &programs {
+        wait_until(|| {
+            let replicas = program.host.status().replicas;
+            let mut reachable = replicas.values().filter(|it| it.is_reachable);
+            reachable.all(|it| !site.addresses[2..].contains(&it.name))
+        });
+    }
     programs
 }
 

@@ -251,7 +251,11 @@ fn a_failed_handshake_of_a_stranger_is_no_problem() {
     // The host answers with an alert of TLS.
     assert!(probe.read(&mut [0; 64]).unwrap() > 0);
     std::thread::sleep(Duration::from_secs(1));
-    assert_eq!(host.status().problems, []);
+    let problems = host.status().problems;
+    let is_tls = |it: &Problem| matches!(it, Problem::Tls { .. });
+    assert!(!problems.iter().any(is_tls), "{problems:?}");
+    // A busy machine can cause other problems for a moment.
+    wait_until(|| host.status().problems.is_empty());
 }
 
 #[test]

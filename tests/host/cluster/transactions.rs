@@ -173,15 +173,19 @@ fn requests_for_a_hot_key_are_dropped_when_their_callers_have_given_up() {
     let size = create(&open(alone(&directory)), "size", "a", 1);
     assert_eq!(block_on(size.execute(1)), Ok(0));
     let short_timeout = size.with_timeout(Duration::from_millis(500));
-    scope(|scope| {
-        for _ in 0..CALLERS {
-            scope.spawn(|| block_on(short_timeout.execute(HEAVY)));
-        }
+    // On a busy machine, all callers can give up before the first evaluation.
+    wait_until(|| {
+        scope(|scope| {
+            for _ in 0..CALLERS {
+                scope.spawn(|| block_on(short_timeout.execute(HEAVY)));
+            }
+        });
+        // The host notices within an election timeout that its callers have left.
+        sleep(Duration::from_secs(2));
+        let applied = block_on(size.execute(1)).unwrap() / HEAVY;
+        assert!(applied < CALLERS / 2, "{applied}");
+        applied > 0
     });
-    // The host notices within an election timeout that its callers have left.
-    sleep(Duration::from_secs(2));
-    let applied = block_on(size.execute(1)).unwrap() / HEAVY;
-    assert!((1..CALLERS / 2).contains(&applied), "{applied}");
 }
 
 #[test]

@@ -140,7 +140,10 @@ class StatefulSet(Site):
         self.operate("group create wallet acme")
         self.assertEqual(SET["updateStrategy"]["type"], "OnDelete")
         self.pods["wallet-2"].kill()
-        self.assertEqual(list(self.run_update()), ["wallet-2", "wallet-0", "wallet-1"], "the pod that is down comes first")
+        first, *others = self.run_update()
+        self.assertEqual(first, "wallet-2", "the pod that is down comes first")
+        # The script takes the next pod if one cannot stop yet, so their order varies.
+        self.assertCountEqual(others, ["wallet-0", "wallet-1"])
         deposits = len(founders) - 1
         self.check_money(deposits)
 
