@@ -17,6 +17,7 @@
 //! | `admission` | when a call is sent, and which waiting calls are shed |
 //! | `report` | what a leader tells its callers about its latency without a queue |
 //! | `work_times` | how long a state machine needs for the calls of each host |
+//! | `batch_model` | which part of the time of a batch belongs to each host |
 //! | `budget` | which group may send entries, commands or answers to a peer |
 //! | `fair_queue` | whose turn is next in a budget or in a pool |
 //! | `disk` | how much may wait for the own disk, when it hangs, and which disks are clearly slower than others |
@@ -33,6 +34,7 @@
 
 mod admission;
 mod apply_lag;
+mod batch_model;
 mod bottlenecks;
 mod budget;
 mod disk;

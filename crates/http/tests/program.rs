@@ -130,6 +130,9 @@ async fn the_log_shows_the_start_the_state_and_each_change() {
             .await,
         404
     );
+    program
+        .wait_for(r#"has failed operation="deleteGroup" group="a\nb""#)
+        .await;
     let log = program.log();
     for text in [
         r#"this host is starting name="pod-0""#,

@@ -36,7 +36,7 @@ async fn a_region_sleeps_and_wakes() {
     let mut cluster = three_nodes(dir.path()).await;
     let address = |cluster: &Processes, at: usize| cluster.nodes[at].client.clone();
     let deadline = Instant::now() + Duration::from_secs(120);
-    // Whoever sleeps holds no elections, unless a busy machine makes a node look dead.
+    // A sleeping region holds no elections, unless a busy machine makes a node look dead.
     let leader = loop {
         let mut leader = 0;
         for at in 0..3 {

@@ -80,6 +80,8 @@ pub(crate) struct ReportRequest {
     pub(crate) flow: FlowId,
     /// Whether calls wait for admission.
     pub(crate) is_waiting: bool,
+    /// Whether the calls that were sent miss their timeout.
+    pub(crate) is_starving: bool,
     /// The time that the calls of the flow can spend in a queue before they miss their timeout.
     pub(crate) slack: Duration,
     /// The shares of the flow in the resource that it needs most, and in the latch of its hot key.
@@ -91,11 +93,15 @@ pub(crate) struct ReportRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rivals {
     pub(crate) exist: bool,
+    /// The number of those whose calls wait for admission.
+    pub(crate) waiting: u8,
     pub(crate) shortest_slack: Duration,
     pub(crate) largest_share: Share,
     pub(crate) total_share: Share,
     /// The smallest share of a flow whose calls wait for admission.
     pub(crate) smallest_waiting_share: Share,
+    /// For a hot key: the smallest share of a flow without such a key whose calls miss their timeout.
+    pub(crate) smallest_starving_share: Share,
 }
 
 /// The times of a leader for the calls of one flow, without any queue.
@@ -132,7 +138,7 @@ fn get_time(content: &mut Bytes) -> Option<Duration> {
 impl ReportRequest {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         self.flow.encode(out);
-        out.put_u8(self.is_waiting.into());
+        out.put_slice(&[self.is_waiting.into(), self.is_starving.into()]);
         for time in [self.slack, self.share, self.latch_share] {
             put_time(out, time);
         }
@@ -143,6 +149,7 @@ impl ReportRequest {
         Some(Self {
             flow: FlowId::decode(&mut content)?,
             is_waiting: content.try_get_u8().ok()? != 0,
+            is_starving: content.try_get_u8().ok()? != 0,
             slack: get_time(&mut content)?,
             share: get_time(&mut content)?,
             latch_share: get_time(&mut content)?,
@@ -153,12 +160,13 @@ impl ReportRequest {
 impl FlowReport {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         self.flow.encode(out);
-        out.put_u8(self.rivals.exist.into());
+        out.put_slice(&[self.rivals.exist.into(), self.rivals.waiting]);
         for time in [
             self.rivals.shortest_slack,
             self.rivals.largest_share,
             self.rivals.total_share,
             self.rivals.smallest_waiting_share,
+            self.rivals.smallest_starving_share,
             self.latency,
             self.residual_time,
             self.machine_time,
@@ -181,10 +189,12 @@ impl FlowReport {
             flow: FlowId::decode(content)?,
             rivals: Rivals {
                 exist: content.try_get_u8().ok()? != 0,
+                waiting: content.try_get_u8().ok()?,
                 shortest_slack: get_time(content)?,
                 largest_share: get_time(content)?,
                 total_share: get_time(content)?,
                 smallest_waiting_share: get_time(content)?,
+                smallest_starving_share: get_time(content)?,
             },
             latency: get_time(content)?,
             residual_time: get_time(content)?,
@@ -268,6 +278,46 @@ type AskerId = (Option<u64>, HostId, CallKind);
 struct Asker {
     request: ReportRequest,
     asked: Tick,
+    /// The last time at which its calls have missed their timeout.
+    starved: Option<Tick>,
+}
+
+/// Sums up the other flows in the queue of one flow.
+fn rivals_of(id: AskerId, askers: &SortedMap<AskerId, Asker>, now: Tick) -> Rivals {
+    let (hot_key, ..) = id;
+    let mut rivals = Rivals {
+        exist: false,
+        waiting: 0,
+        shortest_slack: Duration::MAX,
+        largest_share: Share::ZERO,
+        total_share: Share::ZERO,
+        smallest_waiting_share: Share::MAX,
+        smallest_starving_share: Share::MAX,
+    };
+    if hot_key.is_some() {
+        let without_key = askers.iter().take_while(|((key, ..), _)| key.is_none());
+        let starving =
+            without_key.filter(|(_, it)| it.starved.is_some_and(|at| now - at < SHARE_TICKS));
+        let shares = starving.map(|(_, it)| it.request.share);
+        rivals.smallest_starving_share = shares.min().unwrap_or(Share::MAX);
+    }
+    let others = askers.iter_from(&(hot_key, HostId::NONE, CallKind::Write));
+    let others = others.take_while(|((key, ..), _)| hot_key.is_none() || *key == hot_key);
+    for (_, Asker { request, asked, .. }) in others.filter(|(other, _)| **other != id) {
+        rivals.exist = true;
+        rivals.shortest_slack = rivals.shortest_slack.min(request.slack);
+        let is_waiting = request.is_waiting && now - *asked < MEMORY_TICKS;
+        rivals.waiting = rivals.waiting.saturating_add(is_waiting.into());
+        if now - *asked < SHARE_TICKS {
+            let share = hot_key.map_or(request.share, |_| request.latch_share);
+            rivals.largest_share = rivals.largest_share.max(share);
+            rivals.total_share += share;
+            if request.is_waiting {
+                rivals.smallest_waiting_share = rivals.smallest_waiting_share.min(share);
+            }
+        }
+    }
+    rivals
 }
 
 /// The flows that have recently asked the leaders on this host for reports.
@@ -288,34 +338,16 @@ impl ReportTable {
         let FlowId { kind, hot_key } = request.flow;
         let askers = self.groups.entry(group).or_default();
         let id = (hot_key, host, kind);
+        let earlier = askers.get(&id).and_then(|it| it.starved);
         askers.insert(
             id,
             Asker {
                 request,
                 asked: now,
+                starved: request.is_starving.then_some(now).or(earlier),
             },
         );
-        let mut rivals = Rivals {
-            exist: false,
-            shortest_slack: Duration::MAX,
-            largest_share: Share::ZERO,
-            total_share: Share::ZERO,
-            smallest_waiting_share: Share::MAX,
-        };
-        let others = askers.iter_from(&(hot_key, HostId::NONE, CallKind::Write));
-        let others = others.take_while(|((key, ..), _)| hot_key.is_none() || *key == hot_key);
-        for (_, Asker { request, asked }) in others.filter(|(other, _)| **other != id) {
-            rivals.exist = true;
-            rivals.shortest_slack = rivals.shortest_slack.min(request.slack);
-            if now - *asked < SHARE_TICKS {
-                let share = hot_key.map_or(request.share, |_| request.latch_share);
-                rivals.largest_share = rivals.largest_share.max(share);
-                rivals.total_share += share;
-                if request.is_waiting {
-                    rivals.smallest_waiting_share = rivals.smallest_waiting_share.min(share);
-                }
-            }
-        }
+        let rivals = rivals_of(id, askers, now);
         let (machine_time, machine_latency, machine_wait) = times.in_machine(kind);
         // A read needs only heartbeats, which wait for no entries.
         let of_entries = |time: fn(&PathTimes) -> Duration| {
@@ -339,7 +371,13 @@ impl ReportTable {
             reply_time: times.reply.byte_time,
             loads: [
                 times.work.load(),
-                times.of_quorum(|voter| voter.load),
+                // A follower outside of the quorum needs each command too.
+                times
+                    .voters
+                    .iter()
+                    .map(|it| it.load)
+                    .max()
+                    .unwrap_or_default(),
                 times.reply.load,
             ],
         }
@@ -364,7 +402,7 @@ impl ReportTable {
 
     /// Returns the groups for which reads have waited for admission within an election timeout.
     pub(crate) fn with_waiting_reads(&self, now: Tick) -> impl Iterator<Item = GroupId> {
-        let waits = move |Asker { request, asked }: &Asker| {
+        let waits = move |Asker { request, asked, .. }: &Asker| {
             request.is_waiting && request.flow.kind.is_read() && now - *asked < ELECTION_TICKS
         };
         let groups = self.groups.iter();
@@ -390,6 +428,7 @@ impl ReportRequest {
                 hot_key: Some(7),
             },
             is_waiting: true,
+            is_starving: false,
             slack,
             share,
             latch_share,
@@ -412,10 +451,12 @@ impl FlowReport {
             },
             rivals: Rivals {
                 exist: true,
+                waiting: 2,
                 shortest_slack: time(1),
                 largest_share: time(2),
                 total_share: time(3),
                 smallest_waiting_share: time(4),
+                smallest_starving_share: time(14),
             },
             latency: time(5),
             residual_time: time(6),

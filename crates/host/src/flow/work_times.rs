@@ -1,14 +1,11 @@
 //! The time that a state machine needs for the calls of each host. A leader reports it to its
 //! callers, which could not separate it from the time in a queue.
-//!
-//! One batch has the commands of several hosts, and only its total time is known. But the batches
-//! differ in their composition. So an adaptive filter (proportionate least mean squares) finds the
-//! time of each host, and the fixed time of a commit.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use super::batch_model::BatchModel;
 use super::window::LoadMeter;
 use crate::small::SortedMap;
 
@@ -27,7 +24,7 @@ pub(crate) enum MachineWork {
     /// The entry of a transaction.
     Transaction,
     Evaluation,
-    /// The time from the evaluation of a transaction to the release of its latches.
+    /// The time for which a transaction holds its latches.
     Latch,
     Query,
     Watch,
@@ -41,9 +38,9 @@ pub(crate) type WorkSource = (u64, MachineWork);
 pub(crate) struct WorkTimes(Option<Box<MeasuredTimes>>);
 
 struct MeasuredTimes {
-    /// The time of one call of each source, and the fixed time of a commit, in seconds.
-    calls: SortedMap<WorkSource, f64>,
-    commit: f64,
+    /// The time of the work that is measured call by call, in seconds.
+    calls: SortedMap<WorkSource, RecentMean>,
+    commands: BatchModel<WorkSource>,
     /// The time of the shortest batch. Only batches with a single command raise it, so no queue
     /// does.
     shortest: Option<f64>,
@@ -58,9 +55,23 @@ struct MeasuredTimes {
     completions: VecDeque<(u64, u64)>,
 }
 
-/// Moves a mean by a quarter towards a new value.
-fn smooth(mean: &mut f64, new: f64) {
-    *mean += (new - *mean) / 4.0;
+/// A mean in which the earlier values fade.
+#[derive(Default)]
+struct RecentMean {
+    sum: f64,
+    count: f64,
+}
+
+impl RecentMean {
+    /// `kept` is the part of their weight that the earlier values keep.
+    fn add(&mut self, value: f64, kept: f64) {
+        self.sum = self.sum * kept + value;
+        self.count = self.count * kept + 1.0;
+    }
+
+    fn get(&self) -> f64 {
+        self.sum / self.count
+    }
 }
 
 impl MeasuredTimes {
@@ -69,33 +80,6 @@ impl MeasuredTimes {
         self.load.add(took, end);
         let kept = (-took / 2.0).exp();
         self.busy = (self.busy.0 * kept + took, self.busy.1 * kept + took * took);
-    }
-
-    /// Corrects the estimates by their error for a batch with these numbers of commands.
-    fn fit(&mut self, counts: &SortedMap<WorkSource, u32>, took: f64, has_commits: bool) {
-        let commits = f64::from(u8::from(has_commits));
-        let mean = took / f64::from(counts.values().sum::<u32>());
-        if self.shortest.is_none() {
-            self.commit = commits * took / 2.0;
-        }
-        // Larger estimates take more of the error. The constant part lets a small one rise. The
-        // commit takes more, because it is in each batch and a command should not pay for it.
-        let gain = |time: f64| time + mean / 8.0;
-        let commit_gain = commits * (self.commit + took / 32.0) * 4.0;
-        let (mut expected, mut norm) = (self.commit, commit_gain);
-        for (&source, &count) in counts.iter() {
-            let first = mean * (1.0 - commits / 2.0);
-            let (time, count) = (*self.calls.entry(source).or_insert(first), f64::from(count));
-            expected += time * count;
-            norm += gain(time) * count * count;
-        }
-        let step = (took - expected) / norm.max(f64::MIN_POSITIVE) / 2.0;
-        self.commit = (self.commit + step * commit_gain).max(0.0);
-        for (source, &count) in counts.iter() {
-            if let Some(time) = self.calls.get_mut(source) {
-                *time = (*time + step * gain(*time) * f64::from(count)).max(0.0);
-            }
-        }
     }
 
     /// Returns the source that is charged for the command with this number.
@@ -120,7 +104,7 @@ impl WorkTimes {
             let times = self.0.get_or_insert_with(|| {
                 Box::new(MeasuredTimes {
                     calls: SortedMap::new(),
-                    commit: 0.0,
+                    commands: BatchModel::new(),
                     shortest: None,
                     last_batches: [f64::INFINITY; 4],
                     busy: (0.0, 0.0),
@@ -147,8 +131,12 @@ impl WorkTimes {
     pub(crate) fn record_call(&mut self, source: WorkSource, period: Range<Instant>) {
         let took = (period.end - period.start).as_secs_f64();
         if let Some(times) = self.measured(&period) {
-            smooth(times.calls.entry(source).or_insert(took), took);
-            if source.1 != MachineWork::Latch {
+            let mean = times.calls.entry(source).or_default();
+            if source.1 == MachineWork::Latch {
+                // A few long waits for the log can be most of this time, so it needs more values.
+                mean.add(took, (-took / 4.0).exp().clamp(0.75, 63.0 / 64.0));
+            } else {
+                mean.add(took, 0.75);
                 times.add_busy(took, period.end);
             }
         }
@@ -172,7 +160,7 @@ impl WorkTimes {
         }
         times.add_busy(took, period.end);
         let is_fast = took < NOTABLE_TIME.as_secs_f64() && times.completions.is_empty();
-        if is_fast && times.calls.values().all(|&it| it < FAST_CALL) {
+        if is_fast && times.commands.longest_command() < FAST_CALL {
             times.shortest = times.shortest.map(|it| it.min(took));
             return;
         }
@@ -181,7 +169,7 @@ impl WorkTimes {
             *counts.entry(times.source_of(source, number)).or_default() += 1;
         }
         let total: u32 = counts.values().sum();
-        times.fit(&counts, took, has_commits);
+        times.commands.fit(&counts, took, has_commits);
         times.last_batches.rotate_right(1);
         times.last_batches[0] = took;
         let recent = times.last_batches.into_iter().fold(took, f64::min);
@@ -196,7 +184,20 @@ impl WorkTimes {
 
     /// Returns the time for one call, without the fixed time of a commit.
     pub(crate) fn of(&self, source: WorkSource) -> Duration {
-        self.time(|times| times.calls.get(&source).copied())
+        self.time(|times| match source.1 {
+            MachineWork::Command | MachineWork::Completion | MachineWork::Transaction => {
+                times.commands.time_of(source)
+            }
+            MachineWork::Evaluation
+            | MachineWork::Latch
+            | MachineWork::Query
+            | MachineWork::Watch => times.calls.get(&source).map(RecentMean::get),
+        })
+    }
+
+    /// Returns the estimate for the fixed time of a commit.
+    pub(crate) fn commit_time(&self) -> Duration {
+        self.time(|times| times.commands.commit())
     }
 
     /// Returns the time of the shortest batch. For a database, this is about the time of a commit.

@@ -34,6 +34,10 @@ use crate::snapshots::Snapshots;
 use crate::status::problem::Operation;
 use crate::tuning::{INLINE_APPLY_TIME, MAX_COMMIT_TIME, MAX_NEEDED_FAST_TASKS, SLICE_TIME};
 
+/// Waiting entries share a commit until they have this size. A lower limit would cap the bytes that
+/// a database with slow commits can take in a second.
+const MAX_MERGED_BYTES: u64 = 4 << 20;
+
 /// The result of a job of a state machine.
 pub(crate) enum MachineReport {
     /// A task is done. The flag is true if it has restored a snapshot.
@@ -363,7 +367,7 @@ impl Applier {
         let count = runs.iter().map(Entries::len).sum();
         if self.replica.has_disk() {
             progress.slice =
-                next_commit_size(progress.slice, (count, took), times.shortest_batch());
+                next_commit_size((count, took), times.commit_time(), times.shortest_batch());
         } else {
             self.adapt_to_speed(progress, count, took);
         }
@@ -567,23 +571,26 @@ impl Applier {
 }
 
 /// Returns the most entries for the next commit of a state machine with a disk, after `count` of
-/// them have taken the time `took` with the limit `slice`.
+/// them have taken the time `took`. `fixed` is the estimated time of a commit without commands.
 ///
 /// A commit may take several times as long as the `shortest` one, so that its fixed cost is small.
 /// It must stay below `MAX_COMMIT_TIME` even if it has no fixed cost, because it would look like a
 /// hang.
-fn next_commit_size(slice: usize, (count, took): (usize, Duration), shortest: Duration) -> usize {
-    let fitting = |time: Duration| (count as f64 * time.div_duration_f64(took)) as usize;
+fn next_commit_size(
+    (count, took): (usize, Duration),
+    fixed: Duration,
+    shortest: Duration,
+) -> usize {
     let usual = (8 * shortest).max(5 * SLICE_TIME);
     let limit = usual.min(MAX_COMMIT_TIME.max(2 * shortest));
-    // A small batch that was in time shows only the fixed cost, so it must not lower the size.
-    let least = if took > limit { 1 } else { slice.max(1) };
-    fitting(limit).max(least)
+    let fixed = fixed.min(shortest);
+    let fitting = count as f64 * (limit - fixed).div_duration_f64(took.saturating_sub(fixed));
+    (fitting as usize).max(1)
 }
 
 /// Returns whether these entries can share their transaction with further ones.
 fn are_few(runs: &[Entries]) -> bool {
-    runs.len() < 64 && runs.iter().map(Entries::size_bytes).sum::<u64>() < 256 << 10
+    runs.len() < 256 && runs.iter().map(Entries::size_bytes).sum::<u64>() < MAX_MERGED_BYTES
 }
 
 /// Removes the next task from the queue. Takes at most `slice` entries, and leaves the rest there.
@@ -613,9 +620,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_slow_commit_lowers_the_size_of_the_next_one() {
+    fn only_the_time_of_the_commands_limits_a_commit() {
         let commit = Duration::from_millis(200);
-        assert_eq!(next_commit_size(100, (1, commit), commit), 100);
-        assert_eq!(next_commit_size(100, (100, 16 * commit), commit), 50);
+        assert!(next_commit_size((1, commit), commit, commit) > 1000);
+        assert_eq!(next_commit_size((150, 16 * commit), commit, commit), 70);
+        assert_eq!(next_commit_size((1, commit), commit / 2, commit), 15);
     }
 }

@@ -18,7 +18,8 @@
 //! A period ends with the term of the leader, and with each step of a split. The fence of an entry
 //! names its period, and the replicas refuse the entry in any other one.
 //!
-//! A full queue drops requests. Their hosts are told to send them again when half of it is free.
+//! The leader drops requests while its queue is full. When half of the queue is free again, it asks
+//! their hosts to retry.
 
 mod latches;
 
@@ -72,7 +73,7 @@ struct Transaction {
     after: LogIndex,
     /// `None` until the entry is on its way to the log.
     entry_bytes: Option<usize>,
-    /// The time at which its evaluation was ordered.
+    /// The time at which it has got its latches.
     began: Option<Instant>,
 }
 
@@ -428,7 +429,7 @@ impl Table {
     }
 
     /// Ends a transaction because an entry with its id was applied, unless this leader has not
-    /// logged it yet. Returns the time at which its evaluation was ordered.
+    /// logged it yet. Returns the time at which it has got its latches.
     fn finish(&mut self, id: RequestId) -> Option<Instant> {
         self.open.get(&id)?.entry_bytes?;
         let transaction = self.open.remove(&id)?;
@@ -466,10 +467,21 @@ impl Table {
         }
     }
 
+    /// Notes the time for the requests that have just got their latches.
+    fn note_grants(&mut self, now: Instant) {
+        for id in self.latches.granted.iter().rev() {
+            match self.open.get_mut(id) {
+                Some(new) if new.began.is_none() => new.began = Some(now),
+                Some(_) | None => break,
+            }
+        }
+    }
+
     /// Returns a job that evaluates the next requests that have their latches. Returns `None` if
     /// none is due, a job is running, or too many bytes of entries are not applied yet.
     fn next_job(&mut self, group: &RunningGroup, now: Instant) -> Option<TypedJob<Evaluated>> {
         self.drop_abandoned();
+        self.note_grants(now);
         // Commands can be much larger than their requests, by which the callers are admitted.
         if self.job.is_some() || self.entry_bytes >= MAX_WRITE_BYTES {
             return None;
@@ -488,9 +500,7 @@ impl Table {
         if due.is_empty() {
             return None;
         }
-        for id in self.latches.granted.drain(..due.len()) {
-            self.open.entry(id).and_modify(|it| it.began = Some(now));
-        }
+        self.latches.granted.drain(..due.len());
         let begun = Arc::new(AtomicUsize::new(0));
         self.job = Some(RunningEvaluation {
             requests: due.iter().map(|it| it.id).collect(),

@@ -43,7 +43,7 @@ pub(super) struct CallCost {
 /// Returns how much a share of a resource counts, whose load is this part of the highest one. A
 /// flow need not yield for its share of a resource that is not the bottleneck.
 fn scarcity(relative_load: f64) -> f64 {
-    ((relative_load - 0.75) / 0.2).clamp(0.1, 1.0)
+    ((relative_load - 0.8) / 0.17).clamp(0.1, 1.0)
 }
 
 impl ReportedCosts {

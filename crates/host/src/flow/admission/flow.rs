@@ -13,7 +13,7 @@ use super::costs::{CallShape, ReportedCosts};
 use super::recent::{QUICK_LATENCY, RecentCalls};
 use super::target::{CallTimes, TargetRules};
 use crate::error::WriteError;
-use crate::flow::report::{FlowId, ReportRequest};
+use crate::flow::report::{FlowId, ReportRequest, Rivals};
 use crate::flow::window::{LatencySample, Window};
 use crate::small::grow_queue;
 
@@ -23,6 +23,8 @@ const CALL_BYTES: u64 = 1024;
 pub(super) const IDLE_TIMEOUTS: u32 = 60;
 /// After this number of calls without a late one, a window grows as fast as at the start.
 const CALM_CALLS: u32 = 8;
+/// While more calls arrive than can be sent, a call needs this multiple of the usual time.
+const EXCESS_MARGIN: f64 = 1.5;
 
 /// Returns the bytes with which a call counts in the windows.
 pub(super) fn bytes_of(call: &impl Admissible) -> u64 {
@@ -61,6 +63,8 @@ struct Asking {
     /// The shortest slack of the calls since the last request, in seconds.
     slack: Option<f64>,
     shares: [f64; 2],
+    /// Whether a call has missed its timeout since the last request.
+    is_starving: bool,
 }
 
 pub(super) struct Flow<C> {
@@ -81,6 +85,8 @@ pub(super) struct Flow<C> {
     target: Duration,
     /// The time of the last late call, and the number of results since then.
     last_late: Option<(Instant, u32)>,
+    /// The last time at which a call was shed because it would have been late.
+    last_shed: Option<Instant>,
     /// The time and the bytes of the last call that was sent.
     last_sent: (Instant, u64),
     /// The mean size of the results.
@@ -107,6 +113,7 @@ impl<C: Admissible> Flow<C> {
             recent: RecentCalls::default(),
             target: rules.queue_time(),
             last_late: None,
+            last_shed: None,
             last_sent: (now, 0),
             reply_bytes: 0,
             answered: 0,
@@ -121,7 +128,9 @@ impl<C: Admissible> Flow<C> {
 
     /// Returns whether the window may be smaller than one call. That helps only other flows.
     fn may_pause(&self, now: Instant) -> bool {
-        self.costs.is_some_and(|it| it.report.rivals.exist) && !self.is_starting(now)
+        let rivals = self.costs.map(|it| it.report.rivals);
+        let is_in_the_way = |it: Rivals| it.exist || it.smallest_starving_share.as_secs() < 1;
+        rivals.is_some_and(is_in_the_way) && !self.is_starting(now)
     }
 
     /// Returns whether the window takes a call with these bytes now.
@@ -198,34 +207,52 @@ impl<C: Admissible> Flow<C> {
     ) {
         self.recent.add(call.bytes, (times, took), now);
         self.asking.is_due |= took > times.calm_latency();
+        self.asking.is_starving |= call.timeout.is_some_and(|it| took > it);
         let rate = self.recent.calls_per_second(call.bytes);
         let slack = self.asking.slack.get_or_insert(f64::INFINITY);
         *slack = slack.min(times.shared_slack());
         self.asking.shares = times.shares(rate);
         self.target = times.flow_target(rate);
-        let in_flight = self.recent.used_bytes(call.in_flow, self.window.bytes);
         let sample = LatencySample {
             bytes: call.bytes,
-            in_flight,
+            in_flight: self.recent.used_bytes(call.in_flow, self.window.bytes),
             took,
         };
-        let mut target = self.target;
-        if took > target {
+        let (sample, target) = if took > self.target {
             self.last_late = Some((now, 0));
+            (sample, self.target)
         } else {
-            let is_starting = self.is_starting(now);
-            target = self.growth_target(sample, times, is_starting);
-            if is_starting && took <= times.calm_latency() {
-                let harmless = (call.bytes as f64 * times.harmless_calls(took)) as u64;
-                self.window.bytes = self.window.bytes.max(harmless.min(2 * rules.unit_bytes));
-            }
-            if let Some((_, since)) = &mut self.last_late {
-                *since = since.saturating_add(1);
-            }
-        }
+            self.prepare_growth(sample, times, rules, now)
+        };
         self.window
             .limit_shrinking(times.min_window_bytes(call.bytes, rules));
         self.window.adjust(sample, target);
+        if let Some(calls) = times.serial_calls(self.target) {
+            self.window.bytes = self.window.bytes.min((calls * call.bytes as f64) as u64);
+        }
+    }
+
+    /// Counts a call that was in time. Returns the sample and the target by which the window grows.
+    fn prepare_growth(
+        &mut self,
+        mut call: LatencySample,
+        times: &CallTimes,
+        rules: &TargetRules,
+        now: Instant,
+    ) -> (LatencySample, Duration) {
+        let is_starting = self.is_starting(now);
+        if !is_starting {
+            // A call can overlap with many others only for a moment. That proves no capacity.
+            let proven = (1.15 * self.recent.usual_bytes()) as u64;
+            call.in_flight = call.in_flight.min(proven.max(call.bytes));
+        } else if call.took <= times.calm_latency() {
+            let harmless = (call.bytes as f64 * times.harmless_calls(call.took)) as u64;
+            self.window.bytes = self.window.bytes.max(harmless.min(2 * rules.unit_bytes));
+        }
+        if let Some((_, since)) = &mut self.last_late {
+            *since = since.saturating_add(1);
+        }
+        (call, self.growth_target(call, times, is_starting))
     }
 
     /// Returns the target for a call that was in time. The window grows by its ratio to the
@@ -268,6 +295,7 @@ impl<C: Admissible> Flow<C> {
         Some(ReportRequest {
             flow: self.id,
             is_waiting: !self.waiting.is_empty(),
+            is_starving: std::mem::take(&mut asking.is_starving),
             slack,
             share,
             latch_share,
@@ -295,6 +323,12 @@ impl<C: Admissible> Flow<C> {
         grow_queue(&mut self.waiting).push_back(waiting);
     }
 
+    /// Returns whether more calls arrive than can be sent. A call that has little time left can
+    /// then be shed without a loss, because a later one takes its place.
+    fn has_excess(&self, now: Instant) -> bool {
+        self.waiting.len() > 1 && self.last_shed.is_some_and(|it| now < it + self.target)
+    }
+
     /// Returns the error for a waiting call, if its result would come too late or is not wanted.
     fn refusal(&self, waiting: &WaitingCall<C>, rule: &Shedding) -> Option<WriteError> {
         let WaitingCall { arrival, call, .. } = waiting;
@@ -305,6 +339,9 @@ impl<C: Admissible> Flow<C> {
             let mut needed = self.recent.needed();
             if self.is_queued {
                 needed = needed.max(rule.needed_in_pool);
+            }
+            if self.has_excess(rule.now) {
+                needed = needed.mul_f64(EXCESS_MARGIN);
             }
             // A new call is never shed. Otherwise an old, high measurement could shed all calls,
             // and no new one would replace it.
@@ -328,6 +365,9 @@ impl<C: Admissible> Flow<C> {
         mut refuse: impl FnMut(WaitingCall<C>, WriteError),
     ) {
         while let Some(error) = self.waiting.front().and_then(|it| self.refusal(it, rule)) {
+            if matches!(error, WriteError::Busy) {
+                self.last_shed = Some(rule.now);
+            }
             if let Some(waiting) = self.waiting.pop_front() {
                 refuse(waiting, error);
             }
@@ -361,10 +401,16 @@ impl<C: Admissible> Flow<C> {
         let has_mattered = self.has_waited || self.last_late.is_some();
         let timeouts = if has_mattered && self.id.hot_key.is_none() {
             IDLE_TIMEOUTS
+        } else if self.last_shed.is_some() {
+            // The pauses between its calls can be that long.
+            10
         } else {
             2
         };
-        self.is_idle() && !self.is_queued && now > self.last_sent.0 + timeouts * rules.queue_time()
+        let last_call = self
+            .last_shed
+            .map_or(self.last_sent.0, |it| it.max(self.last_sent.0));
+        self.is_idle() && !self.is_queued && now > last_call + timeouts * rules.queue_time()
     }
 }
 

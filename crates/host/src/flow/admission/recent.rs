@@ -58,10 +58,14 @@ impl RecentCalls {
         self.bytes / self.period / call_bytes as f64
     }
 
-    /// Returns the part of a window that a latency speaks for. `in_flight` was used when the call
-    /// was sent. The first call of a burst has seen less than the usual use, but is delayed too.
+    /// Returns the mean of the bytes in flight (Little's law).
+    pub(super) fn usual_bytes(&self) -> f64 {
+        self.bytes / self.period * self.mean
+    }
+
+    /// Returns the bytes in flight that have caused the latency of a call. `in_flight` were so when
+    /// it was sent. The first call of a burst has seen fewer than usual, but is delayed too.
     pub(super) fn used_bytes(&self, in_flight: u64, window_bytes: u64) -> u64 {
-        let usual = self.bytes / self.period * self.mean;
-        in_flight.max(window_bytes.min(usual as u64))
+        in_flight.max(window_bytes.min(self.usual_bytes() as u64))
     }
 }

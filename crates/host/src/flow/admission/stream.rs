@@ -522,10 +522,12 @@ impl<C: Admissible> Stream<C> {
     /// is no resource of a host.
     pub(super) fn is_held_back<K, S>(&self, around: &Surroundings<'_, K, S>) -> bool {
         let pool = &around.pool;
-        let patience = around.rules.queue_time().max(pool.recent.needed());
+        let longest_pause = around.rules.queue_time().max(pool.recent.needed());
         let waits =
             |(id, flow): (&FlowId, &Flow<C>)| id.hot_key.is_none() && !flow.waiting.is_empty();
-        !self.is_silent && around.now < pool.progressed + patience && self.flows.iter().any(waits)
+        !self.is_silent
+            && around.now < pool.progressed + longest_pause
+            && self.flows.iter().any(waits)
     }
 
     /// Passes the due requests for reports to `ask`.

@@ -18,6 +18,8 @@ const SLACK_SHARE: f64 = 0.6;
 const MIN_SLACK: Duration = Duration::from_millis(150);
 /// The smallest window of a flow has the calls for this time.
 const MIN_WINDOW_TIME: Duration = Duration::from_millis(50);
+/// A transaction passes the queue of the state machine twice, but that of a link only once.
+const TRANSACTION_PASSES: f64 = 1.75;
 /// A resource is the bottleneck at this load, and has room at four fifths of it.
 const FULL_LOAD: f64 = 0.95;
 
@@ -28,6 +30,11 @@ const OF_IDLE_GROUP: f64 = 0.65;
 /// For a flow with at most `SMALL_SHARE` times the largest share.
 const OF_SMALL_FLOW: f64 = 0.95;
 const SMALL_SHARE: f64 = 0.35;
+/// For a flow with at most `TINY_PART` of that. It could not shorten the queue by yielding.
+const OF_TINY_FLOW: f64 = 1.25;
+const TINY_PART: f64 = 0.15;
+/// For a hot key that starves another flow.
+const OF_HARMFUL_KEY: f64 = 0.2;
 /// For a flow that knows no shares.
 const OF_UNKNOWN_SHARE: f64 = 0.75;
 /// For a pool with all of a resource, and for one with an eighth of it.
@@ -132,6 +139,16 @@ impl CallTimes {
         }
     }
 
+    /// Returns how many times the delay of a write this call meets in the queue that its flow steers
+    /// by. For a hot key, that is the queue of its latch.
+    fn passes(&self) -> f64 {
+        if self.kind == CallKind::Transaction && self.latch.is_none() {
+            TRANSACTION_PASSES
+        } else {
+            1.0
+        }
+    }
+
     /// Returns the shares that this rate of such calls has in the resource that they need most,
     /// and in their latch.
     pub(super) fn shares(&self, calls_per_second: f64) -> [f64; 2] {
@@ -153,6 +170,11 @@ impl CallTimes {
         self.longest_unit.min(SLACK_SHARE * slack)
     }
 
+    /// Returns the unit that suits the own timeout.
+    fn own_unit(&self) -> f64 {
+        self.passes() * self.unit(self.slack / self.passes())
+    }
+
     /// Returns the unit that suits the timeouts of all flows.
     fn shared_unit(&self) -> f64 {
         let of_rivals = self.rivals.map_or(Duration::MAX, |it| it.shortest_slack);
@@ -164,21 +186,37 @@ impl CallTimes {
     }
 
     pub(super) fn flow_target(&self, calls_per_second: f64) -> Duration {
-        let own_unit = self.unit(self.slack);
+        let own_unit = self.own_unit();
         if self.kind == CallKind::Completion {
             return self.target(OF_COMPLETIONS * own_unit);
         }
         let Some(rivals) = self.rivals else {
             return self.target(OF_UNKNOWN_SHARE * own_unit);
         };
+        if self.starves_others(calls_per_second, rivals) {
+            // Its base latency contains the queue of the log, which it causes itself.
+            return self.target(self.empty_base - self.base + OF_HARMFUL_KEY * self.shared_unit());
+        }
         let share = self.work().unwrap_or(0.0) * calls_per_second;
         let total = self.total_share(calls_per_second).unwrap_or(share);
         let of_largest = scale(total, 0.5, (OF_BUSY_GROUP, OF_IDLE_GROUP))
             * self.yield_factor(share, rivals)
-            * self.shared_unit();
+            * own_unit.min(self.passes() * self.shared_unit());
         let relative = share / rivals.largest_share.as_secs_f64().max(1e-6);
-        let delays = (of_largest, OF_SMALL_FLOW * own_unit);
+        let of_small = scale(
+            relative / SMALL_SHARE,
+            TINY_PART,
+            (OF_SMALL_FLOW, OF_TINY_FLOW),
+        );
+        let delays = (of_largest, of_small * own_unit);
         self.target(scale(relative, SMALL_SHARE, delays))
+    }
+
+    /// Returns whether this is a hot key with much work, behind which the calls of a far smaller
+    /// flow miss their timeout.
+    fn starves_others(&self, calls_per_second: f64, rivals: Rivals) -> bool {
+        let [share, _] = self.shares(calls_per_second);
+        share > (4.0 * rivals.smallest_starving_share.as_secs_f64()).max(0.1)
     }
 
     /// Returns the factor by which the largest flow shortens its queue for a flow that waits with a
@@ -202,7 +240,7 @@ impl CallTimes {
     pub(super) fn in_pool(&self, took: Duration, calls_per_second: f64) -> (Duration, Duration) {
         let [share, _] = self.shares(calls_per_second);
         let tolerance = scale(share, 0.125, (OF_LARGE_POOL, OF_SMALL_POOL));
-        let target = self.target(self.empty_base - self.base + tolerance * self.unit(self.slack));
+        let target = self.target(self.empty_base - self.base + tolerance * self.own_unit());
         match self.latch {
             Some(_) => (took.min(Duration::from_secs_f64(self.base)), target),
             None => (took, target),
@@ -225,6 +263,13 @@ impl CallTimes {
     pub(super) fn harmless_growth(&self, calls: f64, spare: Duration) -> f64 {
         let step = self.longest_step().unwrap_or(0.0);
         1.0 + spare.as_secs_f64() / (calls * step).max(f64::EPSILON)
+    }
+
+    /// Returns the part of this host in the transactions of a hot key that can finish within
+    /// `target`. They run one after the other, so a few quick ones must not open the window.
+    pub(super) fn serial_calls(&self, target: Duration) -> Option<f64> {
+        let hosts = 1.0 + f64::from(self.rivals.map_or(0, |it| it.waiting));
+        Some((1.0 + target.as_secs_f64() / self.latch?.max(MIN_WORK)) / hosts)
     }
 
     /// Returns the smallest window for calls that count with these bytes. It is a time, so that
