@@ -8,8 +8,8 @@
 //! the hosts are measured.
 //!
 //! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `rates`,
-//! `snapshots`, `state`, `many`, `busy`, `floor`, `overload`, `tenants`, `placement` and `growth`
-//! take minutes each.
+//! `snapshots`, `state`, `many`, `busy`, `floor`, `servers`, `overload`, `tenants`, `placement` and
+//! `growth` take minutes each.
 
 mod busy;
 mod cost_host;
@@ -25,6 +25,8 @@ mod placed_host;
 mod placement;
 mod processes;
 mod rates;
+mod server_process;
+mod servers;
 mod service;
 mod snapshots;
 mod state;
@@ -54,7 +56,7 @@ const CALM: Duration = Duration::from_secs(20);
 type Measure = fn(&Path) -> Result<(), Box<dyn Error>>;
 
 /// The measurements that run only if they are named.
-const LONG: [(&str, Measure); 9] = [
+const LONG: [(&str, Measure); 10] = [
     ("snapshots", snapshots::measure),
     ("rates", rates::measure),
     ("state", state::measure),
@@ -62,6 +64,7 @@ const LONG: [(&str, Measure); 9] = [
     ("growth", placement::grow),
     ("busy", busy::measure),
     ("floor", floor::measure),
+    ("servers", servers::measure),
     ("tenants", tenants::measure),
     ("overload", overload::compare),
 ];
@@ -81,6 +84,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             "many-groups" => return many::serve(directory, address, cluster),
             "overloaded" => return overload::serve(directory, address, cluster),
             "placed" => return placed_host::serve(directory, address, cluster),
+            "server" => return server_process::serve(directory, address, cluster),
             "tenant-host" => return tenant_host::serve(directory, address, cluster),
             "typed" => return typed::serve(directory, address, cluster),
             _ => {}

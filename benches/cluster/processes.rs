@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
-use almadia_processes::{Dialogue, free_address, memory_bytes, thread_seconds};
+use almadia_processes::{Dialogue, free_address, memory_bytes, thread_seconds, threads};
 
 use crate::writers::{Latencies, ROUND};
 
@@ -232,6 +232,14 @@ impl Hosts {
     /// Returns the processor time of all hosts so far.
     pub(crate) fn cpu_seconds(&self) -> Result<f64, Box<dyn Error>> {
         Ok(thread_seconds(self.ids())?.values().sum())
+    }
+
+    /// Returns the processor time of each thread with this name, by its id.
+    pub(crate) fn seconds_of_each(&self, name: &str) -> Result<BTreeMap<u32, f64>, Box<dyn Error>> {
+        let named = threads(self.ids())?
+            .into_iter()
+            .filter(|it| it.name == name);
+        Ok(named.map(|it| (it.id, it.seconds)).collect())
     }
 
     /// Returns a value from the status of each process, in bytes.

@@ -20,7 +20,7 @@ use std::time::Duration;
 use std::{env, thread};
 
 pub use self::ports::{free_address, free_ports};
-pub use self::usage::{memory_bytes, thread_seconds};
+pub use self::usage::{Thread, memory_bytes, thread_seconds, threads};
 
 /// A process that is killed when this is dropped, also if a test fails.
 pub struct Process(Child);

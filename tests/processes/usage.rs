@@ -12,19 +12,40 @@ fn parse(stat: &str) -> Option<(&str, f64)> {
     Some((name, ticks? / 100.0))
 }
 
+/// A thread, with its processor time so far.
+pub struct Thread {
+    /// Unique on the machine.
+    pub id: u32,
+    /// The first 15 bytes of its name.
+    pub name: String,
+    /// In user mode and in the kernel.
+    pub seconds: f64,
+}
+
+/// Returns the threads of these processes.
+pub fn threads(processes: impl IntoIterator<Item = u32>) -> io::Result<Vec<Thread>> {
+    let mut threads = Vec::new();
+    for process in processes {
+        for task in fs::read_dir(format!("/proc/{process}/task"))? {
+            let stat = fs::read_to_string(task?.path().join("stat"))?;
+            let id = stat.split(' ').next().and_then(|it| it.parse().ok());
+            let (id, (name, seconds)) = id.zip(parse(&stat)).ok_or(io::ErrorKind::InvalidData)?;
+            let name = name.to_owned();
+            threads.push(Thread { id, name, seconds });
+        }
+    }
+    Ok(threads)
+}
+
 /// Returns the processor time of the threads of these processes, by their names.
 pub fn thread_seconds(
     processes: impl IntoIterator<Item = u32>,
 ) -> io::Result<BTreeMap<String, f64>> {
-    let mut threads = BTreeMap::new();
-    for process in processes {
-        for task in fs::read_dir(format!("/proc/{process}/task"))? {
-            let stat = fs::read_to_string(task?.path().join("stat"))?;
-            let (name, seconds) = parse(&stat).ok_or(io::ErrorKind::InvalidData)?;
-            *threads.entry(name.to_owned()).or_default() += seconds;
-        }
+    let mut seconds = BTreeMap::new();
+    for thread in threads(processes)? {
+        *seconds.entry(thread.name).or_default() += thread.seconds;
     }
-    Ok(threads)
+    Ok(seconds)
 }
 
 /// Returns a field of the status of a process, such as `VmRSS:`.

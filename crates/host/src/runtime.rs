@@ -162,10 +162,11 @@ impl Environment for Blocking {
     fn run(&mut self, process: &mut dyn Process) -> Result<(), OpenError> {
         let (tls, connector) = (self.tls.clone(), self.connector.clone());
         let run = move || {
+            let runtime = new_runtime().map_err(OpenError::Threads)?;
             if let Some(connector) = &connector {
                 connector.check_runtime()?;
+                runtime.spawn(connector.clone().watch_runtime());
             }
-            let runtime = new_runtime().map_err(OpenError::Threads)?;
             let mut mailbox = Mailbox::new();
             let events = mailbox.sender.clone();
             let network = Sockets::new(runtime.handle().clone(), events, tls, connector.clone());

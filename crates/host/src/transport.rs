@@ -32,7 +32,7 @@
 //! repairs. So the transport makes it look silent if only small packets reach it (`paths`), or if
 //! it accepts no connections (`one_way`).
 //!
-//! The other links carry snapshots (`sending`, `streams`, `receiving`), the requests of recoveries
+//! The other links carry snapshots (`transfers`, `sending`, `streams`, `receiving`), the requests of recoveries
 //! and backups (`asking`, and `comparing` for earlier releases), and greetings before the start
 //! (`discovery`). `traffic` records the metrics.
 
@@ -56,13 +56,14 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod traffic;
+mod transfers;
 pub(crate) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use std::time::Instant;
 
-use almadia::{LogId, Message, NodeId};
+use almadia::NodeId;
 use bytes::Bytes;
 
 use self::admission::Inbound;
@@ -74,8 +75,8 @@ use self::one_way::OneWay;
 use self::paths::PathTest;
 use self::peer_settings::KnownSettings;
 use self::receiving::{Appended, Receiving};
-use self::sending::{FileChunk, OutgoingSnapshot, Sending};
-use self::streams::{Capture, Produced};
+use self::sending::{FileChunk, Sending};
+use self::streams::Produced;
 use self::traffic::Measurements;
 use self::wire::Purpose;
 use crate::event_log::EventLog;
@@ -84,16 +85,13 @@ use crate::jobs::TypedJob;
 use crate::log::GroupId;
 use crate::membership::{
     ClusterId, FIRST_GROUP, Features, Greeting, HostFence, HostId, Identity, Member, Members,
-    ReplicaId, ReplicaKey, Start, Starts, known_host,
+    ReplicaId, Start, Starts, known_host,
 };
 use crate::settings::Settings;
 use crate::small::SortedMap;
-use crate::status::SnapshotTransfer;
 use crate::status::problem::Problem;
 use crate::storage::HostDirectory;
-use crate::tuning::{
-    FOREIGN_HOST_TIME, MAX_CHUNK_BYTES, PROBLEM_TIME, RELOAD_INTERVAL, TRANSFER_BACKOFF,
-};
+use crate::tuning::{FOREIGN_HOST_TIME, MAX_CHUNK_BYTES, PROBLEM_TIME, RELOAD_INTERVAL};
 
 pub(crate) use self::asking::NoReply;
 pub(crate) use self::discovery::Discovery;
@@ -448,66 +446,6 @@ impl Transport {
         }
     }
 
-    /// Sends an `InstallSnapshot` message together with the snapshot file. A
-    /// [`TransportEvent::SnapshotSent`] follows. The receiver gets `last_child` in its
-    /// [`Announcement`]. It is the highest id of a group that was split off and whose data the
-    /// snapshot may lack.
-    pub(crate) fn send_snapshot(&mut self, key: ReplicaKey, message: Message, last_child: GroupId) {
-        self.offer(OutgoingSnapshot {
-            key,
-            host: self.host_of(message.to),
-            message,
-            last_child,
-            stream: None,
-        });
-    }
-
-    /// Sends a snapshot like [`send_snapshot`](Self::send_snapshot), but as a stream of the state
-    /// that `capture` returns. Returns true if this opens a new stream. A
-    /// [`TransportEvent::StreamDropped`] then follows when the stream no longer uses the state
-    /// machine. Returns false if the transfer resumes an earlier stream, and `capture` is not used.
-    pub(crate) fn stream_snapshot(
-        &mut self,
-        key: ReplicaKey,
-        message: Message,
-        capture: Capture,
-    ) -> bool {
-        let (id, is_new) = self.sending.streams.open(key.group, &message, capture);
-        self.offer(OutgoingSnapshot {
-            key,
-            host: self.host_of(message.to),
-            message,
-            last_child: GroupId::NONE,
-            stream: Some(id),
-        });
-        is_new
-    }
-
-    /// Queues a snapshot for sending. Drops the unreported failure of an earlier transfer to this
-    /// replica, which could be taken for its result.
-    fn offer(&mut self, offer: OutgoingSnapshot) {
-        self.failed
-            .retain(|(_, it)| (it.key, it.to) != (offer.key, offer.message.to));
-        self.sending.offer(offer, &mut self.connections);
-    }
-
-    /// Ends the streams of a group whose replica has another role or term. Its state could soon
-    /// contain entries that a later leader has committed, and these must not travel with the old
-    /// term.
-    pub(crate) fn cancel_streams(&mut self, group: GroupId) {
-        let is_stream = |it: &OutgoingSnapshot| it.key.group == group && it.stream.is_some();
-        if self.sending.streams.close_group(group) {
-            self.sending.cancel(is_stream, &mut self.connections);
-        }
-    }
-
-    /// Stops sending the snapshots of a group.
-    pub(crate) fn cancel_snapshots(&mut self, group: GroupId) {
-        self.sending.streams.close_group(group);
-        self.sending
-            .cancel(|offer| offer.key.group == group, &mut self.connections);
-    }
-
     /// Passes an event of the network to the connections. `next_event` processes its consequences.
     /// The result of a check of the TLS files also schedules the next check.
     pub(crate) fn handle(&mut self, event: NetEvent) {
@@ -598,37 +536,6 @@ impl Transport {
                 LinkEvent::Received(link) => self.received(link, accepts),
                 LinkEvent::Sent(link) => self.sent(link),
                 LinkEvent::Ended(link) => self.ended(link),
-            }
-        }
-    }
-
-    /// Turns the ended snapshot transfers into events for the engine. A failure to send is reported
-    /// only after a backoff, which delays the retry.
-    fn collect_outcomes(&mut self) {
-        let now = self.connections.now;
-        while let Some(outcome) = self.sending.outcomes.pop() {
-            let name = (outcome.key.group, ReplicaId::of(outcome.to));
-            if let Err(error) = &outcome.result {
-                self.transfer_errors.insert(name, (error.to_string(), now));
-                self.failed.push_back((now + TRANSFER_BACKOFF, outcome));
-            } else {
-                self.transfer_errors.remove(&name);
-                self.events.push_back(TransportEvent::SnapshotSent(outcome));
-            }
-        }
-        while let Some((group, from, result)) = self.receiving.outcomes.pop() {
-            match result {
-                Ok(message) => {
-                    self.transfer_errors.remove(&(group, from.member()));
-                    self.events
-                        .push_back(TransportEvent::Frame(from, Frame::Message(group, message)));
-                }
-                Err(error) => {
-                    let failure = (error.to_string(), now);
-                    self.transfer_errors.insert((group, from.member()), failure);
-                    self.events
-                        .push_back(TransportEvent::SnapshotRefused(group));
-                }
             }
         }
     }
@@ -793,30 +700,5 @@ impl Transport {
                 );
             }
         }
-    }
-
-    /// Cancels the unstarted transfers of snapshots older than `before`, whose files will be
-    /// removed. Returns each sender with its receiver.
-    pub(crate) fn withdraw_snapshots(
-        &mut self,
-        group: GroupId,
-        before: LogId,
-    ) -> Vec<(ReplicaKey, NodeId)> {
-        self.sending.withdraw(group, before, &mut self.connections)
-    }
-
-    /// Returns the groups whose snapshots this host is receiving.
-    pub(crate) fn arriving(&self) -> Vec<GroupId> {
-        self.receiving.groups()
-    }
-
-    /// Sets the free space for incoming snapshots, or `None` if the disk cannot fill soon. A
-    /// snapshot that has filled the disk before is refused unless it fits.
-    pub(crate) const fn set_scarce_bytes(&mut self, bytes: Option<u64>) {
-        self.receiving.scarce_bytes = bytes;
-    }
-
-    pub(crate) fn transfers(&self) -> impl Iterator<Item = SnapshotTransfer> {
-        self.sending.describe().chain(self.receiving.describe())
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Engine;
 use crate::cluster::admission;
 use crate::health::announce_blocked;
+use crate::log::GroupId;
 use crate::membership::HostId;
 use crate::status::State;
 use crate::storage::{Written, write_fence, write_outdated};
@@ -126,19 +127,13 @@ impl Engine {
             Frame::Candidate(id, replica, member) => {
                 admission::candidate(id, replica, member, groups, transport)
             }
-            Frame::Removed(id) => {
-                if let Some(group) = groups.touch(id).filter(|it| !it.is_placed()) {
-                    group.removed();
-                }
-                // The group has dropped its requests. The next frame can already add this replica
-                // again.
-                self.members.send(groups, life_cycle);
-                self.placement.catalog.observe(groups, life_cycle);
-                self.placement.catalog.send(groups);
-            }
+            Frame::Removed(id) => self.note_removal(id),
             Frame::Note(id, note) => {
                 groups.receive_note((id, from), &note, &neighbors.hosts, storage, transport)
             }
+            Frame::Notes(notes) => notes.into_iter().for_each(|(id, note)| {
+                groups.receive_note((id, from), &note, &neighbors.hosts, storage, transport);
+            }),
             // The first group has removed this host, but this group still needs its vote.
             Frame::Needed(id, voters) => life_cycle.learn_needed(id, voters),
             Frame::Ineligible(id) => _ = groups.get_mut(id).map(|it| it.note_ineligible(from)),
@@ -167,6 +162,18 @@ impl Engine {
             Frame::FlowReport(id, report) => self.take_report(from, id, &report),
             Frame::Epoch(_) | Frame::Ping | Frame::AckRequest => {}
         }
+    }
+
+    /// Acts on the news that this host is no longer a member of a cluster-wide group.
+    fn note_removal(&mut self, id: GroupId) {
+        let (groups, life_cycle) = (&mut self.groups, &mut self.life_cycle);
+        if let Some(group) = groups.touch(id).filter(|it| !it.is_placed()) {
+            group.removed();
+        }
+        // The group has dropped its requests. The next frame can already add this replica again.
+        self.members.send(groups, life_cycle);
+        self.placement.catalog.observe(groups, life_cycle);
+        self.placement.catalog.send(groups);
     }
 
     /// Makes the routes and the sleeping groups check again what they assume about a host. Called

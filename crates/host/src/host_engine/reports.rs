@@ -95,7 +95,8 @@ impl Engine {
         if from == self.storage.me() {
             self.take_report(from, id, &report);
         } else {
-            self.transport.send(from, Frame::FlowReport(id, report));
+            self.transport
+                .send(from, Frame::FlowReport(id, Box::new(report)));
         }
     }
 

@@ -68,7 +68,7 @@ impl Features {
     pub(crate) const PROBATION: Self = Self(16777216);
     /// The command that releases single results, and version 3 of positions.
     pub(crate) const SINGLE_RELEASES: Self = Self(33554432);
-    /// `Frame::ReportRequest` and `Frame::FlowReport`.
+    /// `Frame::ReportRequest`, `Frame::FlowReport` and `Frame::Notes`.
     pub(crate) const REPORTS: Self = Self(67108864);
     /// The stored formats that begin only with the record that ends an upgrade.
     pub(crate) const FORMATS: Self = Self::FORMATS_OF_0_1_3

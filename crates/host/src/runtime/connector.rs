@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
 
 use super::pipe::Pipe;
 use crate::error::OpenError;
@@ -26,6 +27,8 @@ use crate::machine::panic_message;
 const BACKLOG: usize = 128;
 /// A runtime that starts no task within this time counts as blocked.
 const BLOCKED_TIME: Duration = Duration::from_secs(5);
+/// A runtime that leaves a task waiting for this time takes most of the time of a connection.
+const STALL_TIME: Duration = Duration::from_millis(1500);
 
 /// The accepted streams that the host has not taken yet.
 pub(crate) type Backlog = mpsc::Receiver<Pipe>;
@@ -122,6 +125,22 @@ impl Connector {
     pub(super) fn note_own_fault(&self, error: String) -> String {
         *self.own_fault.lock() = Some(error.clone());
         error
+    }
+
+    /// Records each stall of the runtime as an own fault, until this future is dropped. A stall can
+    /// end before `check_attempts`, after the attempts have timed out.
+    pub(super) async fn watch_runtime(self) {
+        loop {
+            if timeout(STALL_TIME, self.runtime.spawn(async {}))
+                .await
+                .is_err()
+            {
+                self.note_own_fault(
+                    "its Tokio runtime was blocked for a while. Try again".to_owned(),
+                );
+            }
+            sleep(STALL_TIME / 16).await;
+        }
     }
 
     /// Fails if a host may have looked absent only because the connector does not work.

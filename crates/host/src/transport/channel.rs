@@ -16,16 +16,20 @@
 use std::time::Duration;
 
 use almadia::Body;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Frame, MAX_FRAME_BYTES};
+use crate::log::GroupId;
 use crate::membership::Features;
 use crate::tuning::{
     CONFIRM_TIMEOUT, IDLE_TIMEOUT, MAX_BACKOFF, MAX_CONTROL_BYTES, MIN_BACKOFF, PADDING_BYTES,
     PING_INTERVAL, SILENCE_TIMEOUT, UNCONFIRMED_LIFETIME,
 };
+
+/// The most notes in one frame.
+const MAX_NOTES: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChannelKind {
@@ -85,6 +89,9 @@ pub(super) struct Channel {
     features: Option<Features>,
     /// Encoded frames that were not passed to the link yet.
     pending: BytesMut,
+    /// The small notes of this round, which share one frame after the others. Empty unless the link
+    /// is open.
+    notes: Vec<(GroupId, Bytes)>,
 
     opened: Duration,
     /// The times of the last frame, and of the last frame or ping.
@@ -138,8 +145,23 @@ impl Channel {
         }
 
         self.used = connections.now;
+        if let Frame::Note(group, note) = frame {
+            if !is_bulk(frame) && self.has(Features::REPORTS) {
+                if self.notes.len() == MAX_NOTES {
+                    self.encode_notes();
+                }
+                self.notes.push((*group, note.clone()));
+                return true;
+            }
+        }
         frame.encode(&mut self.pending);
         true
+    }
+
+    fn encode_notes(&mut self) {
+        if !self.notes.is_empty() {
+            Frame::Notes(std::mem::take(&mut self.notes)).encode(&mut self.pending);
+        }
     }
 
     /// Asks the peer for a receipt, from which flow control learns that the earlier bytes have
@@ -162,6 +184,7 @@ impl Channel {
 
     /// Passes the waiting frames to the link, if it is open.
     pub(super) fn flush(&mut self, connections: &mut Connections) {
+        self.encode_notes();
         if !self.is_open() || self.pending.is_empty() {
             return;
         }

@@ -53,6 +53,7 @@ const SYNC_TIME: u8 = 19;
 const APPLY_LAG: u8 = 20;
 const REPORT_REQUEST: u8 = 21;
 const LEADER_REPORT: u8 = 22;
+const NOTES: u8 = 23;
 
 /// The first frame on a connection. The host that has opened the connection sends it. Later
 /// releases can add fields.
@@ -172,6 +173,8 @@ pub(crate) enum Frame {
     Needed(GroupId, Bytes),
     /// A message of the consistency check.
     Note(GroupId, Bytes),
+    /// The small notes of one round, for several groups. A channel makes it from single ones.
+    Notes(Vec<(GroupId, Bytes)>),
     /// A number that changes when the sender restarts, or has lost frames for the receiver.
     Epoch(u64),
     SleepSignal(GroupId, SleepSignal),
@@ -191,7 +194,7 @@ pub(crate) enum Frame {
     ApplyLag(GroupId),
     /// The calls of the sender to this group are late, so it asks the leader for its times.
     ReportRequest(GroupId, ReportRequest),
-    FlowReport(GroupId, FlowReport),
+    FlowReport(GroupId, Box<FlowReport>),
 }
 
 /// What replicas tell each other so that their group can sleep.
@@ -281,6 +284,29 @@ pub(crate) fn write_json(out: &mut BytesMut, value: &impl Serialize) {
     write_frame(out, |out| out.put_slice(&json));
 }
 
+/// Appends some bytes after their length.
+fn put_part(out: &mut BytesMut, part: &[u8]) {
+    out.put_u32_le(part.len() as u32);
+    out.put_slice(part);
+}
+
+fn take_part(content: &mut Bytes) -> Result<Bytes, Malformed> {
+    let length = content.try_get_u32_le().map_err(|_| Malformed)? as usize;
+    if length > content.len() {
+        return Err(Malformed);
+    }
+    Ok(content.split_to(length))
+}
+
+fn decode_notes(mut content: Bytes) -> Result<Vec<(GroupId, Bytes)>, Malformed> {
+    let mut notes = Vec::new();
+    while !content.is_empty() {
+        let group = GroupId(content.try_get_u64_le().map_err(|_| Malformed)?);
+        notes.push((group, take_part(&mut content)?));
+    }
+    Ok(notes)
+}
+
 impl Frame {
     /// Appends the whole frame to `out`. Its content begins with the kind (1 byte) and a number (8
     /// bytes): the group id, or the value of a frame without a group.
@@ -300,6 +326,7 @@ impl Frame {
             Self::Ineligible(group) => (INELIGIBLE, group.0),
             Self::Needed(group, _) => (NEEDED, group.0),
             Self::Note(group, _) => (NOTE, group.0),
+            Self::Notes(_) => (NOTES, 0),
             Self::Relay(group, _) => (RELAY, group.0),
             Self::HealthCheck(_) => (HEALTH_CHECK, 0),
             Self::Epoch(epoch) => (EPOCH, epoch),
@@ -320,10 +347,11 @@ impl Frame {
     fn encode_rest(&self, out: &mut BytesMut) {
         match self {
             Self::Message(_, message) => message.encode_to(out),
-            Self::Commands(_, commands) => {
-                for command in commands {
-                    out.put_u32_le(command.len() as u32);
-                    out.put_slice(command);
+            Self::Commands(_, commands) => commands.iter().for_each(|it| put_part(out, it)),
+            Self::Notes(notes) => {
+                for (group, note) in notes {
+                    out.put_u64_le(group.0);
+                    put_part(out, note);
                 }
             }
             Self::Candidate(_, replica, member) => {
@@ -377,11 +405,7 @@ impl Frame {
             COMMANDS => {
                 let mut commands = Vec::new();
                 while !content.is_empty() {
-                    let length = content.try_get_u32_le().map_err(|_| Malformed)? as usize;
-                    if length > content.len() {
-                        return Err(Malformed);
-                    }
-                    commands.push(content.split_to(length));
+                    commands.push(take_part(&mut content)?);
                 }
                 Ok(Self::Commands(group, commands))
             }
@@ -394,11 +418,12 @@ impl Frame {
                 .map(|it| Self::ReportRequest(group, it))
                 .ok_or(Malformed),
             LEADER_REPORT => FlowReport::decode(content)
-                .map(|it| Self::FlowReport(group, it))
+                .map(|it| Self::FlowReport(group, Box::new(it)))
                 .ok_or(Malformed),
             INELIGIBLE if content.is_empty() => Ok(Self::Ineligible(group)),
             NEEDED if !content.is_empty() => Ok(Self::Needed(group, content)),
             NOTE => Ok(Self::Note(group, content)),
+            NOTES => decode_notes(content).map(Self::Notes),
             RELAY => Ok(Self::Relay(group, content)),
             HEALTH_CHECK => Ok(Self::HealthCheck(content)),
             EPOCH if content.is_empty() => Ok(Self::Epoch(group.0)),
@@ -514,7 +539,7 @@ mod tests {
 
     use super::*;
 
-    fn frames() -> [Frame; 23] {
+    fn frames() -> [Frame; 24] {
         let message = Message {
             from: NodeId::new(7).unwrap(),
             to: NodeId::new(1 << 52).unwrap(),
@@ -546,7 +571,7 @@ mod tests {
             Frame::SyncTime(7),
             Frame::ApplyLag(GroupId(2)),
             Frame::ReportRequest(GroupId(2), ReportRequest::sample()),
-            Frame::FlowReport(GroupId(2), FlowReport::sample()),
+            Frame::FlowReport(GroupId(2), Box::new(FlowReport::sample())),
             Frame::SleepSignal(
                 GroupId(2),
                 SleepSignal::Sleep(
@@ -563,6 +588,7 @@ mod tests {
             Frame::Relay(GroupId(7), Bytes::from_static(b"relay")),
             Frame::HealthCheck(Bytes::from_static(b"checkup")),
             Frame::Note(GroupId(6), Bytes::from_static(b"note")),
+            Frame::Notes(vec![(GroupId(6), "a".into()), (GroupId(7), "bc".into())]),
             Frame::Needed(GroupId(5), Bytes::from_static(&[7; 16])),
         ]
     }

@@ -216,6 +216,21 @@ fn a_connector_that_panics_does_not_make_hosts_look_absent() {
 }
 
 #[test]
+fn a_stall_of_the_runtime_does_not_make_hosts_look_absent() {
+    async fn blocking(_: String) -> std::io::Result<tokio::io::DuplexStream> {
+        std::thread::sleep(std::time::Duration::from_secs(4));
+        Err(std::io::ErrorKind::TimedOut.into())
+    }
+    let (directory, runtime) = (TempDir::new().unwrap(), runtime());
+    let entered = runtime.enter();
+    let builder = quick(directory.path()).cluster(["a", "b"]).advertise("a");
+    let (builder, _acceptor) = builder.insecure().connect_with(blocking);
+    drop(entered);
+    let found = builder.find_cluster(&[(1, "b".to_owned())].into());
+    assert!(matches!(found, Err(OpenError::Connector(_))), "{found:?}");
+}
+
+#[test]
 fn a_blocked_runtime_does_not_make_running_hosts_look_absent() {
     let site = Site::new(Link::Unix, Security::Insecure, 2);
     let mut programs = site.open_all::<Counter>();
