@@ -80,7 +80,7 @@ pub(super) struct Flow<C> {
     pub(super) is_queued: bool,
     pub(super) costs: Option<ReportedCosts>,
     asking: Asking,
-    recent: RecentCalls,
+    pub(super) recent: RecentCalls,
     /// The last target, which limits the pauses.
     target: Duration,
     /// The time of the last late call, and the number of results since then.
@@ -187,14 +187,20 @@ impl<C: Admissible> Flow<C> {
         CallTimes::new(shape, self.costs.as_ref(), rules)
     }
 
+    /// Returns whether a result was quick, and the window was at most half full.
+    pub(super) fn has_spare_room(&self, call: &SentCall, took: Duration) -> bool {
+        took <= QUICK_LATENCY
+            && 2 * call.in_flow <= self.window.bytes
+            && call.timeout.is_none_or(|it| it >= 20 * QUICK_LATENCY)
+            && self.recent.is_quick()
+    }
+
     /// Returns whether a result would change nothing, because it was quick and the window was far
     /// from full. Most results of a host without overload are like that.
     pub(super) fn is_underused(&self, call: &SentCall, took: Duration) -> bool {
-        took <= QUICK_LATENCY
+        self.has_spare_room(call, took)
             && 4 * call.in_flow <= self.window.bytes
-            && call.timeout.is_none_or(|it| it >= 20 * QUICK_LATENCY)
             && self.costs.is_none()
-            && self.recent.is_quick()
     }
 
     /// Adapts the window to the latency of a call.

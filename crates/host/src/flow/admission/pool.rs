@@ -35,6 +35,11 @@ impl<K: Copy + Ord> Pool<K> {
         self.in_flight > 0 && self.in_flight + self.call_bytes > self.window.bytes
     }
 
+    /// Returns whether the recent calls were quick, and the window was at most half full.
+    pub(super) fn has_spare_room(&self, call: &SentCall) -> bool {
+        2 * call.in_pool <= self.window.bytes && self.recent.is_quick()
+    }
+
     /// Returns whether a quick result would change nothing, because the window is far from full.
     pub(super) fn is_underused(&self, call: &SentCall) -> bool {
         4 * call.in_pool <= self.window.bytes && self.recent.is_quick()

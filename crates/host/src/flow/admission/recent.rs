@@ -38,6 +38,11 @@ impl RecentCalls {
             self.bytes *= kept;
             self.period = self.period * kept + gap;
         }
+        self.add_bytes(bytes);
+    }
+
+    /// Counts a call that has finished together with the last one.
+    pub(super) fn add_bytes(&mut self, bytes: u64) {
         self.bytes += bytes as f64;
     }
 

@@ -23,6 +23,9 @@ use crate::small::{SortedMap, grow_queue};
 /// an expired call gets a result after all, up to `MAX_DOUBLINGS` times.
 const SILENCE_TIMEOUTS: u32 = 2;
 const MAX_DOUBLINGS: u32 = 5;
+/// Further quick results of one batch would tell the windows nothing new. They only count for the
+/// rates, because a busy host would spend a twentieth of its time on them.
+const MAX_QUICK_SAMPLES: usize = 32;
 
 /// Everything beyond a stream that sending or shedding its calls needs.
 pub(super) struct Surroundings<'a, K, S> {
@@ -357,7 +360,7 @@ impl<C: Admissible> Stream<C> {
     ) {
         let (pool, rules, now) = (&mut *around.pool, around.rules, around.now);
         let mut with_waiting = Vec::new();
-        for resolved in calls {
+        for (at, resolved) in calls.iter().enumerate() {
             let Some(call) = self.state.in_flight.take(resolved.number, pool) else {
                 if (self.answered..self.expired).contains(&resolved.number) {
                     self.answered = self.expired;
@@ -381,9 +384,17 @@ impl<C: Admissible> Stream<C> {
                 && call.number >= self.measured_from
                 && !(flow.is_underused(&call, took) && pool.is_underused(&call))
             {
-                let times = flow.times_of(&call, rules);
-                flow.observe(&call, (&times, took), rules, now);
-                pool.observe(&call, (&times, took), rules, now);
+                if at >= MAX_QUICK_SAMPLES
+                    && flow.has_spare_room(&call, took)
+                    && pool.has_spare_room(&call)
+                {
+                    flow.recent.add_bytes(call.bytes);
+                    pool.recent.add_bytes(call.bytes);
+                } else {
+                    let times = flow.times_of(&call, rules);
+                    flow.observe(&call, (&times, took), rules, now);
+                    pool.observe(&call, (&times, took), rules, now);
+                }
             }
             if !flow.waiting.is_empty() && with_waiting.last() != Some(&call.flow) {
                 with_waiting.push(call.flow);
