@@ -32,7 +32,9 @@ fn round(servers: &mut Hosts) -> Outcome<[f64; 2]> {
     let writes = servers.sum("write")? as f64;
     sleep(AFTERMATH);
     let later = servers.seconds_of_each(ENGINE)?;
-    let used = later.iter().map(|(id, now)| now - engines[id]);
+    let threads = Vec::from_iter(later.iter().map(|(id, now)| now - engines[id]));
+    // Each engine has two threads that take turns. They are started one after the other.
+    let used = threads.chunks(2).map(|it| it.iter().sum::<f64>());
     let times = [servers.cpu_seconds()? - total, used.fold(0.0, f64::max)];
     Ok(times.map(|it| it / writes * 1e6))
 }

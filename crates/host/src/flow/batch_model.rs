@@ -33,7 +33,7 @@ impl<S: Copy + Ord> BatchModel<S> {
         }
     }
 
-    /// Returns the time of one command, or `None` if no batch has had this source.
+    /// Returns the time of one command, or `None` if nothing is known about its source.
     pub(super) fn time_of(&self, source: S) -> Option<f64> {
         let shared = self.times.get(MAX_SOURCES + 1);
         let own = self.positions.get(&source).map(|&at| &self.times[at]);

@@ -104,6 +104,13 @@ pub(crate) struct Rivals {
     pub(crate) smallest_starving_share: Share,
 }
 
+impl Rivals {
+    /// Returns whether a flow misses its timeouts. No flow has a share of a whole second.
+    pub(super) const fn has_starving(&self) -> bool {
+        self.smallest_starving_share.as_secs() == 0
+    }
+}
+
 /// The times of a leader for the calls of one flow, without any queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FlowReport {

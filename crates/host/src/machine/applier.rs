@@ -366,8 +366,8 @@ impl Applier {
         times.record_batch(commands, period, self.replica.has_disk());
         let count = runs.iter().map(Entries::len).sum();
         if self.replica.has_disk() {
-            progress.slice =
-                next_commit_size((count, took), times.commit_time(), times.shortest_batch());
+            let commits = (times.commit_time(), times.shortest_batch());
+            progress.slice = next_commit_size(progress.slice, (count, took), commits);
         } else {
             self.adapt_to_speed(progress, count, took);
         }
@@ -571,21 +571,26 @@ impl Applier {
 }
 
 /// Returns the most entries for the next commit of a state machine with a disk, after `count` of
-/// them have taken the time `took`. `fixed` is the estimated time of a commit without commands.
+/// them have taken the time `took` with the limit `slice`. `fixed` is the estimated time of a
+/// commit without commands.
 ///
 /// A commit may take several times as long as the `shortest` one, so that its fixed cost is small.
 /// It must stay below `MAX_COMMIT_TIME` even if it has no fixed cost, because it would look like a
 /// hang.
 fn next_commit_size(
+    slice: usize,
     (count, took): (usize, Duration),
-    fixed: Duration,
-    shortest: Duration,
+    (fixed, shortest): (Duration, Duration),
 ) -> usize {
     let usual = (8 * shortest).max(5 * SLICE_TIME);
     let limit = usual.min(MAX_COMMIT_TIME.max(2 * shortest));
-    let fixed = fixed.min(shortest);
-    let fitting = count as f64 * (limit - fixed).div_duration_f64(took.saturating_sub(fixed));
-    (fitting as usize).max(1)
+    let fitting = |fixed: Duration| {
+        let ratio = (limit - fixed).div_duration_f64(took.saturating_sub(fixed));
+        (count as f64 * ratio) as usize
+    };
+    // The estimate can be wrong, so it only keeps a small batch from lowering the size.
+    let kept = slice.min(fitting(fixed.min(shortest)));
+    fitting(Duration::ZERO).max(kept).max(1)
 }
 
 /// Returns whether these entries can share their transaction with further ones.
@@ -622,8 +627,10 @@ mod tests {
     #[test]
     fn only_the_time_of_the_commands_limits_a_commit() {
         let commit = Duration::from_millis(200);
-        assert!(next_commit_size((1, commit), commit, commit) > 1000);
-        assert_eq!(next_commit_size((150, 16 * commit), commit, commit), 70);
-        assert_eq!(next_commit_size((1, commit), commit / 2, commit), 15);
+        let size = |slice, batch, fixed| next_commit_size(slice, batch, (fixed, commit));
+        assert_eq!(size(100, (1, commit), commit), 100);
+        assert_eq!(size(100, (100, commit), commit), 800);
+        assert_eq!(size(160, (160, 16 * commit), commit), 80);
+        assert!((14..=15).contains(&size(usize::MAX, (1, commit), commit / 2)));
     }
 }

@@ -340,6 +340,7 @@ impl Transactions {
                 EvaluationOutcome::NeedsAllLatches => {
                     // The caller has named other keys than this program finds. So the request waits
                     // again, now for the whole group.
+                    transaction.began = None;
                     table.latches.release(id);
                     table.latches.request(id, Keys::all());
                 }

@@ -8,7 +8,7 @@ use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use futures_util::FutureExt;
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::pipe::Pipe;
 use crate::error::OpenError;
@@ -67,8 +67,17 @@ impl Acceptor {
 pub(crate) struct Connector {
     runtime: Handle,
     connect: Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Pipe>> + Send + Sync>,
-    /// The last failure that was caused on this side, and so says nothing about the other host.
-    own_fault: Arc<Mutex<Option<String>>>,
+    faults: Arc<Mutex<OwnFaults>>,
+}
+
+/// What has gone wrong on this side since the last check. It says nothing about the other hosts.
+#[derive(Default)]
+struct OwnFaults {
+    last: Option<String>,
+    has_attempted: bool,
+    has_stalled: bool,
+    /// The start of the task with which `watch_runtime` tests the runtime, until it has run.
+    probe: Option<Instant>,
 }
 
 impl fmt::Debug for Connector {
@@ -93,7 +102,7 @@ impl Connector {
         Self {
             runtime,
             connect,
-            own_fault: Arc::default(),
+            faults: Arc::default(),
         }
     }
 
@@ -102,6 +111,7 @@ impl Connector {
     pub(super) async fn connect(&self, address: String) -> Result<Pipe, String> {
         let (mut sender, receiver) = oneshot::channel();
         let connector = self.clone();
+        self.faults.lock().has_attempted = true;
         self.runtime.spawn(async move {
             // The call is inside the future, because it can panic too.
             let attempt =
@@ -123,21 +133,21 @@ impl Connector {
 
     /// Records a failure that says nothing about the other host, and returns its text.
     pub(super) fn note_own_fault(&self, error: String) -> String {
-        *self.own_fault.lock() = Some(error.clone());
+        self.faults.lock().last = Some(error.clone());
         error
     }
 
-    /// Records each stall of the runtime as an own fault, until this future is dropped. A stall can
-    /// end before `check_attempts`, after the attempts have timed out.
+    /// Records the stalls of the runtime, until this future is dropped. One that ends before
+    /// `check_attempts` can still have let an attempt time out.
     pub(super) async fn watch_runtime(self) {
         loop {
-            if timeout(STALL_TIME, self.runtime.spawn(async {}))
-                .await
-                .is_err()
+            let start = Instant::now();
+            self.faults.lock().probe = Some(start);
+            drop(self.runtime.spawn(async {}).await);
             {
-                self.note_own_fault(
-                    "its Tokio runtime was blocked for a while. Try again".to_owned(),
-                );
+                let mut faults = self.faults.lock();
+                faults.probe = None;
+                faults.has_stalled |= start.elapsed() >= STALL_TIME;
             }
             sleep(STALL_TIME / 16).await;
         }
@@ -145,11 +155,17 @@ impl Connector {
 
     /// Fails if a host may have looked absent only because the connector does not work.
     pub(super) fn check_attempts(&self) -> Result<(), OpenError> {
-        let fault = self.own_fault.lock().take();
-        match fault {
-            Some(error) => Err(OpenError::Connector(error)),
-            None => self.check_runtime(),
+        let faults = std::mem::take(&mut *self.faults.lock());
+        if let Some(error) = faults.last {
+            return Err(OpenError::Connector(error));
         }
+        self.check_runtime()?;
+        let is_late = faults.probe.is_some_and(|it| it.elapsed() >= STALL_TIME);
+        if faults.has_attempted && (faults.has_stalled || is_late) {
+            let reason = "its Tokio runtime was blocked for a while. Try again";
+            return Err(OpenError::Connector(reason.to_owned()));
+        }
+        Ok(())
     }
 
     /// Fails if the runtime runs no tasks, for example because the caller blocks its only thread.

@@ -21,6 +21,10 @@ use crate::small::grow_queue;
 const CALL_BYTES: u64 = 1024;
 /// An idle flow or pool keeps its window for this multiple of `queue_time`, which is a minute.
 pub(super) const IDLE_TIMEOUTS: u32 = 60;
+/// The same for a hot key that has shed calls. The pauses between its calls can be that long.
+const PAUSED_TIMEOUTS: u32 = 10;
+/// A window that has had late calls grows from at most this multiple of the mean bytes in flight.
+const PROVEN_MARGIN: f64 = 1.15;
 /// After this number of calls without a late one, a window grows as fast as at the start.
 const CALM_CALLS: u32 = 8;
 /// While more calls arrive than can be sent, a call needs this multiple of the usual time.
@@ -129,7 +133,7 @@ impl<C: Admissible> Flow<C> {
     /// Returns whether the window may be smaller than one call. That helps only other flows.
     fn may_pause(&self, now: Instant) -> bool {
         let rivals = self.costs.map(|it| it.report.rivals);
-        let is_in_the_way = |it: Rivals| it.exist || it.smallest_starving_share.as_secs() < 1;
+        let is_in_the_way = |it: Rivals| it.exist || it.has_starving();
         rivals.is_some_and(is_in_the_way) && !self.is_starting(now)
     }
 
@@ -213,7 +217,9 @@ impl<C: Admissible> Flow<C> {
     ) {
         self.recent.add(call.bytes, (times, took), now);
         self.asking.is_due |= took > times.calm_latency();
-        self.asking.is_starving |= call.timeout.is_some_and(|it| took > it);
+        // Others cannot help a call whose timeout is too short even without a queue.
+        let is_missed = |timeout: Duration| took > timeout && times.base < timeout.as_secs_f64();
+        self.asking.is_starving |= call.timeout.is_some_and(is_missed);
         let rate = self.recent.calls_per_second(call.bytes);
         let slack = self.asking.slack.get_or_insert(f64::INFINITY);
         *slack = slack.min(times.shared_slack());
@@ -234,7 +240,8 @@ impl<C: Admissible> Flow<C> {
             .limit_shrinking(times.min_window_bytes(call.bytes, rules));
         self.window.adjust(sample, target);
         if let Some(calls) = times.serial_calls(self.target) {
-            self.window.bytes = self.window.bytes.min((calls * call.bytes as f64) as u64);
+            let bytes = calls.max(0.125) * call.bytes.max(self.last_sent.1) as f64;
+            self.window.bytes = self.window.bytes.min(bytes as u64);
         }
     }
 
@@ -249,7 +256,7 @@ impl<C: Admissible> Flow<C> {
         let is_starting = self.is_starting(now);
         if !is_starting {
             // A call can overlap with many others only for a moment. That proves no capacity.
-            let proven = (1.15 * self.recent.usual_bytes()) as u64;
+            let proven = (PROVEN_MARGIN * self.recent.usual_bytes()) as u64;
             call.in_flight = call.in_flight.min(proven.max(call.bytes));
         } else if call.took <= times.calm_latency() {
             let harmless = (call.bytes as f64 * times.harmless_calls(call.took)) as u64;
@@ -364,6 +371,12 @@ impl<C: Admissible> Flow<C> {
         (may_drop && call.is_abandoned()).then_some(WriteError::TimedOut)
     }
 
+    fn note_refusal(&mut self, error: &WriteError, now: Instant) {
+        if matches!(error, WriteError::Busy) {
+            self.last_shed = Some(now);
+        }
+    }
+
     /// Sheds calls until the first one can still succeed.
     pub(super) fn shed(
         &mut self,
@@ -371,9 +384,7 @@ impl<C: Admissible> Flow<C> {
         mut refuse: impl FnMut(WaitingCall<C>, WriteError),
     ) {
         while let Some(error) = self.waiting.front().and_then(|it| self.refusal(it, rule)) {
-            if matches!(error, WriteError::Busy) {
-                self.last_shed = Some(rule.now);
-            }
+            self.note_refusal(&error, rule.now);
             if let Some(waiting) = self.waiting.pop_front() {
                 refuse(waiting, error);
             }
@@ -391,7 +402,10 @@ impl<C: Admissible> Flow<C> {
         }
         for waiting in std::mem::take(&mut self.waiting) {
             match self.refusal(&waiting, rule) {
-                Some(error) => refuse(waiting, error),
+                Some(error) => {
+                    self.note_refusal(&error, rule.now);
+                    refuse(waiting, error);
+                }
                 None => self.enqueue(waiting),
             }
         }
@@ -408,8 +422,7 @@ impl<C: Admissible> Flow<C> {
         let timeouts = if has_mattered && self.id.hot_key.is_none() {
             IDLE_TIMEOUTS
         } else if self.last_shed.is_some() {
-            // The pauses between its calls can be that long.
-            10
+            PAUSED_TIMEOUTS
         } else {
             2
         };

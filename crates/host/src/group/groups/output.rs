@@ -61,7 +61,7 @@ fn send(
     let mut snapshots = Vec::new();
     for message in messages.drain(..) {
         // A sleeping follower withholds answers that its leader would ignore. A leader that
-        // coalesces its ticks omits heartbeats that carry no news.
+        // coalesces its ticks omits heartbeats that no follower waits for.
         if group.raft.withholds(&message) || group.omits(&message) {
             continue;
         }
