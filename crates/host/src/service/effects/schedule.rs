@@ -15,8 +15,9 @@ use crate::log::GroupId;
 const WINDOW: usize = 256;
 pub(crate) const MAX_WINDOW: usize = 64 * WINDOW;
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
-/// If the command of a handler needs longer, its group runs fewer attempts at the same time.
-const SLOW_COMPLETION: Duration = Duration::from_secs(2);
+/// If the command of a handler needs longer, its group runs fewer attempts at the same time. This
+/// must exceed the queue that other callers can cause, or the effects would fall behind.
+const SLOW_COMPLETION: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EffectLimits {
@@ -342,7 +343,7 @@ mod tests {
     #[test]
     fn a_backlog_runs_only_a_few_seconds_ahead_of_its_commands() {
         let most = most_waiting_commands(LIMITS);
-        assert!((100..=250).contains(&most), "{most}");
+        assert!((150..=375).contains(&most), "{most}");
         let strict = EffectLimits {
             max_completing: 0,
             ..LIMITS
