@@ -129,7 +129,7 @@ mod tests {
         let mut model = BatchModel::new();
         let batches = [[5, 2], [4, 3], [6, 1], [2, 2]].repeat(10);
         fit(&mut model, &[50, 20, 0], &batches.repeat(20));
-        fit(&mut model, &[50, 20, 100], &batches);
+        fit(&mut model, &[50, 20, 100], &batches.repeat(2));
         assert_near(&model, &[20, 100]);
     }
 

@@ -267,10 +267,11 @@ mod tests {
     #[test]
     fn a_state_machine_that_has_become_fast_is_not_measured() {
         let (mut times, now) = (WorkTimes::default(), Instant::now());
-        times.record_call(SLOW, period(now, 5));
-        (0..100).for_each(|_| times.record_call(FAST, period(now, 0)));
-        assert_eq!(millis(&times, SLOW), 5.0);
-        times.record_call(FAST, period(now + 2 * QUIET_TIME, 0));
+        let [slow, fast] = [1, 2].map(|origin| (origin, MachineWork::Query));
+        times.record_call(slow, period(now, 5));
+        (0..100).for_each(|_| times.record_call(fast, period(now, 0)));
+        assert_eq!(millis(&times, slow), 5.0);
+        times.record_call(fast, period(now + 2 * QUIET_TIME, 0));
         assert!(times.0.is_none());
     }
 }

@@ -244,7 +244,11 @@ impl Operator {
         let Some((at, host)) = self.any_host(console) else {
             return;
         };
-        if host.status().wanted_members.contains(GHOST) && !console.is_calling("remove ghost") {
+        // A call on a host that has broken since then never returns.
+        let mut callers = console.callers(("remove ghost", 0));
+        let is_removing = callers.any(|it| Some(it) != self.broken);
+        drop(callers);
+        if host.status().wanted_members.contains(GHOST) && !is_removing {
             console.call(at, ("remove ghost", 0), async move {
                 let _any = host.remove_member(GHOST.to_owned()).await;
                 Signal::Nothing
