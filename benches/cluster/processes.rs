@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use almadia_processes::{Dialogue, free_address, memory_bytes, thread_seconds, threads};
 
@@ -234,12 +234,14 @@ impl Hosts {
         Ok(thread_seconds(self.ids())?.values().sum())
     }
 
-    /// Returns the processor time of each thread with this name, by its id.
-    pub(crate) fn seconds_of_each(&self, name: &str) -> Result<BTreeMap<u32, f64>, Box<dyn Error>> {
-        let named = threads(self.ids())?
-            .into_iter()
-            .filter(|it| it.name == name);
-        Ok(named.map(|it| (it.id, it.seconds)).collect())
+    /// Returns the processor time of each thread with this name, by its process and its id.
+    pub(crate) fn seconds_of_each(&self, name: &str) -> io::Result<BTreeMap<(u32, u32), f64>> {
+        let mut seconds = BTreeMap::new();
+        for process in self.ids() {
+            let named = threads([process])?.into_iter().filter(|it| it.name == name);
+            seconds.extend(named.map(|it| ((process, it.id), it.seconds)));
+        }
+        Ok(seconds)
     }
 
     /// Returns a value from the status of each process, in bytes.
