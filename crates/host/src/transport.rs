@@ -32,9 +32,9 @@
 //! repairs. So the transport makes it look silent if only small packets reach it (`paths`), or if
 //! it accepts no connections (`one_way`).
 //!
-//! The other links carry snapshots (`transfers`, `sending`, `streams`, `receiving`), the requests of recoveries
-//! and backups (`asking`, and `comparing` for earlier releases), and greetings before the start
-//! (`discovery`). `traffic` records the metrics.
+//! The other links carry snapshots (`transfers`, `sending`, `streams`, `receiving`), the requests
+//! of recoveries and backups (`asking`, and `comparing` for earlier releases), and greetings before
+//! the start (`discovery`). `traffic` records the metrics.
 
 mod admission;
 mod asking;

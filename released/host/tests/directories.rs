@@ -4,6 +4,7 @@
 //! of c0cd8d3b have key ranges on the disk, and those of 220a3bf7 have transactions and the bounds
 //! of keys. A running cluster of the first two commits is upgraded one host at a time.
 
+use std::fs::{self, File};
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -131,12 +132,27 @@ fn unpack(name: &str) -> TempDir {
 }
 
 /// Lets a program with all its hosts check an archive. Returns its verdict.
+///
+/// The programs are released, and do not repeat a fenced call when the leader has changed. That is
+/// frequent on a busy machine, with any release. So the check then begins again.
 fn check(archive: &str, program: &str, port: u16) -> String {
-    let directory = unpack(archive);
-    wait_for_ports(port);
-    let mut command = Command::new(program);
-    let program = Dialogue::start(command.arg("check").arg(directory.path())).unwrap();
-    program.receive(2 * PATIENCE).expect("the check succeeds")
+    let mut errors = String::new();
+    for _ in 0..5 {
+        let directory = unpack(archive);
+        let log = directory.path().join("errors.log");
+        wait_for_ports(port);
+        let mut command = Command::new(program);
+        command.arg("check").arg(directory.path());
+        let program = Dialogue::start(command.stderr(File::create(&log).unwrap())).unwrap();
+        if let Ok(verdict) = program.receive(2 * PATIENCE) {
+            return verdict;
+        }
+        errors = fs::read_to_string(log).unwrap();
+        if !errors.contains("Error: Fenced") && !errors.contains("OtherLeader") {
+            break;
+        }
+    }
+    panic!("the check has failed: {errors}");
 }
 
 #[test]

@@ -100,7 +100,8 @@ pub(crate) struct Rivals {
     pub(crate) total_share: Share,
     /// The smallest share of a flow whose calls wait for admission.
     pub(crate) smallest_waiting_share: Share,
-    /// For a hot key: the smallest share of a flow without such a key whose calls miss their timeout.
+    /// The smallest share of a flow without a hot key whose calls miss their timeout. Only hot keys
+    /// learn it.
     pub(crate) smallest_starving_share: Share,
 }
 

@@ -51,8 +51,8 @@ impl Acceptor {
     /// Passes the host a stream that the connector of another host has opened. Returns at once,
     /// and works on any thread.
     ///
-    /// A limited number of streams wait until the host has started. Further ones are dropped, and so are
-    /// all streams after the host has stopped. The other host then connects again.
+    /// A limited number of streams wait until the host has started. Further ones are dropped, and so
+    /// are all streams after the host has stopped. The other host then connects again.
     pub fn accept(&self, stream: impl AsyncRead + AsyncWrite + Send + 'static) {
         if let Some(runtime) = &self.runtime {
             if let Ok(place) = self.backlog.try_reserve() {

@@ -416,7 +416,7 @@ impl<C: Admissible> Flow<C> {
     }
 
     /// Returns whether a new flow may replace this one. A window that has mattered is kept for
-    /// longer, except that of a key, because keys can be very many.
+    /// longer. Keys can be very many, so theirs is kept only if it has shed calls, and not as long.
     pub(super) fn has_expired(&self, rules: &TargetRules, now: Instant) -> bool {
         let has_mattered = self.has_waited || self.last_late.is_some();
         let timeouts = if has_mattered && self.id.hot_key.is_none() {

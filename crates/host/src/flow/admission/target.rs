@@ -139,8 +139,8 @@ impl CallTimes {
         }
     }
 
-    /// Returns how many times the delay of a write this call meets in the queue that its flow steers
-    /// by. For a hot key, that is the queue of its latch.
+    /// Returns the queueing delay of this call, as a multiple of that of a write. A hot key steers
+    /// by the queue of its latch, which it passes once.
     fn passes(&self) -> f64 {
         if self.kind == CallKind::Transaction && self.latch.is_none() {
             TRANSACTION_PASSES
