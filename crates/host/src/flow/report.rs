@@ -100,8 +100,8 @@ pub(crate) struct Rivals {
     pub(crate) total_share: Share,
     /// The smallest share of a flow whose calls wait for admission.
     pub(crate) smallest_waiting_share: Share,
-    /// The smallest share of a flow without a hot key whose calls miss their timeout. Only hot keys
-    /// learn it.
+    /// The smallest share of a flow of the group whose calls miss their timeout. For a hot key,
+    /// only the flows without such a key count.
     pub(crate) smallest_starving_share: Share,
 }
 
@@ -302,13 +302,13 @@ fn rivals_of(id: AskerId, askers: &SortedMap<AskerId, Asker>, now: Tick) -> Riva
         smallest_waiting_share: Share::MAX,
         smallest_starving_share: Share::MAX,
     };
-    if hot_key.is_some() {
-        let without_key = askers.iter().take_while(|((key, ..), _)| key.is_none());
-        let starving =
-            without_key.filter(|(_, it)| it.starved.is_some_and(|at| now - at < SHARE_TICKS));
-        let shares = starving.map(|(_, it)| it.request.share);
-        rivals.smallest_starving_share = shares.min().unwrap_or(Share::MAX);
-    }
+    // The calls of another hot key mostly wait for their own latch.
+    let in_log = askers.iter();
+    let in_log = in_log.take_while(|((key, ..), _)| key.is_none() || hot_key.is_none());
+    let starving = in_log
+        .filter(|(other, it)| **other != id && it.starved.is_some_and(|at| now - at < SHARE_TICKS));
+    let shares = starving.map(|(_, it)| it.request.share);
+    rivals.smallest_starving_share = shares.min().unwrap_or(Share::MAX);
     let others = askers.iter_from(&(hot_key, HostId::NONE, CallKind::Write));
     let others = others.take_while(|((key, ..), _)| hot_key.is_none() || *key == hot_key);
     for (_, Asker { request, asked, .. }) in others.filter(|(other, _)| **other != id) {

@@ -170,14 +170,14 @@ impl Mix {
         }
     }
 
-    /// Lets no call need more than half of its timeout. This includes the work of others that no
-    /// host can interrupt, or below the capacity a burst of all callers.
+    /// Lets no call need more than half of its timeout in an idle cluster. Below the capacity, no
+    /// call may be late, so this includes the wait for the others.
     fn extend_timeouts(&mut self, is_below_capacity: bool) {
         let model = Model::new(self);
         let needs = Vec::from_iter(self.callers.iter().enumerate().map(|(at, it)| {
             let wait = match is_below_capacity {
                 true => model.burst_time(at).max(model.blocking_time(at)),
-                false => model.blocking_time(at),
+                false => 0.0,
             };
             self.idle_latency(it) + wait
         }));

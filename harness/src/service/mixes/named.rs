@@ -117,3 +117,35 @@ fn effects_keep_up_with_their_causes() -> Mix {
     let orders = caller!(sort: CallSort::Order, duration, timeout: 10 * SECOND, pace);
     mix(1, 8 * MIB, [orders])
 }
+
+fn a_caller_backs_off_when_its_calls_are_late() -> Mix {
+    let (duration, pace) = (200 * MILLISECOND, Pace::Closed(32));
+    let mut mix = mix(
+        10,
+        2 * MIB,
+        [caller!(host: 2, duration, timeout: SECOND, pace)],
+    );
+    mix.groups[0].commit_time = 200 * MILLISECOND;
+    mix
+}
+
+fn slow_writers_back_off_for_late_transactions() -> Mix {
+    let (duration, pace) = (200 * MILLISECOND, Pace::Open(15.0));
+    let writes = |host| caller!(host, duration, timeout: 10 * SECOND, pace);
+    let cold = caller!(sort: CallSort::ColdKey, timeout: SECOND, pace: Pace::Closed(1));
+    mix(100, MIB, [writes(0), writes(1), cold])
+}
+
+fn a_flow_does_not_yield_to_the_queue_of_other_groups() -> Mix {
+    let import = |host| caller!(host, group: 1, bytes: MIB / 10, pace: Pace::Open(8.0));
+    let (duration, pace) = (20 * MILLISECOND, Pace::Closed(32));
+    let writes = caller!(host: 1, duration, timeout: SECOND, pace);
+    let (duration, pace) = (50 * MILLISECOND, Pace::Open(8.0));
+    let hot = |host| caller!(host, sort: CallSort::HotKey(0), duration, pace);
+    let cold = caller!(sort: CallSort::ColdKey, pace: Pace::Open(4.0));
+    mix(
+        50,
+        MIB,
+        [import(0), import(2), writes, hot(0), hot(1), cold],
+    )
+}

@@ -12,4 +12,7 @@ mixes! {
     large_commands_for_many_groups_get_results,
     a_hot_key_gets_results,
     effects_keep_up_with_their_causes,
+    a_caller_backs_off_when_its_calls_are_late,
+    slow_writers_back_off_for_late_transactions,
+    a_flow_does_not_yield_to_the_queue_of_other_groups,
 }

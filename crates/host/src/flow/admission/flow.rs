@@ -29,6 +29,8 @@ const PROVEN_MARGIN: f64 = 1.15;
 const CALM_CALLS: u32 = 8;
 /// While more calls arrive than can be sent, a call needs this multiple of the usual time.
 const EXCESS_MARGIN: f64 = 1.5;
+/// The weight of one result in the part of the calls that miss their timeout.
+const MISS_WEIGHT: f64 = 0.1;
 
 /// Returns the bytes with which a call counts in the windows.
 pub(super) fn bytes_of(call: &impl Admissible) -> u64 {
@@ -89,6 +91,8 @@ pub(super) struct Flow<C> {
     target: Duration,
     /// The time of the last late call, and the number of results since then.
     last_late: Option<(Instant, u32)>,
+    /// The part of the recent calls that were sent, and have missed their timeout.
+    missed_part: f64,
     /// The last time at which a call was shed because it would have been late.
     last_shed: Option<Instant>,
     /// The time and the bytes of the last call that was sent.
@@ -117,6 +121,7 @@ impl<C: Admissible> Flow<C> {
             recent: RecentCalls::default(),
             target: rules.queue_time(),
             last_late: None,
+            missed_part: 0.0,
             last_shed: None,
             last_sent: (now, 0),
             reply_bytes: 0,
@@ -218,13 +223,14 @@ impl<C: Admissible> Flow<C> {
         self.recent.add(call.bytes, (times, took), now);
         self.asking.is_due |= took > times.calm_latency();
         // Others cannot help a call whose timeout is too short even without a queue.
-        let is_missed = |timeout: Duration| took > timeout && times.base < timeout.as_secs_f64();
-        self.asking.is_starving |= call.timeout.is_some_and(is_missed);
+        let is_missed = (call.timeout).is_some_and(|it| took > it && times.base < it.as_secs_f64());
+        self.asking.is_starving |= is_missed;
+        self.missed_part += (f64::from(is_missed) - self.missed_part) * MISS_WEIGHT;
         let rate = self.recent.calls_per_second(call.bytes);
         let slack = self.asking.slack.get_or_insert(f64::INFINITY);
         *slack = slack.min(times.shared_slack());
         self.asking.shares = times.shares(rate);
-        self.target = times.flow_target(rate);
+        self.target = times.flow_target(rate, self.missed_part);
         let sample = LatencySample {
             bytes: call.bytes,
             in_flight: self.recent.used_bytes(call.in_flow, self.window.bytes),
@@ -353,12 +359,17 @@ impl<C: Admissible> Flow<C> {
             if self.is_queued {
                 needed = needed.max(rule.needed_in_pool);
             }
-            if self.has_excess(rule.now) {
+            let has_excess = self.has_excess(rule.now);
+            if has_excess {
                 needed = needed.mul_f64(EXCESS_MARGIN);
             }
-            // A new call is never shed. Otherwise an old, high measurement could shed all calls,
-            // and no new one would replace it.
-            if rule.has_leader && waited + needed.min(timeout * 7 / 8) >= timeout {
+            // An old, high measurement could shed all calls, and no new one would replace it. So a
+            // new call stays, unless enough others wait to fill the window.
+            let in_window = self.window.bytes / bytes_of(call);
+            if !has_excess || self.waiting.len() as u64 <= 1 + in_window {
+                needed = needed.min(timeout * 7 / 8);
+            }
+            if rule.has_leader && waited + needed >= timeout {
                 return Some(WriteError::Busy);
             }
             // This is no overload, so another host may help.

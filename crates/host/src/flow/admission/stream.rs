@@ -485,7 +485,7 @@ impl<C: Admissible> Stream<C> {
             let times = flow.times_of(call, rules);
             let took = now.saturating_duration_since(call.at);
             let is_sample = !flow.has_overtaken(call.number) && call.number >= measured_from;
-            if is_sample && took > times.flow_target(0.0) {
+            if is_sample && took > times.flow_target(0.0, 0.0) {
                 flow.observe(call, (&times, took), rules, now);
             }
         });

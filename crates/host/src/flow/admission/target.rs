@@ -6,6 +6,9 @@
 //! flow with a smaller share tolerates more, up to what its own timeout allows. So the largest
 //! flows yield until the shares are equal (dominant resource fairness), and a flow that needs less
 //! never yields. The congestion controls Swift and Poseidon scale their targets in a similar way.
+//!
+//! These targets rest on estimates. If calls miss their timeouts nevertheless, the largest flows
+//! lower their targets further, even below their estimated latency without a queue.
 
 use std::time::Duration;
 
@@ -22,6 +25,10 @@ const MIN_WINDOW_TIME: Duration = Duration::from_millis(50);
 const TRANSACTION_PASSES: f64 = 1.75;
 /// A resource is the bottleneck at this load, and has room at four fifths of it.
 const FULL_LOAD: f64 = 0.95;
+/// A flow knows only the sum of the shares of other groups. It takes this part for the largest one.
+const LARGEST_OF_OTHERS: f64 = 0.3;
+/// The part of its target that a flow gives up at most, because calls miss their timeouts.
+const MAX_BACKOFF: f64 = 0.4;
 
 // The tolerated queueing delays, as multiples of a unit that follows from the slack.
 /// For the largest flow, if the flows use all of their resource, and if they use only half of it.
@@ -185,7 +192,8 @@ impl CallTimes {
         Duration::from_secs_f64(self.limit.min(self.base + delay))
     }
 
-    pub(super) fn flow_target(&self, calls_per_second: f64) -> Duration {
+    /// Returns the target of a flow with this rate, whose calls miss their timeout in this part.
+    pub(super) fn flow_target(&self, calls_per_second: f64, missed_part: f64) -> Duration {
         let own_unit = self.own_unit();
         if self.kind == CallKind::Completion {
             return self.target(OF_COMPLETIONS * own_unit);
@@ -193,7 +201,7 @@ impl CallTimes {
         let Some(rivals) = self.rivals else {
             return self.target(OF_UNKNOWN_SHARE * own_unit);
         };
-        if self.starves_others(calls_per_second, rivals) {
+        if self.is_harmful_key(calls_per_second, rivals) {
             // Its base latency contains the queue of the log, which it causes itself.
             return self.target(self.empty_base - self.base + OF_HARMFUL_KEY * self.shared_unit());
         }
@@ -202,21 +210,53 @@ impl CallTimes {
         let of_largest = scale(total, 0.5, (OF_BUSY_GROUP, OF_IDLE_GROUP))
             * self.yield_factor(share, rivals)
             * own_unit.min(self.passes() * self.shared_unit());
-        let relative = share / rivals.largest_share.as_secs_f64().max(1e-6);
+        let relative = share / self.largest_share(total, rivals);
         let of_small = scale(
             relative / SMALL_SHARE,
             TINY_PART,
             (OF_SMALL_FLOW, OF_TINY_FLOW),
         );
-        let delays = (of_largest, of_small * own_unit);
-        self.target(scale(relative, SMALL_SHARE, delays))
+        let delay = scale(relative, SMALL_SHARE, (of_largest, of_small * own_unit));
+
+        // A small flow could help no call by backing off.
+        let blame = scale(relative, SMALL_SHARE, (1.0, 0.0));
+        let for_others = blame * self.urgency(share, rivals);
+        let delay = delay * (1.0 - for_others) - MAX_BACKOFF * self.base * for_others;
+        self.target(delay)
+            .mul_f64(1.0 - blame * missed_part.min(MAX_BACKOFF))
+    }
+
+    fn highest_load(&self) -> f64 {
+        self.cost.map_or(0.0, |it| it.highest_load)
+    }
+
+    /// Returns the largest share of another flow. `total` is the sum of the shares in this group.
+    /// Other groups cause the rest of the load, unless the queue is that of a latch.
+    fn largest_share(&self, total: f64, rivals: Rivals) -> f64 {
+        let of_others = match self.latch {
+            Some(_) => 0.0,
+            None => (self.highest_load() - total) * LARGEST_OF_OTHERS,
+        };
+        rivals.largest_share.as_secs_f64().max(of_others).max(1e-6)
     }
 
     /// Returns whether this is a hot key with much work, behind which the calls of a far smaller
     /// flow miss their timeout.
-    fn starves_others(&self, calls_per_second: f64, rivals: Rivals) -> bool {
+    fn is_harmful_key(&self, calls_per_second: f64, rivals: Rivals) -> bool {
         let [share, _] = self.shares(calls_per_second);
-        share > (4.0 * rivals.smallest_starving_share.as_secs_f64()).max(0.1)
+        let limit = (4.0 * rivals.smallest_starving_share.as_secs_f64()).max(0.1);
+        self.latch.is_some() && share > limit
+    }
+
+    /// Returns how far a flow has to back off for a smaller one that misses its timeouts, from 0
+    /// to 1. This ends when their shares are similar, or when the bottleneck begins to be idle.
+    fn urgency(&self, share: f64, rivals: Rivals) -> f64 {
+        if self.latch.is_some() {
+            return 0.0;
+        }
+        let of_starving = rivals.smallest_starving_share.as_secs_f64() / share.max(1e-6);
+        scale(of_starving / 0.8, 0.5, (0.0, 1.0))
+            * scale(self.highest_load() / FULL_LOAD, 0.88, (1.0, 0.0))
     }
 
     /// Returns the factor by which the largest flow shortens its queue for a flow that waits with a
@@ -225,8 +265,7 @@ impl CallTimes {
     fn yield_factor(&self, share: f64, rivals: Rivals) -> f64 {
         let of_waiting = rivals.smallest_waiting_share.as_secs_f64() / share.max(1e-6);
         let at_full_load = scale(of_waiting, 0.25, (1.0, 0.1));
-        let load = self.cost.map_or(0.0, |it| it.highest_load);
-        scale(load / FULL_LOAD, 0.8, (at_full_load, 1.0))
+        scale(self.highest_load() / FULL_LOAD, 0.8, (at_full_load, 1.0))
     }
 
     /// Returns the sum of the shares of all flows in the same queue, if it is known.
