@@ -46,7 +46,7 @@ mod window;
 mod work_times;
 
 pub(crate) use self::admission::{
-    Admissible, AdmissionControl, CallSink, Deadline, GroupState, OnOverload, Resolved,
+    ALL_KEYS, Admissible, AdmissionControl, CallSink, Deadline, GroupState, OnOverload, Resolved,
 };
 pub(crate) use self::apply_lag::ApplyLag;
 pub(crate) use self::bottlenecks::{Bottlenecks, Resource};

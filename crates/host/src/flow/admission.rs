@@ -30,6 +30,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 pub(crate) use self::call::{Admissible, CallSink, Deadline, GroupState, OnOverload, Resolved};
+use self::costs::ReportedCosts;
+pub(crate) use self::key_order::ALL_KEYS;
 use self::pool::Pools;
 use self::stream::{Stream, Surroundings};
 use self::target::TargetRules;
@@ -123,11 +125,11 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         &mut self,
         key: K,
         (leader, link): (HostId, PathTimes),
-        report: &FlowReport,
+        &report: &FlowReport,
     ) {
         let stream = self.streams.get_mut(&key);
         if let Some(stream) = stream.filter(|it| it.leader == Some(leader)) {
-            stream.take_report(report, link);
+            stream.take_report(ReportedCosts { report, link }, &self.rules);
         }
     }
 
@@ -206,6 +208,7 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         let mut delays = Vec::new();
         self.streams.retain(|&key, stream| {
             delays.extend(stream.take_delay(key, &self.rules, now));
+            stream.look_for_abandoned_reads();
             stream.forget_idle_flows(&self.rules, now) || stream.is_active
         });
         self.pools.forget_idle(&self.rules, now);

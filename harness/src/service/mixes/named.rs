@@ -149,3 +149,10 @@ fn a_flow_does_not_yield_to_the_queue_of_other_groups() -> Mix {
         [import(0), import(2), writes, hot(0), hot(1), cold],
     )
 }
+
+fn one_of_many_imports_respects_a_short_timeout() -> Mix {
+    let import =
+        |group| caller!(group, bytes: 4 << 10, timeout: 30 * SECOND, pace: Pace::Closed(32));
+    let light = caller!(host: 1, timeout: SECOND / 2, pace: Pace::Open(4.0));
+    mix(10, MIB / 4, (0..16).map(import).chain([light]))
+}

@@ -15,4 +15,5 @@ mixes! {
     a_caller_backs_off_when_its_calls_are_late,
     slow_writers_back_off_for_late_transactions,
     a_flow_does_not_yield_to_the_queue_of_other_groups,
+    one_of_many_imports_respects_a_short_timeout,
 }

@@ -13,7 +13,7 @@ use super::costs::{CallShape, ReportedCosts};
 use super::recent::{QUICK_LATENCY, RecentCalls};
 use super::target::{CallTimes, TargetRules};
 use crate::error::WriteError;
-use crate::flow::report::{FlowId, ReportRequest, Rivals};
+use crate::flow::report::{FlowId, ReportRequest};
 use crate::flow::window::{LatencySample, Window};
 use crate::small::grow_queue;
 
@@ -29,6 +29,8 @@ const PROVEN_MARGIN: f64 = 1.15;
 const CALM_CALLS: u32 = 8;
 /// While more calls arrive than can be sent, a call needs this multiple of the usual time.
 const EXCESS_MARGIN: f64 = 1.5;
+/// The longest time between two calls of a paced flow, as a multiple of their latency.
+const LONGEST_PAUSE: f64 = 8.0;
 /// The weight of one result in the part of the calls that miss their timeout.
 const MISS_WEIGHT: f64 = 0.1;
 
@@ -77,14 +79,17 @@ pub(super) struct Flow<C> {
     id: FlowId,
     window: Window,
     pub(super) in_flight: u64,
-    pub(super) waiting: VecDeque<WaitingCall<C>>,
+    waiting: VecDeque<WaitingCall<C>>,
+    waiting_bytes: u64,
     /// Whether any call had to wait.
     has_waited: bool,
     /// Whether a waiting call can be due before the one in front of it.
     is_unordered: bool,
     /// Whether the flow waits for a turn in its pool.
     pub(super) is_queued: bool,
-    pub(super) costs: Option<ReportedCosts>,
+    costs: Option<ReportedCosts>,
+    /// Whether other flows compete for the group, and all of them yield for their shares too.
+    has_rivals: bool,
     asking: Asking,
     pub(super) recent: RecentCalls,
     /// The last target, which limits the pauses.
@@ -114,9 +119,11 @@ impl<C: Admissible> Flow<C> {
             has_waited: false,
             in_flight: 0,
             waiting: VecDeque::new(),
+            waiting_bytes: 0,
             is_unordered: false,
             is_queued: false,
             costs: None,
+            has_rivals: false,
             asking: Asking::default(),
             recent: RecentCalls::default(),
             target: rules.queue_time(),
@@ -137,9 +144,13 @@ impl<C: Admissible> Flow<C> {
 
     /// Returns whether the window may be smaller than one call. That helps only other flows.
     fn may_pause(&self, now: Instant) -> bool {
-        let rivals = self.costs.map(|it| it.report.rivals);
-        let is_in_the_way = |it: Rivals| it.exist || it.has_starving();
-        rivals.is_some_and(is_in_the_way) && !self.is_starting(now)
+        self.has_rivals && !self.is_starting(now)
+    }
+
+    pub(super) fn take_report(&mut self, costs: ReportedCosts, rules: &TargetRules) {
+        let rivals = costs.report.rivals;
+        self.has_rivals = rules.do_all_ask && (rivals.exist || rivals.has_starving());
+        self.costs = Some(costs);
     }
 
     /// Returns whether the window takes a call with these bytes now.
@@ -152,7 +163,9 @@ impl<C: Admissible> Flow<C> {
         }
         let (sent, sent_bytes) = self.last_sent;
         let latency = self.recent.mean().min(self.target.as_secs_f64());
-        let interval = latency * sent_bytes as f64 / self.window.bytes.max(1) as f64;
+        // The last call can be far larger than those for which the window has shrunk.
+        let windows = sent_bytes as f64 / self.window.bytes.max(1) as f64;
+        let interval = latency * windows.min(LONGEST_PAUSE);
         self.in_flight < self.window.bytes
             && now.saturating_duration_since(sent).as_secs_f64() >= interval
     }
@@ -237,6 +250,8 @@ impl<C: Admissible> Flow<C> {
             took,
         };
         let (sample, target) = if took > self.target {
+            // The target can be below the latency without a queue, until a new report raises it.
+            self.asking.is_due = true;
             self.last_late = Some((now, 0));
             (sample, self.target)
         } else {
@@ -246,7 +261,7 @@ impl<C: Admissible> Flow<C> {
             .limit_shrinking(times.min_window_bytes(call.bytes, rules));
         self.window.adjust(sample, target);
         if let Some(calls) = times.serial_calls(self.target) {
-            let bytes = calls.max(0.125) * call.bytes.max(self.last_sent.1) as f64;
+            let bytes = calls.max(1.0 / LONGEST_PAUSE) * call.bytes.max(self.last_sent.1) as f64;
             self.window.bytes = self.window.bytes.min(bytes as u64);
         }
     }
@@ -339,7 +354,24 @@ impl<C: Admissible> Flow<C> {
                 let last = last.call.deadline();
                 last.timeout_millis != new.timeout_millis || last.waited_millis < new.waited_millis
             });
+        self.waiting_bytes += bytes_of(&waiting.call);
         grow_queue(&mut self.waiting).push_back(waiting);
+    }
+
+    pub(super) fn dequeue(&mut self) -> Option<WaitingCall<C>> {
+        let first = self.waiting.pop_front()?;
+        self.waiting_bytes -= bytes_of(&first.call);
+        Some(first)
+    }
+
+    pub(super) const fn waiting(&self) -> &VecDeque<WaitingCall<C>> {
+        &self.waiting
+    }
+
+    /// Lets the next `shed_all` check the whole queue of reads. Their callers can leave in any
+    /// order, and no limit of the memory covers them.
+    pub(super) fn look_for_abandoned_reads(&mut self) {
+        self.is_unordered |= self.id.kind.is_read();
     }
 
     /// Returns whether more calls arrive than can be sent. A call that has little time left can
@@ -365,8 +397,7 @@ impl<C: Admissible> Flow<C> {
             }
             // An old, high measurement could shed all calls, and no new one would replace it. So a
             // new call stays, unless enough others wait to fill the window.
-            let in_window = self.window.bytes / bytes_of(call);
-            if !has_excess || self.waiting.len() as u64 <= 1 + in_window {
+            if !has_excess || self.waiting_bytes <= bytes_of(call) + self.window.bytes {
                 needed = needed.min(timeout * 7 / 8);
             }
             if rule.has_leader && waited + needed >= timeout {
@@ -396,7 +427,7 @@ impl<C: Admissible> Flow<C> {
     ) {
         while let Some(error) = self.waiting.front().and_then(|it| self.refusal(it, rule)) {
             self.note_refusal(&error, rule.now);
-            if let Some(waiting) = self.waiting.pop_front() {
+            if let Some(waiting) = self.dequeue() {
                 refuse(waiting, error);
             }
         }
@@ -411,6 +442,7 @@ impl<C: Admissible> Flow<C> {
         if !std::mem::take(&mut self.is_unordered) {
             return;
         }
+        self.waiting_bytes = 0;
         for waiting in std::mem::take(&mut self.waiting) {
             match self.refusal(&waiting, rule) {
                 Some(error) => {

@@ -5,10 +5,15 @@
 
 use std::collections::BTreeSet;
 
-/// The keys of the waiting transactions, each with the place of its transaction.
+/// The key of a transaction that latches its whole group. It has a key in common with each other one.
+pub(crate) const ALL_KEYS: u64 = u64::MAX;
+
 #[derive(Default)]
 pub(super) struct KeyOrder {
+    /// The keys of the waiting transactions, each with the place of its transaction.
     waiting: BTreeSet<(u64, u64)>,
+    /// These places alone.
+    occupied: BTreeSet<u64>,
     places: u64,
 }
 
@@ -17,6 +22,9 @@ impl KeyOrder {
     pub(super) fn add(&mut self, keys: &[u64]) -> u64 {
         self.places += 1;
         (self.waiting).extend(keys.iter().map(|&key| (key, self.places)));
+        if !keys.is_empty() {
+            self.occupied.insert(self.places);
+        }
         self.places
     }
 
@@ -24,11 +32,21 @@ impl KeyOrder {
         for &key in keys {
             self.waiting.remove(&(key, place));
         }
+        self.occupied.remove(&place);
+    }
+
+    /// Returns whether a transaction that names this key waits before this place.
+    pub(super) fn has_earlier_with(&self, key: u64, place: u64) -> bool {
+        self.waiting.range((key, 0)..(key, place)).next().is_some()
     }
 
     /// Returns whether a transaction with one of these keys waits before this place.
     pub(super) fn has_earlier(&self, keys: &[u64], place: u64) -> bool {
-        (keys.iter()).any(|&key| self.waiting.range((key, 0)..(key, place)).next().is_some())
+        match keys {
+            [] => false,
+            [ALL_KEYS] => self.occupied.first().is_some_and(|&first| first < place),
+            _ => (keys.iter().chain(&[ALL_KEYS])).any(|&key| self.has_earlier_with(key, place)),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {

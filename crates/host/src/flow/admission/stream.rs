@@ -15,7 +15,7 @@ use super::key_order::KeyOrder;
 use super::pool::{Pool, Pools};
 use super::target::TargetRules;
 use crate::error::WriteError;
-use crate::flow::report::{CallKind, FlowId, FlowReport, PathTimes, ReportRequest};
+use crate::flow::report::{CallKind, FlowId, ReportRequest};
 use crate::membership::HostId;
 use crate::small::{SortedMap, grow_queue};
 
@@ -238,10 +238,10 @@ impl StreamState {
         mut has_turn: bool,
         around: &mut Surroundings<'_, K, S>,
     ) {
-        while !flow.waiting.is_empty() {
+        while !flow.waiting().is_empty() {
             let rule = self.shedding(around);
             flow.shed(&rule, |call, error| self.shed(call, error, around));
-            let Some(next) = flow.waiting.front() else {
+            let Some(next) = flow.waiting().front() else {
                 break;
             };
             let bytes = bytes_of(&next.call);
@@ -261,7 +261,7 @@ impl StreamState {
                 }
                 break;
             }
-            if let Some(next) = flow.waiting.pop_front() {
+            if let Some(next) = flow.dequeue() {
                 self.key_order.remove(&keys, next.place);
                 self.send((id, flow), next.call, around);
             }
@@ -305,7 +305,7 @@ impl<C: Admissible> Stream<C> {
             let hot_key = Some(key);
             self.flows.contains_key(&FlowId { kind, hot_key })
                 || (in_flight.keys.get(&key)).is_some_and(|&number| in_flight.contains(number))
-                || self.state.key_order.has_earlier(&[key], u64::MAX)
+                || self.state.key_order.has_earlier_with(key, u64::MAX)
         };
         let hot_key = keys.iter().copied().find(is_hot);
         FlowId { kind, hot_key }
@@ -323,7 +323,7 @@ impl<C: Admissible> Stream<C> {
         let state = &mut self.state;
         let bytes = bytes_of(&call);
         // A call that has already waited goes through the queue, where it can be shed.
-        if flow.waiting.is_empty()
+        if flow.waiting().is_empty()
             && call.deadline().waited_millis == 0
             && flow.has_room_for(bytes, now)
             && !state.key_order.has_earlier(&keys, u64::MAX)
@@ -396,7 +396,7 @@ impl<C: Admissible> Stream<C> {
                     pool.observe(&call, (&times, took), rules, now);
                 }
             }
-            if !flow.waiting.is_empty() && with_waiting.last() != Some(&call.flow) {
+            if !flow.waiting().is_empty() && with_waiting.last() != Some(&call.flow) {
                 with_waiting.push(call.flow);
             }
         }
@@ -522,7 +522,8 @@ impl<C: Admissible> Stream<C> {
     pub(super) fn end<K: Copy, S: CallSink<K, C>>(&mut self, around: &mut Surroundings<'_, K, S>) {
         self.state.in_flight.leave(around.pool);
         let flows = self.flows.values_mut();
-        let mut waiting = Vec::from_iter(flows.flat_map(|flow| flow.waiting.drain(..)));
+        let mut waiting =
+            Vec::from_iter(flows.flat_map(|flow| std::iter::from_fn(|| flow.dequeue())));
         waiting.sort_by_key(|it| it.place);
         for it in waiting {
             around.sink.send(around.key, it.call);
@@ -535,7 +536,7 @@ impl<C: Admissible> Stream<C> {
         let pool = &around.pool;
         let longest_pause = around.rules.queue_time().max(pool.recent.needed());
         let waits =
-            |(id, flow): (&FlowId, &Flow<C>)| id.hot_key.is_none() && !flow.waiting.is_empty();
+            |(id, flow): (&FlowId, &Flow<C>)| id.hot_key.is_none() && !flow.waiting().is_empty();
         !self.is_silent
             && around.now < pool.progressed + longest_pause
             && self.flows.iter().any(waits)
@@ -557,9 +558,9 @@ impl<C: Admissible> Stream<C> {
         }
     }
 
-    pub(super) fn take_report(&mut self, &report: &FlowReport, link: PathTimes) {
-        if let Some(flow) = self.flows.get_mut(&report.flow) {
-            flow.costs = Some(ReportedCosts { report, link });
+    pub(super) fn take_report(&mut self, costs: ReportedCosts, rules: &TargetRules) {
+        if let Some(flow) = self.flows.get_mut(&costs.report.flow) {
+            flow.take_report(costs, rules);
         }
     }
 
@@ -572,7 +573,7 @@ impl<C: Admissible> Stream<C> {
     ) -> Option<Delay<K>> {
         let limit: Duration = rules.queue_time().max(rules.default_latency * 3 / 2);
         let is_late = |flow: &Flow<C>| {
-            flow.waiting
+            flow.waiting()
                 .front()
                 .is_some_and(|it| now > it.arrival + limit)
         };
@@ -580,9 +581,13 @@ impl<C: Admissible> Stream<C> {
         (shed_calls > 0 || self.flows.values().any(is_late)).then(|| Delay {
             key,
             leader: self.leader,
-            waiting_calls: self.flows.values().map(|flow| flow.waiting.len()).sum(),
+            waiting_calls: self.flows.values().map(|flow| flow.waiting().len()).sum(),
             shed_calls,
         })
+    }
+
+    pub(super) fn look_for_abandoned_reads(&mut self) {
+        (self.flows.values_mut()).for_each(Flow::look_for_abandoned_reads);
     }
 
     /// Returns whether any flow remains.
@@ -597,7 +602,7 @@ impl<C: Admissible> Stream<C> {
             .flows
             .iter()
             .filter(|(id, _)| id.kind.is_read() == reads);
-        flows.map(|(_, flow)| flow.waiting.len()).sum()
+        flows.map(|(_, flow)| flow.waiting().len()).sum()
     }
 
     /// Asserts that the flows count exactly the calls in flight. Returns the bytes in the pool.

@@ -207,16 +207,20 @@ impl CallTimes {
         }
         let share = self.work().unwrap_or(0.0) * calls_per_second;
         let total = self.total_share(calls_per_second).unwrap_or(share);
+        let shared_unit = own_unit.min(self.passes() * self.shared_unit());
         let of_largest = scale(total, 0.5, (OF_BUSY_GROUP, OF_IDLE_GROUP))
             * self.yield_factor(share, rivals)
-            * own_unit.min(self.passes() * self.shared_unit());
+            * shared_unit;
         let relative = share / self.largest_share(total, rivals);
         let of_small = scale(
             relative / SMALL_SHARE,
             TINY_PART,
             (OF_SMALL_FLOW, OF_TINY_FLOW),
         );
-        let delay = scale(relative, SMALL_SHARE, (of_largest, of_small * own_unit));
+        // A flow that is small beside other groups can still fill the queue of its own one.
+        let in_group = share / rivals.largest_share.as_secs_f64().max(1e-6);
+        let unit = scale(in_group, SMALL_SHARE, (shared_unit, own_unit));
+        let delay = scale(relative, SMALL_SHARE, (of_largest, of_small * unit));
 
         // A small flow could help no call by backing off.
         let blame = scale(relative, SMALL_SHARE, (1.0, 0.0));
@@ -286,7 +290,7 @@ impl CallTimes {
         }
     }
 
-    /// Returns the latency up to which a call shows no queue. It is below each target.
+    /// Returns the latency up to which a call shows no queue.
     pub(super) fn calm_latency(&self) -> Duration {
         self.target(OF_BUSY_GROUP / 2.0 * self.shared_unit())
     }

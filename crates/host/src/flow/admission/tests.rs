@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::error::WriteError;
-use crate::flow::report::CallKind;
+use crate::flow::report::{CallKind, FlowId};
 
 const UNIT: u64 = 64 << 10;
 const FIRST: u8 = 0;
@@ -16,6 +16,7 @@ struct Command {
     size_bytes: u64,
     key: Option<u64>,
     timeout_millis: u64,
+    is_abandoned: bool,
 }
 
 /// Four of these fill a new pool.
@@ -24,6 +25,7 @@ const LARGE: Command = Command {
     size_bytes: 2 * UNIT - 1024,
     key: None,
     timeout_millis: 0,
+    is_abandoned: false,
 };
 const SMALL: Command = Command {
     size_bytes: 0,
@@ -49,7 +51,7 @@ impl Admissible for Command {
     }
 
     fn is_abandoned(&self) -> bool {
-        false
+        self.is_abandoned
     }
 }
 
@@ -135,6 +137,41 @@ impl Host {
         let needs = self.admission.tick(&mut self.groups, self.now);
         self.admission.check_invariants();
         needs.requests.iter().map(|&(key, ..)| key).collect()
+    }
+
+    /// Makes a call to the group 1 that takes this time. Returns the time until it was sent.
+    fn complete(&mut self, call: Command, millis: u64) -> Duration {
+        let (number, start) = (self.sent(1), self.now);
+        self.call(1, call);
+        while self.sent(1) == number {
+            self.pass(50);
+        }
+        let waited = self.now - start;
+        self.now += Duration::from_millis(millis);
+        self.finish(1, number);
+        waited
+    }
+
+    /// Returns a host whose writes to the group 1 need 200 ms in a full state machine. A tiny flow
+    /// misses its timeouts there.
+    fn beside_a_starving_flow(do_all_ask: bool) -> Self {
+        let mut host = Self::new();
+        host.admission.set_defaults(Duration::ZERO, do_all_ask);
+        host.complete(SMALL, 200);
+        host.pass(50);
+        let mut report = FlowReport {
+            flow: FlowId {
+                kind: CallKind::Write,
+                hot_key: None,
+            },
+            latency: Duration::from_millis(200),
+            machine_time: Duration::from_millis(200),
+            loads: [1, 0, 0].map(Duration::from_secs),
+            ..FlowReport::sample()
+        };
+        report.rivals.shortest_slack = Duration::from_secs(1);
+        (host.admission).take_report(1, (HostId(1), PathTimes::default()), &report);
+        host
     }
 
     fn state(&mut self, key: u8) -> &mut GroupState {
@@ -295,4 +332,89 @@ fn only_a_flow_with_a_queue_asks_for_reports() {
     host.now += Duration::from_millis(500);
     host.finish(2, 0);
     assert_eq!(host.pass(50), [2].into());
+}
+
+#[test]
+fn a_transaction_for_all_keys_keeps_its_place() {
+    let transaction = |key, size_bytes| Command {
+        kind: CallKind::Transaction,
+        key: Some(key),
+        size_bytes,
+        ..SMALL
+    };
+    // Either the cold keys or the hot key have the longer queue.
+    for (waiting, keys) in [(1..=100, [ALL_KEYS, 0]), (0..=0, [0, ALL_KEYS])] {
+        let mut host = Host::new();
+        (0..2).for_each(|_| host.call(1, transaction(0, 0)));
+        (waiting.cycle().take(100)).for_each(|key| host.call(1, transaction(key, 0)));
+        host.call(1, transaction(keys[0], 1));
+        host.call(1, transaction(keys[1], 2));
+        for number in 0..104 {
+            host.pass(1);
+            host.finish(1, number);
+        }
+        host.groups.sizes.retain(|&it| it > 0);
+        assert_eq!(host.groups.sizes, [1, 2]);
+    }
+}
+
+#[test]
+fn a_large_call_stops_a_paced_flow_only_for_a_few_latencies() {
+    let mut host = Host::beside_a_starving_flow(true);
+    let pauses: Duration = (0..20).map(|_| host.complete(SMALL, 200)).sum();
+    assert!(pauses > Duration::ZERO);
+    host.complete(LARGE, 200);
+    let pause = host.complete(SMALL, 200);
+    assert!(pause < Duration::from_secs(4), "{pause:?}");
+}
+
+#[test]
+fn no_flow_pauses_beside_an_earlier_release() {
+    let mut host = Host::beside_a_starving_flow(false);
+    for millis in [1500; 20].into_iter().chain([200; 3]) {
+        assert_eq!(host.complete(SMALL, millis), Duration::ZERO);
+    }
+}
+
+#[test]
+fn a_flow_that_backs_off_asks_whether_it_still_has_to() {
+    let mut host = Host::beside_a_starving_flow(true);
+    host.complete(SMALL, 200);
+    assert_eq!(host.pass(50), [1].into());
+}
+
+#[test]
+fn a_small_call_does_not_displace_a_large_one() {
+    let mut host = Host::new();
+    let with_size = |size_bytes| Command {
+        size_bytes,
+        timeout_millis: 1000,
+        ..SMALL
+    };
+    host.complete(with_size(UNIT), 500);
+    (0..2).for_each(|_| host.call(1, with_size(UNIT)));
+    host.pass(200);
+    assert_eq!(host.groups.refused.len(), 1);
+    host.call(1, with_size(4 * UNIT));
+    host.call(1, with_size(0));
+    assert_eq!(host.admission.waiting_calls(), (2, 0));
+}
+
+#[test]
+fn an_abandoned_query_leaves_from_behind_a_waiting_one() {
+    let mut host = Host::new();
+    for is_abandoned in [false, false, true] {
+        let kind = CallKind::Query;
+        host.call(
+            1,
+            Command {
+                kind,
+                is_abandoned,
+                ..LARGE
+            },
+        );
+    }
+    host.admission.review(host.now);
+    host.pass(50);
+    assert_eq!(host.admission.waiting_calls(), (0, 1));
 }

@@ -16,8 +16,10 @@ const WINDOW: usize = 256;
 pub(crate) const MAX_WINDOW: usize = 64 * WINDOW;
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 /// If the command of a handler needs longer, its group runs fewer attempts at the same time. This
-/// must exceed the queue that other callers can cause, or the effects would fall behind.
+/// must exceed the queue that other callers can cause, or the effects would fall behind. That queue
+/// is longer in a slow or distant group, so this multiple of its quickest command is added.
 const SLOW_COMPLETION: Duration = Duration::from_secs(3);
+const QUICKEST_COMPLETIONS: u32 = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EffectLimits {
@@ -57,6 +59,8 @@ struct GroupEffects<T> {
     /// limit grows while it holds effects back, and shrinks if the commands are slow.
     completing: usize,
     completing_limit: usize,
+    /// The shortest time that the command of a handler has needed.
+    quickest_completion: Duration,
     /// The number of the effects that have needed a second attempt.
     retried: usize,
     /// The window of the last list, if that was full.
@@ -160,6 +164,7 @@ impl<T> EffectSchedule<T> {
             running: 0,
             completing: 0,
             completing_limit: 0,
+            quickest_completion: Duration::MAX,
             retried: 0,
             filled: None,
             has_turn: false,
@@ -261,8 +266,9 @@ impl<T> EffectSchedule<T> {
         let group = self.groups.get_mut(&id)?;
         let mut progress = group.effects.remove(&effect)?;
         if let Some(handled) = progress.handled.take() {
-            let limit = &mut group.completing_limit;
-            if now - handled > SLOW_COMPLETION {
+            let (limit, took) = (&mut group.completing_limit, now - handled);
+            group.quickest_completion = group.quickest_completion.min(took);
+            if took > SLOW_COMPLETION + QUICKEST_COMPLETIONS * group.quickest_completion {
                 *limit = limit.saturating_sub(1);
             } else if !group.due.waiting.is_empty() && group.completing >= *limit / 2 {
                 *limit = self.limits.max_completing.min(*limit + 1);
@@ -338,6 +344,24 @@ mod tests {
             schedule.end(GroupId(7), commands.pop_front().unwrap(), now);
         }
         most
+    }
+
+    #[test]
+    fn a_group_with_slow_commits_runs_more_attempts_at_once() {
+        let (mut schedule, mut now) = (EffectSchedule::new(LIMITS), Instant::now());
+        schedule.found(GroupId(7), 7, &ids(0..5000), MAX_WINDOW);
+        let mut commands = Vec::new();
+        for _ in 0..10 {
+            for effect in commands.drain(..) {
+                schedule.end(GroupId(7), effect, now);
+            }
+            while let Some((_, effect, _)) = schedule.begin(now) {
+                schedule.complete(GroupId(7), effect, now);
+                commands.push(effect);
+            }
+            now += Duration::from_secs(4);
+        }
+        assert!(commands.len() > 4 * LIMITS.per_group, "{}", commands.len());
     }
 
     #[test]
