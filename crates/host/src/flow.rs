@@ -46,7 +46,7 @@ mod window;
 mod work_times;
 
 pub(crate) use self::admission::{
-    ALL_KEYS, Admissible, AdmissionControl, CallSink, Deadline, GroupState, OnOverload, Resolved,
+    Admissible, AdmissionControl, CallSink, Deadline, GroupState, OnOverload, Resolved, WHOLE_GROUP,
 };
 pub(crate) use self::apply_lag::ApplyLag;
 pub(crate) use self::bottlenecks::{Bottlenecks, Resource};

@@ -91,7 +91,7 @@ impl Node {
 
     pub async fn run(mut self, mut queue: mpsc::Receiver<Input>) -> Result<()> {
         let mut ticks = tokio::time::interval(TICK);
-        // After a pause, a burst of ticks would start a needless election. Leases need all ticks.
+        // After a pause, a burst of ticks would start a needless election. With leases, drop none.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut inputs, mut durable, mut write_ticks) = (Vec::new(), 0, 0);
         loop {

@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) use self::call::{Admissible, CallSink, Deadline, GroupState, OnOverload, Resolved};
 use self::costs::ReportedCosts;
-pub(crate) use self::key_order::ALL_KEYS;
+pub(crate) use self::key_order::WHOLE_GROUP;
 use self::pool::Pools;
 use self::stream::{Stream, Surroundings};
 use self::target::TargetRules;

@@ -14,7 +14,7 @@ use twox_hash::XxHash64;
 
 use super::Placeable;
 use crate::error::{CallError, MAX_WRITE_BYTES};
-use crate::flow::ALL_KEYS;
+use crate::flow::WHOLE_GROUP;
 use crate::machine::OnDisk;
 use crate::service::{format, reading};
 
@@ -253,10 +253,10 @@ pub(crate) fn encode_request<M: Transactional>(request: &M::Request) -> Result<B
     Ok(bytes.into())
 }
 
-/// Returns the hashes of the keys of an encoded request. The whole group counts as [`ALL_KEYS`].
+/// Returns the hashes of the keys of an encoded request. The whole group counts as one key.
 pub(crate) fn key_hashes(mut request: &[u8]) -> Vec<u64> {
     let hashes = Keys::take_from(&mut request).and_then(|keys| keys.hashes);
-    hashes.unwrap_or_else(|| vec![ALL_KEYS])
+    hashes.unwrap_or_else(|| vec![WHOLE_GROUP])
 }
 
 pub(crate) fn decode_response<M: Transactional>(response: &[u8]) -> Result<M::Response, CallError> {

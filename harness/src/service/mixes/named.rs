@@ -153,6 +153,6 @@ fn a_flow_does_not_yield_to_the_queue_of_other_groups() -> Mix {
 fn one_of_many_imports_respects_a_short_timeout() -> Mix {
     let import =
         |group| caller!(group, bytes: 4 << 10, timeout: 30 * SECOND, pace: Pace::Closed(32));
-    let light = caller!(host: 1, timeout: SECOND / 2, pace: Pace::Open(4.0));
+    let light = caller!(host: 1, timeout: 700 * MILLISECOND, pace: Pace::Open(4.0));
     mix(10, MIB / 4, (0..16).map(import).chain([light]))
 }

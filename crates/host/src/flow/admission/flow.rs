@@ -257,8 +257,14 @@ impl<C: Admissible> Flow<C> {
         } else {
             self.prepare_growth(sample, times, rules, now)
         };
-        self.window
-            .limit_shrinking(times.min_window_bytes(call.bytes, rules));
+        // The usual minimum windows of many flows together are a queue that is too long for a flow
+        // for which they back off.
+        let is_backing_off = self.target.as_secs_f64() < times.base;
+        self.window.limit_shrinking(if is_backing_off {
+            call.bytes / 8
+        } else {
+            times.min_window_bytes(call.bytes, rules)
+        });
         self.window.adjust(sample, target);
         if let Some(calls) = times.serial_calls(self.target) {
             let bytes = calls.max(1.0 / LONGEST_PAUSE) * call.bytes.max(self.last_sent.1) as f64;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 /// The key of a transaction that latches its whole group. It has a key in common with each other one.
-pub(crate) const ALL_KEYS: u64 = u64::MAX;
+pub(crate) const WHOLE_GROUP: u64 = u64::MAX;
 
 #[derive(Default)]
 pub(super) struct KeyOrder {
@@ -44,8 +44,8 @@ impl KeyOrder {
     pub(super) fn has_earlier(&self, keys: &[u64], place: u64) -> bool {
         match keys {
             [] => false,
-            [ALL_KEYS] => self.occupied.first().is_some_and(|&first| first < place),
-            _ => (keys.iter().chain(&[ALL_KEYS])).any(|&key| self.has_earlier_with(key, place)),
+            [WHOLE_GROUP] => self.occupied.first().is_some_and(|&first| first < place),
+            _ => (keys.iter().chain(&[WHOLE_GROUP])).any(|&key| self.has_earlier_with(key, place)),
         }
     }
 

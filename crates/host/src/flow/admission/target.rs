@@ -222,9 +222,10 @@ impl CallTimes {
         let unit = scale(in_group, SMALL_SHARE, (shared_unit, own_unit));
         let delay = scale(relative, SMALL_SHARE, (of_largest, of_small * unit));
 
-        // A small flow could help no call by backing off.
+        // A small flow could help no call by backing off. The calls of its rivals wait behind it if
+        // it is large in their group, however large the other groups are.
         let blame = scale(relative, SMALL_SHARE, (1.0, 0.0));
-        let for_others = blame * self.urgency(share, rivals);
+        let for_others = scale(in_group, SMALL_SHARE, (1.0, 0.0)) * self.urgency(share, rivals);
         let delay = delay * (1.0 - for_others) - MAX_BACKOFF * self.base * for_others;
         self.target(delay)
             .mul_f64(1.0 - blame * missed_part.min(MAX_BACKOFF))

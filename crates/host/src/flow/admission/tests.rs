@@ -343,7 +343,7 @@ fn a_transaction_for_all_keys_keeps_its_place() {
         ..SMALL
     };
     // Either the cold keys or the hot key have the longer queue.
-    for (waiting, keys) in [(1..=100, [ALL_KEYS, 0]), (0..=0, [0, ALL_KEYS])] {
+    for (waiting, keys) in [(1..=100, [WHOLE_GROUP, 0]), (0..=0, [0, WHOLE_GROUP])] {
         let mut host = Host::new();
         (0..2).for_each(|_| host.call(1, transaction(0, 0)));
         (waiting.cycle().take(100)).for_each(|key| host.call(1, transaction(key, 0)));
