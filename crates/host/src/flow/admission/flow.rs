@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::call::{Admissible, OnOverload};
 use super::costs::{CallShape, ReportedCosts};
 use super::recent::{QUICK_LATENCY, RecentCalls};
-use super::target::{CallTimes, TargetRules};
+use super::target::{CallTimes, LONGEST_PAUSE, TargetRules};
 use crate::error::WriteError;
 use crate::flow::report::{FlowId, ReportRequest};
 use crate::flow::window::{LatencySample, Window};
@@ -29,8 +29,6 @@ const PROVEN_MARGIN: f64 = 1.15;
 const CALM_CALLS: u32 = 8;
 /// While more calls arrive than can be sent, a call needs this multiple of the usual time.
 const EXCESS_MARGIN: f64 = 1.5;
-/// The longest time between two calls of a paced flow, as a multiple of their latency.
-const LONGEST_PAUSE: f64 = 8.0;
 /// The weight of one result in the part of the calls that miss their timeout.
 const MISS_WEIGHT: f64 = 0.1;
 
@@ -165,7 +163,7 @@ impl<C: Admissible> Flow<C> {
         let latency = self.recent.mean().min(self.target.as_secs_f64());
         // The last call can be far larger than those for which the window has shrunk.
         let windows = sent_bytes as f64 / self.window.bytes.max(1) as f64;
-        let interval = latency * windows.min(LONGEST_PAUSE);
+        let interval = latency * windows.min(LONGEST_PAUSE as f64);
         self.in_flight < self.window.bytes
             && now.saturating_duration_since(sent).as_secs_f64() >= interval
     }
@@ -261,13 +259,14 @@ impl<C: Admissible> Flow<C> {
         // for which they back off.
         let is_backing_off = self.target.as_secs_f64() < times.base;
         self.window.limit_shrinking(if is_backing_off {
-            call.bytes / 8
+            call.bytes / LONGEST_PAUSE
         } else {
             times.min_window_bytes(call.bytes, rules)
         });
         self.window.adjust(sample, target);
         if let Some(calls) = times.serial_calls(self.target) {
-            let bytes = calls.max(1.0 / LONGEST_PAUSE) * call.bytes.max(self.last_sent.1) as f64;
+            let calls = calls.max(1.0 / LONGEST_PAUSE as f64);
+            let bytes = calls * call.bytes.max(self.last_sent.1) as f64;
             self.window.bytes = self.window.bytes.min(bytes as u64);
         }
     }

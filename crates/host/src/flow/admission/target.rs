@@ -21,6 +21,9 @@ const SLACK_SHARE: f64 = 0.6;
 const MIN_SLACK: Duration = Duration::from_millis(150);
 /// The smallest window of a flow has the calls for this time.
 const MIN_WINDOW_TIME: Duration = Duration::from_millis(50);
+/// The longest time between two calls of a paced flow, as a multiple of their latency. So no window
+/// is smaller than one call divided by this number.
+pub(super) const LONGEST_PAUSE: u64 = 8;
 /// A transaction passes the queue of the state machine twice, but that of a link only once.
 const TRANSACTION_PASSES: f64 = 1.75;
 /// A resource is the bottleneck at this load, and has room at four fifths of it.
@@ -211,14 +214,15 @@ impl CallTimes {
         let of_largest = scale(total, 0.5, (OF_BUSY_GROUP, OF_IDLE_GROUP))
             * self.yield_factor(share, rivals)
             * shared_unit;
-        let relative = share / self.largest_share(total, rivals);
+        let largest_in_group = rivals.largest_share.as_secs_f64().max(1e-6);
+        let relative = share / largest_in_group.max(self.largest_of_other_groups(total));
         let of_small = scale(
             relative / SMALL_SHARE,
             TINY_PART,
             (OF_SMALL_FLOW, OF_TINY_FLOW),
         );
         // A flow that is small beside other groups can still fill the queue of its own one.
-        let in_group = share / rivals.largest_share.as_secs_f64().max(1e-6);
+        let in_group = share / largest_in_group;
         let unit = scale(in_group, SMALL_SHARE, (shared_unit, own_unit));
         let delay = scale(relative, SMALL_SHARE, (of_largest, of_small * unit));
 
@@ -235,22 +239,20 @@ impl CallTimes {
         self.cost.map_or(0.0, |it| it.highest_load)
     }
 
-    /// Returns the largest share of another flow. `total` is the sum of the shares in this group.
-    /// Other groups cause the rest of the load, unless the queue is that of a latch.
-    fn largest_share(&self, total: f64, rivals: Rivals) -> f64 {
-        let of_others = match self.latch {
+    /// Estimates the largest share of a flow of another group. `total` is the sum of the shares in
+    /// this group. Other groups cause the rest of the load, unless the queue is that of a latch.
+    fn largest_of_other_groups(&self, total: f64) -> f64 {
+        match self.latch {
             Some(_) => 0.0,
             None => (self.highest_load() - total) * LARGEST_OF_OTHERS,
-        };
-        rivals.largest_share.as_secs_f64().max(of_others).max(1e-6)
+        }
     }
 
     /// Returns whether this is a hot key with much work, behind which the calls of a far smaller
     /// flow miss their timeout.
     fn is_harmful_key(&self, calls_per_second: f64, rivals: Rivals) -> bool {
-        let [share, _] = self.shares(calls_per_second);
         let limit = (4.0 * rivals.smallest_starving_share.as_secs_f64()).max(0.1);
-        self.latch.is_some() && share > limit
+        self.latch.is_some() && self.shares(calls_per_second)[0] > limit
     }
 
     /// Returns how far a flow has to back off for a smaller one that misses its timeouts, from 0
@@ -324,6 +326,6 @@ impl CallTimes {
             Some(work) => ((call_bytes as f64 * time / work) as u64).min(rules.unit_bytes / 2),
             None => rules.unit_bytes / 16,
         };
-        bytes.max(call_bytes / 8)
+        bytes.max(call_bytes / LONGEST_PAUSE)
     }
 }
