@@ -257,7 +257,7 @@ impl<C: Admissible> Flow<C> {
         };
         // The usual minimum windows of many flows together are a queue that is too long for a flow
         // for which they back off.
-        let is_backing_off = self.target.as_secs_f64() < times.base;
+        let is_backing_off = self.target < times.target_without_queue();
         self.window.limit_shrinking(if is_backing_off {
             call.bytes / LONGEST_PAUSE
         } else {

@@ -113,6 +113,9 @@ impl InFlight {
 struct StreamState {
     in_flight: InFlight,
     key_order: KeyOrder,
+    /// The flows whose first call has had to wait for an earlier transaction, by the place of that
+    /// call. They may have nothing in flight, so no result of their own would let them continue.
+    blocked: BTreeMap<u64, FlowId>,
     /// Whether the pool has progress, but this stream has none. It then stays out of the pool, so
     /// that it cannot stop other groups. If all streams could do so after an outage, nothing would
     /// limit their sum.
@@ -250,6 +253,7 @@ impl StreamState {
             }
             let keys = next.call.keys();
             if self.key_order.has_earlier(&keys, next.place) {
+                self.blocked.insert(next.place, id);
                 break;
             }
             if std::mem::take(&mut has_turn) {
@@ -279,6 +283,7 @@ impl<C: Admissible> Stream<C> {
             state: StreamState {
                 in_flight: InFlight::default(),
                 key_order: KeyOrder::default(),
+                blocked: BTreeMap::new(),
                 is_stalled: false,
                 progressed: now,
                 shed_calls: 0,
@@ -405,6 +410,23 @@ impl<C: Admissible> Stream<C> {
                 self.state.drain((id, flow), false, around);
             }
         }
+        self.drain_blocked(around);
+    }
+
+    /// Lets the blocked flows send in the order of their calls, up to the first that still has to
+    /// wait for an earlier transaction.
+    fn drain_blocked<K: Copy + Ord, S: CallSink<K, C>>(
+        &mut self,
+        around: &mut Surroundings<'_, K, S>,
+    ) {
+        while let Some((place, id)) = self.state.blocked.pop_first() {
+            if let Some(flow) = self.flows.get_mut(&id) {
+                self.state.drain((id, flow), false, around);
+            }
+            if self.state.blocked.contains_key(&place) {
+                break;
+            }
+        }
     }
 
     /// Frees the shares of the calls before the number `end`, which will probably get no result.
@@ -516,6 +538,7 @@ impl<C: Admissible> Stream<C> {
             flow.shed_all(&rule, |call, error| state.shed(call, error, around));
             state.drain((id, flow), false, around);
         }
+        self.drain_blocked(around);
     }
 
     /// Frees all shares, and passes all waiting calls on to a group that refuses them.

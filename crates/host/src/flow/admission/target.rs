@@ -195,6 +195,11 @@ impl CallTimes {
         Duration::from_secs_f64(self.limit.min(self.base + delay))
     }
 
+    /// Returns the target that tolerates no queue. Only a flow that backs off has a lower one.
+    pub(super) fn target_without_queue(&self) -> Duration {
+        self.target(0.0)
+    }
+
     /// Returns the target of a flow with this rate, whose calls miss their timeout in this part.
     pub(super) fn flow_target(&self, calls_per_second: f64, missed_part: f64) -> Duration {
         let own_unit = self.own_unit();
@@ -226,9 +231,10 @@ impl CallTimes {
         let unit = scale(in_group, SMALL_SHARE, (shared_unit, own_unit));
         let delay = scale(relative, SMALL_SHARE, (of_largest, of_small * unit));
 
-        // A small flow could help no call by backing off. The calls of its rivals wait behind it if
-        // it is large in their group, however large the other groups are.
-        let blame = scale(relative, SMALL_SHARE, (1.0, 0.0));
+        // Backing off helps no call if the flow is small, or if its resources are half idle.
+        let load = self.highest_load().max(total) / FULL_LOAD;
+        let blame = scale(relative, SMALL_SHARE, (1.0, 0.0)) * scale(load, 0.5, (1.0, 0.0));
+        // Its rivals wait behind it if it is large in their group, however large other groups are.
         let for_others = scale(in_group, SMALL_SHARE, (1.0, 0.0)) * self.urgency(share, rivals);
         let delay = delay * (1.0 - for_others) - MAX_BACKOFF * self.base * for_others;
         self.target(delay)

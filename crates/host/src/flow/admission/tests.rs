@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use super::costs::CallShape;
+use super::target::CallTimes;
 use super::*;
 use crate::error::WriteError;
-use crate::flow::report::{CallKind, FlowId};
+use crate::flow::report::{CallKind, FlowId, Rivals};
 
 const UNIT: u64 = 64 << 10;
 const FIRST: u8 = 0;
@@ -85,6 +87,27 @@ impl CallSink<u8, Command> for Groups {
     }
 }
 
+/// Returns the report for the only flow of an idle group, whose writes need this time.
+fn idle_report(latency_millis: u64) -> FlowReport {
+    FlowReport {
+        flow: FlowId {
+            kind: CallKind::Write,
+            hot_key: None,
+        },
+        rivals: Rivals {
+            exist: false,
+            waiting: 0,
+            shortest_slack: Duration::MAX,
+            largest_share: Duration::ZERO,
+            total_share: Duration::ZERO,
+            smallest_waiting_share: Duration::MAX,
+            smallest_starving_share: Duration::MAX,
+        },
+        latency: Duration::from_millis(latency_millis),
+        ..FlowReport::sample()
+    }
+}
+
 struct Host {
     admission: AdmissionControl<u8, Command>,
     groups: Groups,
@@ -160,14 +183,10 @@ impl Host {
         host.complete(SMALL, 200);
         host.pass(50);
         let mut report = FlowReport {
-            flow: FlowId {
-                kind: CallKind::Write,
-                hot_key: None,
-            },
-            latency: Duration::from_millis(200),
+            rivals: FlowReport::sample().rivals,
             machine_time: Duration::from_millis(200),
             loads: [1, 0, 0].map(Duration::from_secs),
-            ..FlowReport::sample()
+            ..idle_report(200)
         };
         report.rivals.shortest_slack = Duration::from_secs(1);
         (host.admission).take_report(1, (HostId(1), PathTimes::default()), &report);
@@ -417,4 +436,65 @@ fn an_abandoned_query_leaves_from_behind_a_waiting_one() {
     host.admission.review(host.now);
     host.pass(50);
     assert_eq!(host.admission.waiting_calls(), (0, 1));
+}
+
+#[test]
+fn transactions_that_wait_for_each_other_need_no_ticks() {
+    let transaction = |key| Command {
+        kind: CallKind::Transaction,
+        key: Some(key),
+        ..SMALL
+    };
+    let mut host = Host::new();
+    let keys = (0..100).flat_map(|key| [key, key, WHOLE_GROUP]);
+    keys.for_each(|key| host.call(1, transaction(key)));
+    for number in 0..300 {
+        assert!(host.sent(1) > number, "call {number} waits for a tick");
+        host.finish(1, number);
+    }
+}
+
+#[test]
+fn a_short_timeout_does_not_shrink_the_window_of_an_idle_group() {
+    let call = Command {
+        timeout_millis: 500,
+        ..SMALL
+    };
+    let mut host = Host::new();
+    host.complete(call, 460);
+    host.pass(50);
+    (host.admission).take_report(1, (HostId(1), PathTimes::default()), &idle_report(460));
+    for round in 0..50 {
+        let first = host.sent(1);
+        (0..8).for_each(|_| host.call(1, call));
+        assert_eq!(host.sent(1), first + 8, "in round {round}");
+        host.pass(460);
+        (first..first + 8).for_each(|number| host.finish(1, number));
+    }
+}
+
+#[test]
+fn missed_timeouts_lower_the_target_only_under_load() {
+    let targets = |calls_per_second: u32| {
+        let machine_time = Duration::from_millis(10);
+        let report = FlowReport {
+            machine_time,
+            loads: [calls_per_second, 0, 0].map(|calls| calls * machine_time),
+            ..idle_report(700)
+        };
+        let call = CallShape {
+            flow: report.flow,
+            timeout: Some(Duration::from_secs(1)),
+            size_bytes: 0,
+            reply_bytes: 0,
+        };
+        let link = PathTimes::default();
+        let costs = ReportedCosts { report, link };
+        let times = CallTimes::new(call, Some(&costs), &Host::new().admission.rules);
+        [0.0, 0.5].map(|missed_part| times.flow_target(calls_per_second.into(), missed_part))
+    };
+    let [usual, after_misses] = targets(10);
+    assert_eq!(after_misses, usual);
+    let [usual, after_misses] = targets(100);
+    assert!(after_misses < usual);
 }

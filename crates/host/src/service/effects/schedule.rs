@@ -20,6 +20,8 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 /// is longer in a slow or distant group, so this multiple of its quickest command is added.
 const SLOW_COMPLETION: Duration = Duration::from_secs(3);
 const QUICKEST_COMPLETIONS: u32 = 3;
+/// The quickest command counts with at most this time, because all commands of a group can hang.
+const MAX_QUICKEST_COMPLETION: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EffectLimits {
@@ -164,7 +166,7 @@ impl<T> EffectSchedule<T> {
             running: 0,
             completing: 0,
             completing_limit: 0,
-            quickest_completion: Duration::MAX,
+            quickest_completion: MAX_QUICKEST_COMPLETION,
             retried: 0,
             filled: None,
             has_turn: false,
@@ -346,8 +348,8 @@ mod tests {
         most
     }
 
-    #[test]
-    fn a_group_with_slow_commits_runs_more_attempts_at_once() {
+    /// Returns the number of the attempts that run at once, after ten rounds of such commands.
+    fn attempts_with_commands_of(seconds: u64) -> usize {
         let (mut schedule, mut now) = (EffectSchedule::new(LIMITS), Instant::now());
         schedule.found(GroupId(7), 7, &ids(0..5000), MAX_WINDOW);
         let mut commands = Vec::new();
@@ -359,9 +361,20 @@ mod tests {
                 schedule.complete(GroupId(7), effect, now);
                 commands.push(effect);
             }
-            now += Duration::from_secs(4);
+            now += Duration::from_secs(seconds);
         }
-        assert!(commands.len() > 4 * LIMITS.per_group, "{}", commands.len());
+        commands.len()
+    }
+
+    #[test]
+    fn a_group_with_slow_commits_runs_more_attempts_at_once() {
+        let attempts = attempts_with_commands_of(4);
+        assert!(attempts > 4 * LIMITS.per_group, "{attempts}");
+    }
+
+    #[test]
+    fn a_group_whose_commands_hang_runs_no_further_attempts() {
+        assert_eq!(attempts_with_commands_of(60), LIMITS.per_group);
     }
 
     #[test]
