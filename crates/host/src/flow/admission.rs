@@ -129,7 +129,7 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
     ) {
         let stream = self.streams.get_mut(&key);
         if let Some(stream) = stream.filter(|it| it.leader == Some(leader)) {
-            stream.take_report(ReportedCosts { report, link }, &self.rules);
+            stream.take_report(ReportedCosts { report, link });
         }
     }
 

@@ -112,6 +112,13 @@ impl Rivals {
     }
 }
 
+/// The shares of the flows to all groups that one host leads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HostShares {
+    pub(crate) largest: Share,
+    pub(crate) total: Share,
+}
+
 /// The times of a leader for the calls of one flow, without any queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FlowReport {
@@ -132,6 +139,9 @@ pub(crate) struct FlowReport {
     pub(crate) reply_time: ByteTime,
     /// The shares of all calls in the state machine, and in the paths of commands and of replies.
     pub(crate) loads: [Share; 3],
+    /// The load of the path of commands without the followers that the quorum does not need.
+    pub(crate) quorum_load: Share,
+    pub(crate) on_host: HostShares,
 }
 
 /// Writes a time as 4 bytes of microseconds. All bits are set for any longer time.
@@ -184,6 +194,7 @@ impl FlowReport {
         ]
         .into_iter()
         .chain(self.loads)
+        .chain([self.quorum_load, self.on_host.largest, self.on_host.total])
         {
             put_time(out, time);
         }
@@ -211,6 +222,11 @@ impl FlowReport {
             command_time: byte_time(get_time(content)?),
             reply_time: byte_time(get_time(content)?),
             loads: [get_time(content)?, get_time(content)?, get_time(content)?],
+            quorum_load: get_time(content)?,
+            on_host: HostShares {
+                largest: get_time(content)?,
+                total: get_time(content)?,
+            },
         })
     }
 }
@@ -290,6 +306,12 @@ struct Asker {
     starved: Option<Tick>,
 }
 
+impl Asker {
+    fn has_current_share(&self, now: Tick) -> bool {
+        now - self.asked < SHARE_TICKS
+    }
+}
+
 /// Sums up the other flows in the queue of one flow.
 fn rivals_of(id: AskerId, askers: &SortedMap<AskerId, Asker>, now: Tick) -> Rivals {
     let (hot_key, ..) = id;
@@ -311,12 +333,13 @@ fn rivals_of(id: AskerId, askers: &SortedMap<AskerId, Asker>, now: Tick) -> Riva
     rivals.smallest_starving_share = shares.min().unwrap_or(Share::MAX);
     let others = askers.iter_from(&(hot_key, HostId::NONE, CallKind::Write));
     let others = others.take_while(|((key, ..), _)| hot_key.is_none() || *key == hot_key);
-    for (_, Asker { request, asked, .. }) in others.filter(|(other, _)| **other != id) {
+    for (_, asker) in others.filter(|(other, _)| **other != id) {
+        let Asker { request, asked, .. } = asker;
         rivals.exist = true;
         rivals.shortest_slack = rivals.shortest_slack.min(request.slack);
         let is_waiting = request.is_waiting && now - *asked < MEMORY_TICKS;
         rivals.waiting = rivals.waiting.saturating_add(is_waiting.into());
-        if now - *asked < SHARE_TICKS {
+        if asker.has_current_share(now) {
             let share = hot_key.map_or(request.share, |_| request.latch_share);
             rivals.largest_share = rivals.largest_share.max(share);
             rivals.total_share += share;
@@ -332,6 +355,8 @@ fn rivals_of(id: AskerId, askers: &SortedMap<AskerId, Asker>, now: Tick) -> Riva
 #[derive(Default)]
 pub(crate) struct ReportTable {
     groups: SortedMap<GroupId, SortedMap<AskerId, Asker>>,
+    /// As of the last review. Summing them up for each report would take quadratic time.
+    shares: HostShares,
 }
 
 impl ReportTable {
@@ -388,6 +413,8 @@ impl ReportTable {
                     .unwrap_or_default(),
                 times.reply.load,
             ],
+            quorum_load: times.of_quorum(|voter| voter.load),
+            on_host: self.shares,
         }
     }
 
@@ -400,7 +427,7 @@ impl ReportTable {
             .into_iter()
             .flat_map(SortedMap::values);
         let writers =
-            askers.filter(|it| !it.request.flow.kind.is_read() && now - it.asked < SHARE_TICKS);
+            askers.filter(|it| !it.request.flow.kind.is_read() && it.has_current_share(now));
         let shares = writers.map(|it| it.request.share.as_secs_f64());
         let (total, largest) = shares.fold((0.0, 1e-6), |(total, largest), share| {
             (total + share, share.max(largest))
@@ -417,10 +444,18 @@ impl ReportTable {
         groups.filter_map(move |(&id, askers)| askers.values().any(waits).then_some(id))
     }
 
-    pub(crate) fn forget_old_requests(&mut self, now: Tick) {
+    /// Forgets the old requests, and sums up the shares in the others. Call this regularly.
+    pub(crate) fn review(&mut self, now: Tick) {
         self.groups.retain(|_, askers| {
             askers.retain(|_, asker| now - asker.asked < MEMORY_TICKS);
             !askers.is_empty()
+        });
+        let askers = self.groups.values().flat_map(SortedMap::values);
+        let current = askers.filter(|it| it.has_current_share(now));
+        let shares = current.map(|it| it.request.share);
+        self.shares = shares.fold(HostShares::default(), |sum, share| HostShares {
+            largest: sum.largest.max(share),
+            total: sum.total.saturating_add(share),
         });
     }
 }
@@ -473,6 +508,11 @@ impl FlowReport {
             command_time: byte_time(9),
             reply_time: byte_time(10),
             loads: [11, 12, 13].map(time),
+            quorum_load: time(15),
+            on_host: HostShares {
+                largest: time(16),
+                total: time(17),
+            },
         }
     }
 }

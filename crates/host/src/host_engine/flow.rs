@@ -67,7 +67,7 @@ impl Engine {
         self.compare_disks();
         let now = self.groups.now();
         if now % ELECTION_TICKS == 0 {
-            self.flow.reporter.forget_old_requests(now);
+            self.flow.reporter.review(now);
         }
         let latency = self.default_latency();
         let do_all_ask = (self.groups).all_members_have(Features::REPORTS, &self.transport);

@@ -156,3 +156,10 @@ fn one_of_many_imports_respects_a_short_timeout() -> Mix {
     let light = caller!(host: 1, timeout: 700 * MILLISECOND, pace: Pace::Open(4.0));
     mix(10, MIB / 4, (0..16).map(import).chain([light]))
 }
+
+fn a_flow_keeps_its_share_if_another_group_makes_calls_late() -> Mix {
+    let writes = caller!(bytes: MIB / 400, pace: Pace::Open(30.0));
+    let light = caller!(host: 1, timeout: 850 * MILLISECOND);
+    let import = caller!(group: 1, bytes: 3 * MIB / 40, timeout: SECOND);
+    mix(50, MIB / 4, [writes, light, import])
+}

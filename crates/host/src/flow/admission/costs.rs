@@ -38,6 +38,10 @@ pub(super) struct CallCost {
     pub(super) work: f64,
     /// The load of the busiest resource that the call uses.
     pub(super) highest_load: f64,
+    /// The same among the resources for which the call waits. A slow follower is none of them.
+    pub(super) awaited_load: f64,
+    /// The same without the state machine, which no other group uses.
+    pub(super) link_load: f64,
 }
 
 /// Returns how much a share of a resource counts, whose load is this part of the highest one. A
@@ -78,12 +82,15 @@ impl ReportedCosts {
             .map_or(f64::INFINITY, |it| it.as_secs_f64() - least);
         let highest_load = steps.iter().map(|it| it.1).fold(f64::EPSILON, f64::max);
         let weighted = steps.map(|(time, load)| time * scarcity(load / highest_load));
+        let link_load = link.load.max(report.quorum_load).max(of_replies);
         CallCost {
             latency: least + residual.min(spare * 0.33).max(0.0),
             on_link: (link.latency + link.residual_time).as_secs_f64() + steps[1].0,
             longest_step: steps.iter().map(|it| it.0).fold(MIN_WORK, f64::max),
             work: weighted.into_iter().fold(MIN_WORK, f64::max),
             highest_load,
+            awaited_load: link_load.max(of_machine).as_secs_f64(),
+            link_load: link_load.as_secs_f64(),
         }
     }
 }

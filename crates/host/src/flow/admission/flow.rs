@@ -86,8 +86,6 @@ pub(super) struct Flow<C> {
     /// Whether the flow waits for a turn in its pool.
     pub(super) is_queued: bool,
     costs: Option<ReportedCosts>,
-    /// Whether other flows compete for the group, and all of them yield for their shares too.
-    has_rivals: bool,
     asking: Asking,
     pub(super) recent: RecentCalls,
     /// The last target, which limits the pauses.
@@ -121,7 +119,6 @@ impl<C: Admissible> Flow<C> {
             is_unordered: false,
             is_queued: false,
             costs: None,
-            has_rivals: false,
             asking: Asking::default(),
             recent: RecentCalls::default(),
             target: rules.queue_time(),
@@ -140,23 +137,25 @@ impl<C: Admissible> Flow<C> {
             .is_none_or(|(late, since)| since >= CALM_CALLS && now > late + 4 * self.target)
     }
 
-    /// Returns whether the window may be smaller than one call. That helps only other flows.
-    fn may_pause(&self, now: Instant) -> bool {
-        self.has_rivals && !self.is_starting(now)
+    /// Returns whether the window may be smaller than one call. That helps only other flows, and
+    /// is fair only if all of them yield for their shares too.
+    fn may_pause(&self, rules: &TargetRules, now: Instant) -> bool {
+        let rivals = self.costs.as_ref().map(|it| &it.report.rivals);
+        rivals.is_some_and(|it| it.exist || it.has_starving())
+            && rules.do_all_ask
+            && !self.is_starting(now)
     }
 
-    pub(super) fn take_report(&mut self, costs: ReportedCosts, rules: &TargetRules) {
-        let rivals = costs.report.rivals;
-        self.has_rivals = rules.do_all_ask && (rivals.exist || rivals.has_starving());
+    pub(super) const fn take_report(&mut self, costs: ReportedCosts) {
         self.costs = Some(costs);
     }
 
     /// Returns whether the window takes a call with these bytes now.
-    pub(super) fn has_room_for(&self, bytes: u64, now: Instant) -> bool {
+    pub(super) fn has_room_for(&self, bytes: u64, rules: &TargetRules, now: Instant) -> bool {
         if self.in_flight + bytes <= self.window.bytes {
             return true;
         }
-        if self.in_flight == 0 && !self.may_pause(now) {
+        if self.in_flight == 0 && !self.may_pause(rules, now) {
             return true;
         }
         let (sent, sent_bytes) = self.last_sent;
@@ -169,8 +168,8 @@ impl<C: Admissible> Flow<C> {
     }
 
     /// Counts a call that is sent. Returns the part of the window that is used now.
-    pub(super) fn count(&mut self, bytes: u64, now: Instant) -> u64 {
-        if self.in_flight == 0 && !self.may_pause(now) {
+    pub(super) fn count(&mut self, bytes: u64, rules: &TargetRules, now: Instant) -> u64 {
+        if self.in_flight == 0 && !self.may_pause(rules, now) {
             self.window.bytes = self.window.bytes.max(bytes);
         }
         self.in_flight += bytes;
@@ -233,8 +232,7 @@ impl<C: Admissible> Flow<C> {
     ) {
         self.recent.add(call.bytes, (times, took), now);
         self.asking.is_due |= took > times.calm_latency();
-        // Others cannot help a call whose timeout is too short even without a queue.
-        let is_missed = (call.timeout).is_some_and(|it| took > it && times.base < it.as_secs_f64());
+        let is_missed = (call.timeout).is_some_and(|it| took > it && times.can_be_helped(it));
         self.asking.is_starving |= is_missed;
         self.missed_part += (f64::from(is_missed) - self.missed_part) * MISS_WEIGHT;
         let rate = self.recent.calls_per_second(call.bytes);

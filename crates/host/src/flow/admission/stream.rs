@@ -225,7 +225,7 @@ impl StreamState {
             flow: id,
             at: now,
             bytes,
-            in_flow: flow.count(bytes, now),
+            in_flow: flow.count(bytes, around.rules, now),
             in_pool: pool.in_flight,
             timeout,
             is_pooled: !self.is_stalled,
@@ -248,7 +248,7 @@ impl StreamState {
                 break;
             };
             let bytes = bytes_of(&next.call);
-            if !flow.has_room_for(bytes, around.now) {
+            if !flow.has_room_for(bytes, around.rules, around.now) {
                 break;
             }
             let keys = next.call.keys();
@@ -330,7 +330,7 @@ impl<C: Admissible> Stream<C> {
         // A call that has already waited goes through the queue, where it can be shed.
         if flow.waiting().is_empty()
             && call.deadline().waited_millis == 0
-            && flow.has_room_for(bytes, now)
+            && flow.has_room_for(bytes, around.rules, now)
             && !state.key_order.has_earlier(&keys, u64::MAX)
             && state.needs_no_turn((id, flow), bytes, around)
         {
@@ -581,9 +581,9 @@ impl<C: Admissible> Stream<C> {
         }
     }
 
-    pub(super) fn take_report(&mut self, costs: ReportedCosts, rules: &TargetRules) {
+    pub(super) fn take_report(&mut self, costs: ReportedCosts) {
         if let Some(flow) = self.flows.get_mut(&costs.report.flow) {
-            flow.take_report(costs, rules);
+            flow.take_report(costs);
         }
     }
 

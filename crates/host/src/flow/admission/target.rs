@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use super::costs::{CallCost, CallShape, MIN_WORK, ReportedCosts};
-use crate::flow::report::{CallKind, Rivals};
+use crate::flow::report::{CallKind, HostShares, Rivals};
 
 /// The part of the slack of the calls that the unit of the queueing delay may take.
 const SLACK_SHARE: f64 = 0.6;
@@ -32,6 +32,9 @@ const FULL_LOAD: f64 = 0.95;
 const LARGEST_OF_OTHERS: f64 = 0.3;
 /// The part of its target that a flow gives up at most, because calls miss their timeouts.
 const MAX_BACKOFF: f64 = 0.4;
+/// Flows back off fully only while calls use this part of their bottleneck, and not at all below
+/// half of it. The commits of a database can take the rest.
+const AMPLE_CALL_LOAD: f64 = 0.4;
 
 // The tolerated queueing delays, as multiples of a unit that follows from the slack.
 /// For the largest flow, if the flows use all of their resource, and if they use only half of it.
@@ -105,6 +108,7 @@ pub(super) struct CallTimes {
     latch: Option<f64>,
     /// `None` if they are unknown, or if some of them ignore their shares.
     rivals: Option<Rivals>,
+    on_host: HostShares,
     kind: CallKind,
 }
 
@@ -134,8 +138,15 @@ impl CallTimes {
             rivals: costs
                 .filter(|_| rules.do_all_ask)
                 .map(|it| it.report.rivals),
+            on_host: costs.map(|it| it.report.on_host).unwrap_or_default(),
             kind: call.flow.kind,
         }
+    }
+
+    /// Returns whether other flows can help such a call by backing off. They cannot if its timeout
+    /// is too short even without a queue, and that is unknown before the first report.
+    pub(super) fn can_be_helped(&self, timeout: Duration) -> bool {
+        self.cost.is_some() && self.base < timeout.as_secs_f64()
     }
 
     /// Returns the slack that the other flows have to respect.
@@ -226,16 +237,18 @@ impl CallTimes {
             TINY_PART,
             (OF_SMALL_FLOW, OF_TINY_FLOW),
         );
-        // A flow that is small beside other groups can still fill the queue of its own one.
-        let in_group = share / largest_in_group;
-        let unit = scale(in_group, SMALL_SHARE, (shared_unit, own_unit));
+        // A flow with a small share can still cause the queue in which its rivals wait: among many
+        // equal flows, each one is small. But it does not if another one on its link is far larger.
+        let in_queue = share / largest_in_group.max(self.largest_on_link(total));
+        let unit = scale(in_queue, SMALL_SHARE, (shared_unit, own_unit));
         let delay = scale(relative, SMALL_SHARE, (of_largest, of_small * unit));
 
         // Backing off helps no call if the flow is small, or if its resources are half idle.
         let load = self.highest_load().max(total) / FULL_LOAD;
         let blame = scale(relative, SMALL_SHARE, (1.0, 0.0)) * scale(load, 0.5, (1.0, 0.0));
-        // Its rivals wait behind it if it is large in their group, however large other groups are.
-        let for_others = scale(in_group, SMALL_SHARE, (1.0, 0.0)) * self.urgency(share, rivals);
+        let for_others = scale(in_queue, SMALL_SHARE, (1.0, 0.0))
+            * self.urgency(share, rivals)
+            * self.room_to_back_off(total);
         let delay = delay * (1.0 - for_others) - MAX_BACKOFF * self.base * for_others;
         self.target(delay)
             .mul_f64(1.0 - blame * missed_part.min(MAX_BACKOFF))
@@ -254,6 +267,13 @@ impl CallTimes {
         }
     }
 
+    /// Returns the largest share that the leader knows, as far as it fits into the load that other
+    /// groups put on the links of this flow.
+    fn largest_on_link(&self, total: f64) -> f64 {
+        let load = self.cost.map_or(0.0, |it| it.link_load);
+        self.on_host.largest.as_secs_f64().min(load - total)
+    }
+
     /// Returns whether this is a hot key with much work, behind which the calls of a far smaller
     /// flow miss their timeout.
     fn is_harmful_key(&self, calls_per_second: f64, rivals: Rivals) -> bool {
@@ -262,14 +282,23 @@ impl CallTimes {
     }
 
     /// Returns how far a flow has to back off for a smaller one that misses its timeouts, from 0
-    /// to 1. This ends when their shares are similar, or when the bottleneck begins to be idle.
+    /// to 1. This ends when their shares are similar.
     fn urgency(&self, share: f64, rivals: Rivals) -> f64 {
         if self.latch.is_some() {
             return 0.0;
         }
         let of_starving = rivals.smallest_starving_share.as_secs_f64() / share.max(1e-6);
         scale(of_starving / 0.8, 0.5, (0.0, 1.0))
-            * scale(self.highest_load() / FULL_LOAD, 0.88, (1.0, 0.0))
+    }
+
+    /// Returns how far the flows of a group with these shares can back off, from 0 to 1. The misses
+    /// of a rival may never end. So backing off ends when the time that the flows give up stays
+    /// unused, or goes to other work than calls, such as commits or snapshots.
+    fn room_to_back_off(&self, total: f64) -> f64 {
+        let load = self.cost.map_or(0.0, |it| it.awaited_load);
+        let of_calls = self.on_host.total.as_secs_f64().max(total);
+        scale(load / FULL_LOAD, 0.88, (1.0, 0.0))
+            * scale(of_calls / AMPLE_CALL_LOAD, 0.5, (1.0, 0.0))
     }
 
     /// Returns the factor by which the largest flow shortens its queue for a flow that waits with a

@@ -6,7 +6,8 @@ use super::costs::CallShape;
 use super::target::CallTimes;
 use super::*;
 use crate::error::WriteError;
-use crate::flow::report::{CallKind, FlowId, Rivals};
+use crate::flow::report::{CallKind, FlowId, HostShares, Rivals};
+use crate::flow::window::ByteTime;
 
 const UNIT: u64 = 64 << 10;
 const FIRST: u8 = 0;
@@ -108,6 +109,34 @@ fn idle_report(latency_millis: u64) -> FlowReport {
     }
 }
 
+/// Returns the report for writes that need 200 ms in a full state machine. A tiny flow misses its
+/// timeouts there.
+fn report_of_starvation() -> FlowReport {
+    FlowReport {
+        rivals: Rivals {
+            shortest_slack: Duration::from_secs(1),
+            ..FlowReport::sample().rivals
+        },
+        machine_time: Duration::from_millis(200),
+        loads: [1, 0, 0].map(Duration::from_secs),
+        ..idle_report(200)
+    }
+}
+
+/// Returns whether a flow with this rate of calls of 1 MiB aims below its latency without a queue.
+fn backs_off(report: FlowReport, calls_per_second: f64) -> bool {
+    let call = CallShape {
+        flow: report.flow,
+        timeout: None,
+        size_bytes: 1 << 20,
+        reply_bytes: 0,
+    };
+    let link = PathTimes::default();
+    let costs = ReportedCosts { report, link };
+    let times = CallTimes::new(call, Some(&costs), &Host::new().admission.rules);
+    times.flow_target(calls_per_second, 0.0) < times.target_without_queue()
+}
+
 struct Host {
     admission: AdmissionControl<u8, Command>,
     groups: Groups,
@@ -175,20 +204,13 @@ impl Host {
         waited
     }
 
-    /// Returns a host whose writes to the group 1 need 200 ms in a full state machine. A tiny flow
-    /// misses its timeouts there.
+    /// Returns a host whose writes to the group 1 have got the `report_of_starvation`.
     fn beside_a_starving_flow(do_all_ask: bool) -> Self {
         let mut host = Self::new();
         host.admission.set_defaults(Duration::ZERO, do_all_ask);
         host.complete(SMALL, 200);
         host.pass(50);
-        let mut report = FlowReport {
-            rivals: FlowReport::sample().rivals,
-            machine_time: Duration::from_millis(200),
-            loads: [1, 0, 0].map(Duration::from_secs),
-            ..idle_report(200)
-        };
-        report.rivals.shortest_slack = Duration::from_secs(1);
+        let report = report_of_starvation();
         (host.admission).take_report(1, (HostId(1), PathTimes::default()), &report);
         host
     }
@@ -497,4 +519,60 @@ fn missed_timeouts_lower_the_target_only_under_load() {
     assert_eq!(after_misses, usual);
     let [usual, after_misses] = targets(100);
     assert!(after_misses < usual);
+}
+
+#[test]
+fn no_flow_pauses_after_a_rollback_of_its_leader() {
+    let mut host = Host::beside_a_starving_flow(true);
+    let pauses: Duration = (0..20).map(|_| host.complete(SMALL, 200)).sum();
+    assert!(pauses > Duration::ZERO);
+    host.admission.set_defaults(Duration::ZERO, false);
+    for _ in 0..3 {
+        assert_eq!(host.complete(SMALL, 200), Duration::ZERO);
+    }
+}
+
+#[test]
+fn backing_off_ends_before_commits_take_all_the_time() {
+    assert!(backs_off(report_of_starvation(), 4.0));
+    assert!(!backs_off(report_of_starvation(), 1.0));
+}
+
+#[test]
+fn no_flow_backs_off_for_a_slow_follower_or_for_a_larger_group() {
+    let percent = |it: u64| Duration::from_millis(10 * it);
+    let on_link = |quorum_load, largest| FlowReport {
+        machine_time: Duration::ZERO,
+        command_time: ByteTime {
+            per_mebibyte: percent(10),
+        },
+        loads: [0, 100, 0].map(percent),
+        quorum_load: percent(quorum_load),
+        on_host: HostShares {
+            largest: percent(largest),
+            total: percent(quorum_load),
+        },
+        ..report_of_starvation()
+    };
+    // The flow takes a fifth of the link. Other groups cause the rest of the load of the quorum.
+    assert!(backs_off(on_link(100, 20), 2.0));
+    assert!(!backs_off(on_link(60, 20), 2.0));
+    assert!(!backs_off(on_link(100, 80), 2.0));
+}
+
+#[test]
+fn a_flow_without_a_report_lets_no_other_one_back_off() {
+    let call = Command {
+        timeout_millis: 500,
+        ..SMALL
+    };
+    let mut host = Host::new();
+    let is_starving_after_a_miss = |host: &mut Host| {
+        host.complete(call, 600);
+        let needs = host.admission.tick(&mut host.groups, host.now);
+        needs.requests[0].2.is_starving
+    };
+    assert!(!is_starving_after_a_miss(&mut host));
+    (host.admission).take_report(1, (HostId(1), PathTimes::default()), &idle_report(100));
+    assert!(is_starving_after_a_miss(&mut host));
 }
