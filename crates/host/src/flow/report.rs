@@ -84,9 +84,11 @@ pub(crate) struct ReportRequest {
     pub(crate) is_starving: bool,
     /// The time that the calls of the flow can spend in a queue before they miss their timeout.
     pub(crate) slack: Duration,
-    /// The shares of the flow in the resource that it needs most, and in the latch of its hot key.
+    /// The shares of the flow in the resource that it needs most, in the latch of its hot key, and
+    /// in the link that it needs most.
     pub(crate) share: Share,
     pub(crate) latch_share: Share,
+    pub(crate) link_share: Share,
 }
 
 /// The other flows that wait in the same queue: those of the group, or those with the same hot key.
@@ -112,9 +114,9 @@ impl Rivals {
     }
 }
 
-/// The shares of the flows to all groups that one host leads.
+/// The shares that the flows to all groups of one leading host have in its links.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HostShares {
+pub(crate) struct LinkShares {
     pub(crate) largest: Share,
     pub(crate) total: Share,
 }
@@ -141,7 +143,7 @@ pub(crate) struct FlowReport {
     pub(crate) loads: [Share; 3],
     /// The load of the path of commands without the followers that the quorum does not need.
     pub(crate) quorum_load: Share,
-    pub(crate) on_host: HostShares,
+    pub(crate) on_links: LinkShares,
 }
 
 /// Writes a time as 4 bytes of microseconds. All bits are set for any longer time.
@@ -157,7 +159,7 @@ impl ReportRequest {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         self.flow.encode(out);
         out.put_slice(&[self.is_waiting.into(), self.is_starving.into()]);
-        for time in [self.slack, self.share, self.latch_share] {
+        for time in [self.slack, self.share, self.latch_share, self.link_share] {
             put_time(out, time);
         }
     }
@@ -171,6 +173,7 @@ impl ReportRequest {
             slack: get_time(&mut content)?,
             share: get_time(&mut content)?,
             latch_share: get_time(&mut content)?,
+            link_share: get_time(&mut content)?,
         })
     }
 }
@@ -194,7 +197,7 @@ impl FlowReport {
         ]
         .into_iter()
         .chain(self.loads)
-        .chain([self.quorum_load, self.on_host.largest, self.on_host.total])
+        .chain([self.quorum_load, self.on_links.largest, self.on_links.total])
         {
             put_time(out, time);
         }
@@ -223,7 +226,7 @@ impl FlowReport {
             reply_time: byte_time(get_time(content)?),
             loads: [get_time(content)?, get_time(content)?, get_time(content)?],
             quorum_load: get_time(content)?,
-            on_host: HostShares {
+            on_links: LinkShares {
                 largest: get_time(content)?,
                 total: get_time(content)?,
             },
@@ -356,7 +359,7 @@ fn rivals_of(id: AskerId, askers: &SortedMap<AskerId, Asker>, now: Tick) -> Riva
 pub(crate) struct ReportTable {
     groups: SortedMap<GroupId, SortedMap<AskerId, Asker>>,
     /// As of the last review. Summing them up for each report would take quadratic time.
-    shares: HostShares,
+    shares: LinkShares,
 }
 
 impl ReportTable {
@@ -414,7 +417,7 @@ impl ReportTable {
                 times.reply.load,
             ],
             quorum_load: times.of_quorum(|voter| voter.load),
-            on_host: self.shares,
+            on_links: self.shares,
         }
     }
 
@@ -452,8 +455,8 @@ impl ReportTable {
         });
         let askers = self.groups.values().flat_map(SortedMap::values);
         let current = askers.filter(|it| it.has_current_share(now));
-        let shares = current.map(|it| it.request.share);
-        self.shares = shares.fold(HostShares::default(), |sum, share| HostShares {
+        let shares = current.map(|it| it.request.link_share);
+        self.shares = shares.fold(LinkShares::default(), |sum, share| LinkShares {
             largest: sum.largest.max(share),
             total: sum.total.saturating_add(share),
         });
@@ -464,7 +467,7 @@ impl ReportTable {
 impl ReportRequest {
     /// Returns a value whose fields all differ, for the tests of the format.
     pub(crate) fn sample() -> Self {
-        let [slack, share, latch_share] = [1, 2, 3].map(Duration::from_micros);
+        let [slack, share, latch_share, link_share] = [1, 2, 3, 4].map(Duration::from_micros);
         Self {
             flow: FlowId {
                 kind: CallKind::Transaction,
@@ -475,6 +478,7 @@ impl ReportRequest {
             slack,
             share,
             latch_share,
+            link_share,
         }
     }
 }
@@ -509,7 +513,7 @@ impl FlowReport {
             reply_time: byte_time(10),
             loads: [11, 12, 13].map(time),
             quorum_load: time(15),
-            on_host: HostShares {
+            on_links: LinkShares {
                 largest: time(16),
                 total: time(17),
             },

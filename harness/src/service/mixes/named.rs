@@ -157,6 +157,12 @@ fn one_of_many_imports_respects_a_short_timeout() -> Mix {
     mix(10, MIB / 4, (0..16).map(import).chain([light]))
 }
 
+fn an_import_respects_a_short_timeout_beside_a_busy_state_machine() -> Mix {
+    let imports = one_of_many_imports_respects_a_short_timeout().callers;
+    let slow = caller!(group: 16, duration: 200 * MILLISECOND, pace: Pace::Closed(8));
+    mix(10, MIB / 4, imports.into_iter().chain([slow]))
+}
+
 fn a_flow_keeps_its_share_if_another_group_makes_calls_late() -> Mix {
     let writes = caller!(bytes: MIB / 400, pace: Pace::Open(30.0));
     let light = caller!(host: 1, timeout: 850 * MILLISECOND);

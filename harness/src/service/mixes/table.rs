@@ -16,5 +16,6 @@ mixes! {
     slow_writers_back_off_for_late_transactions,
     a_flow_does_not_yield_to_the_queue_of_other_groups,
     one_of_many_imports_respects_a_short_timeout,
+    an_import_respects_a_short_timeout_beside_a_busy_state_machine,
     a_flow_keeps_its_share_if_another_group_makes_calls_late,
 }

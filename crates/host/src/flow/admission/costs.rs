@@ -36,11 +36,12 @@ pub(super) struct CallCost {
     pub(super) longest_step: f64,
     /// The same, where resources count less if they are not the bottleneck.
     pub(super) work: f64,
+    /// The longest time for which it occupies a link.
+    pub(super) longest_transfer: f64,
     /// The load of the busiest resource that the call uses.
     pub(super) highest_load: f64,
-    /// The same among the resources for which the call waits. A slow follower is none of them.
-    pub(super) awaited_load: f64,
-    /// The same without the state machine, which no other group uses.
+    pub(super) machine_load: f64,
+    /// The load of the busiest link for which the call waits. It waits for no slow follower.
     pub(super) link_load: f64,
 }
 
@@ -88,8 +89,9 @@ impl ReportedCosts {
             on_link: (link.latency + link.residual_time).as_secs_f64() + steps[1].0,
             longest_step: steps.iter().map(|it| it.0).fold(MIN_WORK, f64::max),
             work: weighted.into_iter().fold(MIN_WORK, f64::max),
+            longest_transfer: steps[1..].iter().map(|it| it.0).fold(0.0, f64::max),
             highest_load,
-            awaited_load: link_load.max(of_machine).as_secs_f64(),
+            machine_load: of_machine.as_secs_f64(),
             link_load: link_load.as_secs_f64(),
         }
     }

@@ -68,7 +68,7 @@ struct Asking {
     last: Option<Instant>,
     /// The shortest slack of the calls since the last request, in seconds.
     slack: Option<f64>,
-    shares: [f64; 2],
+    shares: [f64; 3],
     /// Whether a call has missed its timeout since the last request.
     is_starving: bool,
 }
@@ -326,7 +326,7 @@ impl<C: Admissible> Flow<C> {
         }
         let time = |seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
         let slack = time(asking.slack.take()?);
-        let [share, latch_share] = asking.shares.map(time);
+        let [share, latch_share, link_share] = asking.shares.map(time);
         asking.is_due = false;
         asking.last = Some(now);
         Some(ReportRequest {
@@ -336,6 +336,7 @@ impl<C: Admissible> Flow<C> {
             slack,
             share,
             latch_share,
+            link_share,
         })
     }
 

@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use super::costs::{CallCost, CallShape, MIN_WORK, ReportedCosts};
-use crate::flow::report::{CallKind, HostShares, Rivals};
+use crate::flow::report::{CallKind, LinkShares, Rivals};
 
 /// The part of the slack of the calls that the unit of the queueing delay may take.
 const SLACK_SHARE: f64 = 0.6;
@@ -108,7 +108,7 @@ pub(super) struct CallTimes {
     latch: Option<f64>,
     /// `None` if they are unknown, or if some of them ignore their shares.
     rivals: Option<Rivals>,
-    on_host: HostShares,
+    on_links: LinkShares,
     kind: CallKind,
 }
 
@@ -127,18 +127,24 @@ impl CallTimes {
         });
         // Slow groups tolerate a longer queue. It must not depend on the host of the caller.
         let on_leader = base - cost.map_or(0.0, |it| it.on_link);
+        // If even a call without a queue were late, the window of an idle group would close.
+        let least_limit = if empty_base < timeout {
+            f64::midpoint(empty_base, timeout)
+        } else {
+            0.0
+        };
         Self {
             base,
             empty_base,
             slack: (timeout - base).max(timeout / 10.0),
             longest_unit: rules.queue_time().as_secs_f64().max(2.0 * on_leader),
-            limit: 0.9 * timeout,
+            limit: least_limit.max(0.9 * timeout),
             cost,
             latch,
             rivals: costs
                 .filter(|_| rules.do_all_ask)
                 .map(|it| it.report.rivals),
-            on_host: costs.map(|it| it.report.on_host).unwrap_or_default(),
+            on_links: costs.map(|it| it.report.on_links).unwrap_or_default(),
             kind: call.flow.kind,
         }
     }
@@ -171,10 +177,11 @@ impl CallTimes {
     }
 
     /// Returns the shares that this rate of such calls has in the resource that they need most,
-    /// and in their latch.
-    pub(super) fn shares(&self, calls_per_second: f64) -> [f64; 2] {
+    /// in their latch, and in a link.
+    pub(super) fn shares(&self, calls_per_second: f64) -> [f64; 3] {
         let work = self.cost.map(|it| it.work);
-        [work, self.latch].map(|time| time.unwrap_or(0.0) * calls_per_second)
+        let transfer = self.cost.map(|it| it.longest_transfer);
+        [work, self.latch, transfer].map(|time| time.unwrap_or(0.0) * calls_per_second)
     }
 
     /// Returns the time that counts for the share of the flow in the queue that it steers by.
@@ -267,11 +274,11 @@ impl CallTimes {
         }
     }
 
-    /// Returns the largest share that the leader knows, as far as it fits into the load that other
-    /// groups put on the links of this flow.
+    /// Returns the largest share in a link of the leader, as far as it fits into the load that
+    /// other groups put on the links of this flow.
     fn largest_on_link(&self, total: f64) -> f64 {
         let load = self.cost.map_or(0.0, |it| it.link_load);
-        self.on_host.largest.as_secs_f64().min(load - total)
+        self.on_links.largest.as_secs_f64().min(load - total)
     }
 
     /// Returns whether this is a hot key with much work, behind which the calls of a far smaller
@@ -295,10 +302,15 @@ impl CallTimes {
     /// of a rival may never end. So backing off ends when the time that the flows give up stays
     /// unused, or goes to other work than calls, such as commits or snapshots.
     fn room_to_back_off(&self, total: f64) -> f64 {
-        let load = self.cost.map_or(0.0, |it| it.awaited_load);
-        let of_calls = self.on_host.total.as_secs_f64().max(total);
-        scale(load / FULL_LOAD, 0.88, (1.0, 0.0))
-            * scale(of_calls / AMPLE_CALL_LOAD, 0.5, (1.0, 0.0))
+        let room = |load: f64, of_calls: f64| {
+            scale(load / FULL_LOAD, 0.88, (1.0, 0.0))
+                * scale(of_calls / AMPLE_CALL_LOAD, 0.5, (1.0, 0.0))
+        };
+        // The calls to other groups share the links, but not the state machine.
+        let on_links = self.on_links.total.as_secs_f64().max(total);
+        self.cost.map_or(0.0, |it| {
+            room(it.machine_load, total).max(room(it.link_load, on_links))
+        })
     }
 
     /// Returns the factor by which the largest flow shortens its queue for a flow that waits with a
@@ -319,7 +331,7 @@ impl CallTimes {
     /// Returns the part of a latency that concerns the pool, and its target. The wait for a latch
     /// does not.
     pub(super) fn in_pool(&self, took: Duration, calls_per_second: f64) -> (Duration, Duration) {
-        let [share, _] = self.shares(calls_per_second);
+        let [share, ..] = self.shares(calls_per_second);
         let tolerance = scale(share, 0.125, (OF_LARGE_POOL, OF_SMALL_POOL));
         let target = self.target(self.empty_base - self.base + tolerance * self.own_unit());
         match self.latch {

@@ -6,7 +6,7 @@ use super::costs::CallShape;
 use super::target::CallTimes;
 use super::*;
 use crate::error::WriteError;
-use crate::flow::report::{CallKind, FlowId, HostShares, Rivals};
+use crate::flow::report::{CallKind, FlowId, LinkShares, Rivals};
 use crate::flow::window::ByteTime;
 
 const UNIT: u64 = 64 << 10;
@@ -485,7 +485,11 @@ fn a_short_timeout_does_not_shrink_the_window_of_an_idle_group() {
     let mut host = Host::new();
     host.complete(call, 460);
     host.pass(50);
-    (host.admission).take_report(1, (HostId(1), PathTimes::default()), &idle_report(460));
+    let report = FlowReport {
+        machine_time: Duration::from_millis(10),
+        ..idle_report(460)
+    };
+    (host.admission).take_report(1, (HostId(1), PathTimes::default()), &report);
     for round in 0..50 {
         let first = host.sent(1);
         (0..8).for_each(|_| host.call(1, call));
@@ -534,8 +538,11 @@ fn no_flow_pauses_after_a_rollback_of_its_leader() {
 
 #[test]
 fn backing_off_ends_before_commits_take_all_the_time() {
-    assert!(backs_off(report_of_starvation(), 4.0));
-    assert!(!backs_off(report_of_starvation(), 1.0));
+    // The calls to other groups do not use this state machine.
+    let mut report = report_of_starvation();
+    report.on_links.total = Duration::from_secs(1);
+    assert!(backs_off(report, 4.0));
+    assert!(!backs_off(report, 1.0));
 }
 
 #[test]
@@ -548,7 +555,7 @@ fn no_flow_backs_off_for_a_slow_follower_or_for_a_larger_group() {
         },
         loads: [0, 100, 0].map(percent),
         quorum_load: percent(quorum_load),
-        on_host: HostShares {
+        on_links: LinkShares {
             largest: percent(largest),
             total: percent(quorum_load),
         },
