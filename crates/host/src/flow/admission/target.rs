@@ -246,16 +246,16 @@ impl CallTimes {
         );
         // A flow with a small share can still cause the queue in which its rivals wait: among many
         // equal flows, each one is small. But it does not if another one on its link is far larger.
-        let in_queue = share / largest_in_group.max(self.largest_on_link(total));
-        let unit = scale(in_queue, SMALL_SHARE, (shared_unit, own_unit));
+        let on_link = share / self.largest_on_link(total).max(1e-6);
+        let causes_queue = scale(share / largest_in_group, SMALL_SHARE, (1.0, 0.0))
+            * scale(on_link / (2.0 * SMALL_SHARE), 0.5, (1.0, 0.0));
+        let unit = own_unit + causes_queue * (shared_unit - own_unit);
         let delay = scale(relative, SMALL_SHARE, (of_largest, of_small * unit));
 
         // Backing off helps no call if the flow is small, or if its resources are half idle.
         let load = self.highest_load().max(total) / FULL_LOAD;
         let blame = scale(relative, SMALL_SHARE, (1.0, 0.0)) * scale(load, 0.5, (1.0, 0.0));
-        let for_others = scale(in_queue, SMALL_SHARE, (1.0, 0.0))
-            * self.urgency(share, rivals)
-            * self.room_to_back_off(total);
+        let for_others = causes_queue * self.urgency(share, rivals) * self.room_to_back_off(total);
         let delay = delay * (1.0 - for_others) - MAX_BACKOFF * self.base * for_others;
         self.target(delay)
             .mul_f64(1.0 - blame * missed_part.min(MAX_BACKOFF))
