@@ -672,10 +672,14 @@ impl Faults {
         });
         let now = cluster.now;
         (cluster.is_in_fault_phase, cluster.crashes_in_jobs) = (false, false);
-        cluster
-            .machines
-            .iter_mut()
-            .for_each(|it| it.end_faults(now, limit));
+        for at in 0..cluster.machines.len() {
+            let was_paused_for_good = cluster.machines[at].paused_until == FOREVER;
+            cluster.machines[at].end_faults(now, limit);
+            // Its next tick is planned for the end of the pause, and no peer may be there to wake it.
+            if was_paused_for_good && limit >= FOREVER {
+                cluster.wake_now(at);
+            }
+        }
         let partitions = cluster.network.partitioned_until.iter_mut().flatten();
         let partitions = partitions.chain(cluster.network.narrow_until.iter_mut().flatten());
         let partitions = partitions.chain(&mut cluster.network.port_blocked_until);

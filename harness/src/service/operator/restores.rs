@@ -13,6 +13,7 @@ use super::groups::Group;
 use super::knowledge::Known;
 use super::placed::on_success;
 use super::procedures::Procedure;
+use super::recovery::is_waiting;
 use super::{Operator, Rollout, Task};
 use crate::service::checks::{Attempt, Record};
 use crate::service::cluster::{Console, FIRST, Handle, OfflineTask, PlacedHandle, Signal, name};
@@ -332,6 +333,9 @@ impl Operator {
         self.placed.restored.insert(copy.clone());
         self.placed.note_origin(&copy, id);
         console.note(format_args!("{} restores {original} as {copy}", name(at)));
+        // The cluster need not wait for the hosts that have not joined it yet.
+        let members = self.members.iter();
+        let joined = members.filter(|&&it| !is_waiting(console, it)).count();
         console.call(at, ("restore", id), async move {
             let restored = admin
                 .restore(&file)
@@ -345,7 +349,7 @@ impl Operator {
             };
             Signal::then(move |operator, console| {
                 operator.placed.expire_report(console.now());
-                console.record(Record::Restored(vec![(copy.clone(), replicas)]));
+                console.record(Record::Restored(vec![(copy.clone(), replicas.min(joined))]));
                 console.totals().groups_restored += 1;
                 match found {
                     Ok(group) => operator.remember(console, &group, sort),
