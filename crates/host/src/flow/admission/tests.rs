@@ -123,17 +123,22 @@ fn report_of_starvation() -> FlowReport {
     }
 }
 
-/// Returns whether a flow with this rate of calls of 1 MiB aims below its latency without a queue.
-fn backs_off(report: FlowReport, calls_per_second: f64) -> bool {
+/// Returns the expected times of a call on the host of the leader.
+fn times_of(report: FlowReport, size_bytes: u64, timeout: Option<Duration>) -> CallTimes {
     let call = CallShape {
         flow: report.flow,
-        timeout: None,
-        size_bytes: 1 << 20,
+        timeout,
+        size_bytes,
         reply_bytes: 0,
     };
     let link = PathTimes::default();
     let costs = ReportedCosts { report, link };
-    let times = CallTimes::new(call, Some(&costs), &Host::new().admission.rules);
+    CallTimes::new(call, Some(&costs), &Host::new().admission.rules)
+}
+
+/// Returns whether a flow with this rate of calls of 1 MiB aims below its latency without a queue.
+fn backs_off(report: FlowReport, calls_per_second: f64) -> bool {
+    let times = times_of(report, 1 << 20, None);
     times.flow_target(calls_per_second, 0.0) < times.target_without_queue()
 }
 
@@ -508,15 +513,7 @@ fn missed_timeouts_lower_the_target_only_under_load() {
             loads: [calls_per_second, 0, 0].map(|calls| calls * machine_time),
             ..idle_report(700)
         };
-        let call = CallShape {
-            flow: report.flow,
-            timeout: Some(Duration::from_secs(1)),
-            size_bytes: 0,
-            reply_bytes: 0,
-        };
-        let link = PathTimes::default();
-        let costs = ReportedCosts { report, link };
-        let times = CallTimes::new(call, Some(&costs), &Host::new().admission.rules);
+        let times = times_of(report, 0, Some(Duration::from_secs(1)));
         [0.0, 0.5].map(|missed_part| times.flow_target(calls_per_second.into(), missed_part))
     };
     let [usual, after_misses] = targets(10);
