@@ -673,10 +673,10 @@ impl Faults {
         let now = cluster.now;
         (cluster.is_in_fault_phase, cluster.crashes_in_jobs) = (false, false);
         for at in 0..cluster.machines.len() {
-            let was_paused_for_good = cluster.machines[at].paused_until == FOREVER;
+            let paused_until = cluster.machines[at].paused_until;
             cluster.machines[at].end_faults(now, limit);
             // Its next tick is planned for the end of the pause, and no peer may be there to wake it.
-            if was_paused_for_good && limit >= FOREVER {
+            if cluster.machines[at].paused_until < paused_until {
                 cluster.wake_now(at);
             }
         }
