@@ -317,8 +317,14 @@ impl Prober<'_> {
             ReadRequest::Confirmed(Bytes::new())
         };
         let (caller, answer) = oneshot::channel();
-        self.router
-            .ask(id, request, caller, self.parts.catalog, self.groups.now());
+        self.router.ask(
+            id,
+            request,
+            caller,
+            self.parts.catalog,
+            self.hosts,
+            self.groups.now(),
+        );
         Some(ProbeCall::Routed(answer))
     }
 }

@@ -16,7 +16,7 @@ use crate::group::Groups;
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Caller, Guard};
-use crate::membership::{FIRST_GROUP, HostId};
+use crate::membership::{FIRST_GROUP, HostId, Liveness};
 use crate::placement::transactional::key_hashes;
 use crate::placement::{AnswerSender, CatalogCopy, ReadRequest, Router};
 use crate::settings::Settings;
@@ -127,6 +127,7 @@ struct Destinations<'a> {
     groups: &'a mut Groups,
     router: &'a mut Router,
     catalog: &'a CatalogCopy,
+    hosts: &'a Liveness,
     shed_reads: &'a mut ShedReads,
 }
 
@@ -161,7 +162,7 @@ impl CallSink<StreamKey, HostCall> for Destinations<'_> {
         let (id, kind) = (key.group(), call.kind());
         let (origin, number) = match (key, call) {
             (_, HostCall::Read(request, _, caller)) => {
-                return Some(router.ask(id, request, caller, catalog, groups.now()));
+                return Some(router.ask(id, request, caller, catalog, self.hosts, groups.now()));
             }
             (StreamKey::Writes(Destination::Local(target)), HostCall::Write(command, caller)) => {
                 let group = groups.touch_target(target)?;
@@ -169,7 +170,7 @@ impl CallSink<StreamKey, HostCall> for Destinations<'_> {
             }
             (_, HostCall::Write(command, caller)) => (
                 router.origin,
-                router.write(id, command, caller, catalog, groups.now()),
+                router.write(id, command, caller, catalog, self.hosts, groups.now()),
             ),
         };
         if kind == CallKind::Completion {
@@ -204,6 +205,7 @@ impl Engine {
             groups: &mut self.groups,
             router: &mut self.placement.router,
             catalog: &self.placement.catalog,
+            hosts: &self.neighbors.hosts,
             shed_reads: &mut self.flow.admission.shed_reads,
         };
         (&mut self.flow.admission.control, sink)

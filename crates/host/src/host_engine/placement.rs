@@ -205,7 +205,8 @@ impl Engine {
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
             PlacementRequest::Ask(id, request, caller) => {
-                parts.router.ask(id, request, caller, catalog, now);
+                let hosts = &self.neighbors.hosts;
+                parts.router.ask(id, request, caller, catalog, hosts, now);
             }
             PlacementRequest::Query(id, query, limit, caller) => {
                 self.admit(StreamKey::Reads(id), HostCall::Read(query, limit, caller));

@@ -23,7 +23,7 @@ use crate::flow::{GroupState, Priority, Sender};
 use crate::group::{GroupsView, Writes};
 use crate::log::GroupId;
 use crate::machine::{Caller, LogCommand, Origin, answer};
-use crate::membership::{Features, HostId, ROUTE, ReplicaId};
+use crate::membership::{Features, HostId, Liveness, ROUTE, ReplicaId};
 use crate::small::{IdMap, SortedMap};
 use crate::status::problem::Problem;
 use crate::transport::Transport;
@@ -102,13 +102,22 @@ impl Router {
     }
 
     /// Returns the route for a new call, and schedules it for sending and for ticks. A new route
-    /// begins with the leader from the catalog. Its writes are numbered from the count of all
-    /// calls, so it never reuses a number of an earlier route.
-    fn route(&mut self, id: GroupId, catalog: &CatalogCopy, now: Tick) -> &mut Route {
+    /// begins with the leader from the catalog, unless its host is lost. Its writes are numbered
+    /// from the count of all calls, so it never reuses a number of an earlier route.
+    fn route(
+        &mut self,
+        id: GroupId,
+        catalog: &CatalogCopy,
+        hosts: &Liveness,
+        now: Tick,
+    ) -> &mut Route {
         self.calls += 1;
         self.touched.insert(id);
         let route = self.routes.get_or_insert_with(id, || {
-            let is_led = |it: &&Record| catalog.view.is_running(it.leader);
+            // The view notices a loss a tick after `suspect`, which is called only once.
+            let me = self.origin.replica_id().host();
+            let is_alive = |host| host == me || hosts.is_alive(host);
+            let is_led = |it: &&Record| catalog.view.is_running(it.leader) && is_alive(it.leader);
             let record = catalog.record(id).filter(is_led);
             let leader = record.and_then(|it| it.replica_on(it.leader));
             let first = self.calls;
@@ -131,9 +140,10 @@ impl Router {
         command: Bytes,
         caller: Caller,
         catalog: &CatalogCopy,
+        hosts: &Liveness,
         now: Tick,
     ) -> u64 {
-        let writes = &mut self.route(id, catalog, now).writes;
+        let writes = &mut self.route(id, catalog, hosts, now).writes;
         writes.push((command, caller), now);
         writes.numbers().end - 1
     }
@@ -164,10 +174,12 @@ impl Router {
         request: ReadRequest,
         caller: AnswerSender,
         catalog: &CatalogCopy,
+        hosts: &Liveness,
         now: Tick,
     ) -> u64 {
         let number = ReadNumber(self.calls);
-        self.route(id, catalog, now).ask(number, request, caller);
+        self.route(id, catalog, hosts, now)
+            .ask(number, request, caller);
         number.0
     }
 

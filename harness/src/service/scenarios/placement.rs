@@ -202,6 +202,31 @@ pub(super) fn groups_work_without_the_catalog(world: &mut World<'_>) {
     );
 }
 
+/// Both other hosts make their first call to one group after the other, so that one of these calls
+/// begins in the tick in which they notice the loss.
+pub(super) fn a_first_call_does_not_wait_for_a_lost_leader(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    let mut groups = Vec::from_iter((0..30).map(|_| create_with_data(world)));
+    // Idle routes end.
+    world.pass(5 * SECOND);
+    groups.retain(|&id| leader_of(world, id) == Some(2));
+    assert!(groups.len() >= 8, "the leaders are not spread");
+    world.stop_for_long(2);
+    world.pass(750 * MILLISECOND);
+    let writes = world.totals().writes + 2 * groups.len() as u64;
+    for &id in &groups {
+        (0..2).for_each(|at| world.write(at, id, 0));
+        world.pass(50 * MILLISECOND);
+    }
+    world.wait_until("a group has no new leader", 15 * SECOND, |world| {
+        groups.iter().all(|&id| leader_of(world, id).is_some())
+    });
+    world.wait_until("a call waits for the lost host", SECOND, |world| {
+        world.totals().writes >= writes
+    });
+}
+
 pub(super) fn old_replicas_stay_until_all_voters_know(world: &mut World<'_>) {
     // Otherwise the planner ends the move, whose new replica cannot be opened at first.
     world.cluster.config.repair_after = 10 * SECOND;

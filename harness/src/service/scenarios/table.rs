@@ -132,6 +132,7 @@ scenarios! {
     partitions::a_single_replica_is_drained_past_a_cut: Placement, BOTH;
     placement::a_host_returns_to_a_group: Placement, BOTH;
     placement::groups_work_without_the_catalog: Placement, BOTH;
+    placement::a_first_call_does_not_wait_for_a_lost_leader: Placement, BOTH;
     placement::old_replicas_stay_until_all_voters_know: Placement, BOTH;
     placement::a_voter_that_is_lost_in_a_repair_is_replaced: Placement, MEMORY;
     placement::an_old_plan_is_refused: Placement, BOTH;
