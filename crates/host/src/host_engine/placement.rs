@@ -521,7 +521,9 @@ impl Engine {
                 }
                 host.non_zero().is_some_and(|it| hosts.is_host_full(it))
             };
-            parts.router.tick(catalog, is_full, &self.transport, now);
+            parts
+                .router
+                .tick(catalog, hosts, is_full, &self.transport, now);
             // On a full disk, the catalog needs its reserve for the commands that free the space.
             let may_report = |it: &CatalogCopy| {
                 may_weigh(it, groups, &self.transport) && !it.storing_hosts().any(is_full)

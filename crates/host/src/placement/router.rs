@@ -340,6 +340,7 @@ impl Router {
     pub(crate) fn tick(
         &mut self,
         catalog: &CatalogCopy,
+        hosts: &Liveness,
         is_full: impl Fn(HostId) -> bool,
         transport: &Transport,
         now: Tick,
@@ -378,9 +379,12 @@ impl Router {
         // If the catalog has stopped for good on this host, all routes are dropped, which ends
         // their calls. The same pass renews the long polls, because their routes get no ticks.
         if catalog.is_lost() || now % ROUTE_IDLE_TICKS == 0 {
+            let me = self.origin.replica_id().host();
+            let is_relayed = |it: ReplicaId| it.host() != me && hosts.is_lost(it.host());
             self.routes.retain(|&id, it| {
                 let is_used = it.is_active || it.may_send() || now - it.used < ROUTE_IDLE_TICKS;
-                self.touched.extend(it.renew(now).then_some(id));
+                let is_renewed = it.renew(now, it.leader.is_some_and(is_relayed));
+                self.touched.extend(is_renewed.then_some(id));
                 is_used && !catalog.is_lost()
             });
         }

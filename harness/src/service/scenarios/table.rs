@@ -320,6 +320,7 @@ scenarios! {
     voters::a_drained_voter_is_missed_and_then_replaced: Placement, BOTH;
     watches_and_effects::watches_and_effects_follow_their_group: Placement, ALL;
     watches_and_effects::idle_watches_send_nothing_and_stay: Placement, IN_MEMORY;
+    watches_and_effects::a_relayed_watch_finds_the_next_leader: Placement, IN_MEMORY;
     watches_and_effects::effects_of_two_groups_have_other_ids: Placement, SERVICE;
     watches_and_effects::a_placed_group_answers_operators_on_any_host: Placement, SERVICE;
 }

@@ -2,9 +2,11 @@
 
 use almadia_host::Policy;
 
-use super::placement::{begin_with_group, create_with_data, leader_and_followers, move_now};
+use super::placement::{
+    begin_with_group, create_with_data, leader_and_followers, leader_of, move_now, set_paused,
+};
 use crate::service::checks::{describe, find_unhealed_background_client};
-use crate::service::cluster::{PlacedHandle, SECOND, name};
+use crate::service::cluster::{FOREVER, PlacedHandle, SECOND, name};
 use crate::service::code::Sort;
 use crate::service::operator::Operator;
 use crate::service::world::World;
@@ -70,6 +72,27 @@ pub(super) fn idle_watches_send_nothing_and_stay(world: &mut World<'_>) {
     world.pass(250 * SECOND);
     groups.into_iter().for_each(|it| world.write(0, it, 0));
     wait_for_background_clients(world, "an idle watch is lost");
+}
+
+/// The cut lasts until the followers have forgotten the watcher, so the next leader does not
+/// announce itself.
+pub(super) fn a_relayed_watch_finds_the_next_leader(world: &mut World<'_>) {
+    let id = begin(world);
+    // Each member watches half of the groups.
+    let watcher = 2 - (id % 2) as usize;
+    move_now(world, id, watcher, 4);
+    world.wait_until_healthy();
+    // A repair could give the watcher a replica.
+    set_paused(world, true);
+    let leader = leader_of(world, id).expect("the group has a leader");
+    for (from, to) in [(watcher, leader), (leader, watcher)] {
+        world.cluster.network.partitioned_until[from][to] = FOREVER;
+    }
+    world.pass(40 * SECOND);
+    assert_eq!(leader_of(world, id), Some(leader));
+    world.stop_for_long(leader);
+    world.write(0, id, 0);
+    wait_for_background_clients(world, "a watch waits for a lost leader");
 }
 
 /// The commands of both groups have the same indexes and the same times.

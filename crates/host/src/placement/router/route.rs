@@ -235,9 +235,12 @@ impl Route {
         }
     }
 
-    /// Queues the long polls again if their renewal is due, and returns whether it was.
-    pub(super) fn renew(&mut self, now: Tick) -> bool {
-        let is_due = self.has_long_polls() && now - self.polled_since >= RENEWAL_TICKS;
+    /// Queues the long polls again if their renewal is due, and returns whether it was. It is always
+    /// due if another host relays the calls: nothing else would reveal that the leader has failed,
+    /// or that an answer was lost.
+    pub(super) fn renew(&mut self, now: Tick, is_relayed: bool) -> bool {
+        let is_old = now - self.polled_since >= RENEWAL_TICKS;
+        let is_due = self.has_long_polls() && (is_old || is_relayed);
         if is_due {
             self.requeue_long_polls(now);
         }
