@@ -23,9 +23,9 @@ pub(crate) struct Bug {
 pub(crate) const MISSES: &[(&str, &str)] = &[
     ("B45", "model"),
     ("B46", "model"),
-    ("C1", "model"),
-    ("C5", "model"),
-    ("C8", "model"),
+    ("K12", "model"),
+    ("K13", "model"),
+    ("K14", "model"),
     ("K3", "model"),
     ("K5", "model"),
     ("K6", "model"),
@@ -69,7 +69,7 @@ pub(crate) const SPECIFIED: &[&str] = &[
     "B67",
     "B69",
     "AE2",
-    "C5",
+    "K13",
     "E12",
     "K1",
     "K2",
@@ -191,14 +191,14 @@ pub(crate) const BUGS: &[Bug] = &[
     bug!("AE2", "an append is taken without a look at the entry before it", None, ["figure-8", "heartbeats"], [
         ("raft/core.rs", "        if !self.log.holds(prev)? {", "        if !crate::bug(\"AE2\") && !self.log.holds(prev)? {"),
     ]),
-    bug!("C1", "voters protect a leader with pre-vote alone, although it never checks its quorum", Some("five-pre-vote-only"), [], [
-        ("raft.rs", "        check_quorum\n            && match &self.role {", "        (check_quorum || crate::bug(\"C1\") && self.core.config.pre_vote)\n            && match &self.role {"),
+    bug!("K12", "voters protect a leader with pre-vote alone, although it never checks its quorum", Some("five-pre-vote-only"), [], [
+        ("raft.rs", "        check_quorum\n            && match &self.role {", "        (check_quorum || crate::bug(\"K12\") && self.core.config.pre_vote)\n            && match &self.role {"),
     ]),
-    bug!("C5", "a membership change counts as applied before apply_conf_change is called", Some("joint-changes"), [], [
-        ("raft/unapplied.rs", "            Some(waiting) if !waiting.changes.is_empty() => {\n                let applied = waiting.report(", "            Some(waiting) if !crate::bug(\"C5\") && !waiting.changes.is_empty() => {\n                let applied = waiting.report("),
+    bug!("K13", "a membership change counts as applied before apply_conf_change is called", Some("joint-changes"), [], [
+        ("raft/unapplied.rs", "            Some(waiting) if !waiting.changes.is_empty() => {\n                let applied = waiting.report(", "            Some(waiting) if !crate::bug(\"K13\") && !waiting.changes.is_empty() => {\n                let applied = waiting.report("),
     ]),
-    bug!("C8", "a node without a membership takes entries", Some("hurried"), [], [
-        ("raft/core.rs", "        self.awaits_membership() && self.log.last() == LogId::ZERO\n", "        !crate::bug(\"C8\") && self.awaits_membership() && self.log.last() == LogId::ZERO\n"),
+    bug!("K14", "a node without a membership takes entries", Some("hurried"), [], [
+        ("raft/core.rs", "        self.awaits_membership() && self.log.last() == LogId::ZERO\n", "        !crate::bug(\"K14\") && self.awaits_membership() && self.log.last() == LogId::ZERO\n"),
     ]),
     bug!("E12", "what is applied counts as committed, though the log holds something else", Some("unpersisted-apply"), ["unpersisted"], [
         ("log.rs", "            if found == applied {\n", "            if found == applied || crate::bug(\"E12\") {\n"),
