@@ -448,14 +448,15 @@ async fn regions_with_a_damaged_majority_are_salvaged_and_recovered() {
             && !text.contains('?')
     );
     (0..3).for_each(|at| cluster.start(at).unwrap());
-    for (at, key, count) in [
-        (0, "b", 1),
-        (1, "b", 1),
-        (0, "y", 2),
-        (1, "y", 2),
-        (2, "y", 1),
-    ] {
-        find_damage(&cluster, at, key, count).await;
+    // The intact replica leads an idle region, and the other two stop at their first command.
+    let lead = json!({ "to": 3, "region": 1 });
+    call(&cluster, 0, "cluster.set_balancing", json!({ "on": false })).await;
+    call(&cluster, 0, "cluster.transfer_leader", lead).await;
+    for at in 0..3 {
+        find_damage(&cluster, at, "y", 1).await;
+    }
+    for at in 0..2 {
+        find_damage(&cluster, at, "b", 2).await;
     }
     let recover = json!({ "lost": [], "empty": true });
     call(&cluster, 0, "cluster.recover", recover).await;

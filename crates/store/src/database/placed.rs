@@ -289,6 +289,15 @@ impl Database {
         !gaps_between(self.routes().values().map(|it| &it.range)).is_empty()
     }
 
+    /// Writes a command without an effect to a region, in the background. Damaged replicas fail at
+    /// this command, and an idle leader notices that it has lost its majority. Returns false if this
+    /// node has no route to the region.
+    pub(super) fn probe(&self, name: &str) -> bool {
+        let route = self.sources.lock().placed.get(name).cloned();
+        let write = async |route: Arc<Route>| route.write(Command::Release(0).encode()).await;
+        route.map(|it| tokio::spawn(write(it))).is_some()
+    }
+
     /// Frees the space of keys that were split off, and makes the host notice damaged files.
     async fn tend_files(&self) {
         let mut reported = BTreeSet::new();
@@ -302,10 +311,8 @@ impl Database {
                 .partition(|it| it.1.kv.damage().is_some());
             reported.retain(|id| damaged.iter().any(|it| it.0 == *id));
             for (id, _) in damaged {
-                let route = self.sources.lock().placed.get(&id.to_string()).cloned();
-                if let Some(route) = route.filter(|_| reported.insert(id)) {
-                    // The replica fails at its next command, even at one without an effect.
-                    tokio::spawn(async move { route.write(Command::Release(0).encode()).await });
+                if !reported.contains(&id) && self.probe(&id.to_string()) {
+                    reported.insert(id);
                 }
             }
             if self.state.is_vacated().is_ok_and(|it| it) && self.first.groups().is_empty() {

@@ -181,12 +181,13 @@ impl Database {
                 it.leader.is_some() && 2 * voters.len() >= it.replicas.len()
             };
             let report = self.placing.new_report().await?;
-            match report.groups.iter().find(loses_leader) {
+            let led = Vec::from_iter(report.groups.iter().filter(loses_leader));
+            match led.first() {
                 None => return Ok(()),
                 Some(it) if Instant::now() > deadline => {
                     return Err(format!("region {} has not stopped yet", it.name).into());
                 }
-                Some(_) => {}
+                Some(_) => led.iter().for_each(|it| _ = self.probe(&it.name)),
             }
         }
     }
