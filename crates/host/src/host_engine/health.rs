@@ -141,7 +141,9 @@ impl Engine {
     /// back to those whose probation has ended.
     pub(super) fn review_probations(&mut self) {
         let mut others = self.groups.member_ids();
-        others.retain(|&it| it != self.storage.me());
+        // Only members get keepalives. To any other host, all members would seem to flap.
+        let is_member = others.contains(&self.storage.me());
+        others.retain(|&it| is_member && it != self.storage.me());
         let hosts = &mut self.neighbors.hosts;
         let max_ticks = self.settings.limits.probation_ticks;
         let released = hosts.review_probations(&others, &self.transport.starts, max_ticks);
@@ -161,8 +163,12 @@ impl Engine {
         }
     }
 
-    /// Records that the member `judge` has put this host on probation.
+    /// Records that `judge` has put this host on probation. Ignores a judge that is no member, such
+    /// as a host that has missed its removal.
     fn accept_probation(&mut self, judge: HostId, probation: Probation) {
+        if !self.groups.member_ids().contains(&judge) {
+            return;
+        }
         let now = self.neighbors.hosts.now();
         let probations = &mut self.neighbors.hosts.probations;
         let is_new = !probations.has_own();

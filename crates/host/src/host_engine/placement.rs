@@ -138,6 +138,7 @@ impl Engine {
     /// Serves a request of a handle about placed groups or their catalog.
     pub(super) fn serve_placement_request(&mut self, request: PlacementRequest) {
         let now = self.groups.now();
+        let hosts = &self.neighbors.hosts;
         let groups = &mut self.groups;
         let parts = &mut self.placement;
         let PlacementParts {
@@ -192,20 +193,14 @@ impl Engine {
             }
             PlacementRequest::Report(status, caller) => collector.report(status, caller, catalog),
             PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
-            PlacementRequest::Retire(id, hosts, caller) => parts.retirements.begin(
-                id,
-                hosts,
-                caller,
-                catalog,
-                &self.neighbors.hosts,
-                &self.storage,
-            ),
+            PlacementRequest::Retire(id, asked, caller) => {
+                (parts.retirements).begin(id, asked, caller, catalog, hosts, &self.storage)
+            }
             PlacementRequest::IsInert(backup, caller) => collector.read_inert_flag(backup, caller),
             PlacementRequest::Cancel(id) => parts.router.cancel(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
             PlacementRequest::Ask(id, request, caller) => {
-                let hosts = &self.neighbors.hosts;
                 parts.router.ask(id, request, caller, catalog, hosts, now);
             }
             PlacementRequest::Query(id, query, limit, caller) => {

@@ -105,6 +105,25 @@ pub(super) fn a_host_that_keeps_crashing_waits_ever_longer_for_leaders(world: &m
     check_flapping(world, 0, |world| restart(world, FLAPPING));
 }
 
+/// The members send no keepalives to a host that only asks to join, so they seem to flap there.
+pub(super) fn a_host_that_waits_to_join_puts_nobody_on_probation(world: &mut World<'_>) {
+    world.cluster.config.limits.probation_ticks = u64::MAX;
+    world.wait_until_healthy();
+    world.operate(|_, console| console.put_into_service(3));
+    // The first failure of each member is free.
+    for failing in 0..3 {
+        let delay = 10 * SECOND + world.dice.below(SECOND);
+        world.pass(delay);
+        let until = world.now() + 4 * SECOND;
+        world.cluster.network.isolate(failing, until);
+        for _ in 0..30 {
+            world.pass(SECOND);
+            (0..3).for_each(|at| assert_eq!(probation_seconds(world, at), None));
+        }
+    }
+    world.operate(|_, console| console.switch_off(3));
+}
+
 pub(super) fn leaders_return_at_once_after_planned_restarts_and_one_failure(world: &mut World<'_>) {
     let groups = begin(world);
     for round in 0..5 {
