@@ -289,13 +289,12 @@ impl Database {
         !gaps_between(self.routes().values().map(|it| &it.range)).is_empty()
     }
 
-    /// Writes a command without an effect to a region, in the background. Damaged replicas fail at
-    /// this command, and an idle leader notices that it has lost its majority. Returns false if this
-    /// node has no route to the region.
-    pub(super) fn probe(&self, name: &str) -> bool {
-        let route = self.sources.lock().placed.get(name).cloned();
-        let write = async |route: Arc<Route>| route.write(Command::Release(0).encode()).await;
-        route.map(|it| tokio::spawn(write(it))).is_some()
+    /// Returns a write without an effect to a region, or `None` if this node has no route to it.
+    /// Damaged replicas fail at this command, and an idle leader notices that it has lost its
+    /// majority. Without a majority, the write never ends.
+    pub(super) fn probe(&self, name: &str) -> Option<impl Future<Output = ()> + use<>> {
+        let route = self.sources.lock().placed.get(name).cloned()?;
+        Some(async move { drop(route.write(Command::Release(0).encode()).await) })
     }
 
     /// Frees the space of keys that were split off, and makes the host notice damaged files.
@@ -311,8 +310,10 @@ impl Database {
                 .partition(|it| it.1.kv.damage().is_some());
             reported.retain(|id| damaged.iter().any(|it| it.0 == *id));
             for (id, _) in damaged {
-                if !reported.contains(&id) && self.probe(&id.to_string()) {
-                    reported.insert(id);
+                if let Some(probe) = self.probe(&id.to_string())
+                    && reported.insert(id)
+                {
+                    tokio::spawn(probe);
                 }
             }
             if self.state.is_vacated().is_ok_and(|it| it) && self.first.groups().is_empty() {

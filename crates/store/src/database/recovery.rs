@@ -11,7 +11,7 @@ use almadia_store_front::keys::{ServiceError, invalid};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Database;
 use super::placed::explain;
@@ -187,7 +187,11 @@ impl Database {
                 Some(it) if Instant::now() > deadline => {
                     return Err(format!("region {} has not stopped yet", it.name).into());
                 }
-                Some(_) => led.iter().for_each(|it| _ = self.probe(&it.name)),
+                Some(_) => {}
+            }
+            // One probe may not be enough, because the damaged replicas can still commit it.
+            for probe in led.iter().filter_map(|it| self.probe(&it.name)) {
+                tokio::spawn(timeout(ANSWERS, probe));
             }
         }
     }
