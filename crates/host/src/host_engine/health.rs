@@ -142,7 +142,7 @@ impl Engine {
     pub(super) fn review_probations(&mut self) {
         let mut others = self.groups.member_ids();
         // Only members get keepalives. To any other host, all members would seem to flap.
-        let is_member = others.contains(&self.storage.me());
+        let is_member = self.groups.first().is_some_and(|it| it.is_member());
         others.retain(|&it| is_member && it != self.storage.me());
         let hosts = &mut self.neighbors.hosts;
         let max_ticks = self.settings.limits.probation_ticks;

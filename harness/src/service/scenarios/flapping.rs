@@ -5,7 +5,7 @@ use almadia_host::Notice;
 use super::placement::{create_with_data, restart, use_group};
 use super::unhealthy_hosts::leads_catalog;
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, SECOND, Time, name};
+use crate::service::cluster::{FIRST, FOREVER, SECOND, Time, name};
 use crate::service::world::World;
 
 /// The machine that fails.
@@ -122,6 +122,42 @@ pub(super) fn a_host_that_waits_to_join_puts_nobody_on_probation(world: &mut Wor
         }
     }
     world.operate(|_, console| console.switch_off(3));
+}
+
+/// Only the fourth host sees the failures. It is removed while it is cut off, and then reaches only
+/// the flapping host, which as a follower does not report the removal.
+pub(super) fn a_host_that_has_missed_its_removal_puts_nobody_on_probation(world: &mut World<'_>) {
+    const JUDGE: usize = 3;
+    world.cluster.config.limits.probation_ticks = u64::MAX;
+    world.wait_until_healthy();
+    for _ in 0..5 {
+        let until = world.now() + 3 * SECOND;
+        world.cluster.network.partitioned_until[JUDGE][FLAPPING] = until;
+        world.cluster.network.partitioned_until[FLAPPING][JUDGE] = until;
+        world.pass(8 * SECOND);
+    }
+    let is_own =
+        |it: &Notice| matches!(it, Notice::Probation { member, .. } if *member == name(FLAPPING));
+    assert!(world.status(FLAPPING, FIRST).notices.iter().any(is_own));
+
+    let until = world.now() + 20 * SECOND + world.dice.below(SECOND);
+    world.cluster.network.isolate(JUDGE, FOREVER);
+    world.cluster.network.partitioned_until[JUDGE][FLAPPING] = until;
+    world.cluster.network.partitioned_until[FLAPPING][JUDGE] = until;
+    world.pass(3 * SECOND);
+    world.operator.members.remove(&JUDGE);
+    world.begin_change(None, Some(JUDGE));
+    world.look();
+    // Otherwise the operator would switch the removed host off.
+    world.operator.changes.clear();
+    world.pass(5 * SECOND);
+    // A host forgets its own probation when it restarts.
+    restart_as_planned(world, FLAPPING);
+    for _ in 0..30 {
+        world.pass(SECOND);
+        assert_eq!(probation_seconds(world, FLAPPING), None);
+    }
+    world.operate(|_, console| console.switch_off(JUDGE));
 }
 
 pub(super) fn leaders_return_at_once_after_planned_restarts_and_one_failure(world: &mut World<'_>) {

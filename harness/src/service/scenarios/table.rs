@@ -47,6 +47,7 @@ scenarios! {
     flapping::a_host_with_a_flapping_link_waits_ever_longer_for_leaders: Placement, BOTH;
     flapping::a_host_that_keeps_crashing_waits_ever_longer_for_leaders: Placement, BOTH;
     flapping::a_host_that_waits_to_join_puts_nobody_on_probation: Hosts(3), BOTH;
+    flapping::a_host_that_has_missed_its_removal_puts_nobody_on_probation: Hosts(4), BOTH;
     flapping::leaders_return_at_once_after_planned_restarts_and_one_failure: Placement, BOTH;
     groups::a_cancelled_opening_ends: Hosts(2), BOTH;
     groups::an_opening_can_be_given_up_at_any_time: Hosts(3), BOTH;
