@@ -103,10 +103,15 @@ impl<T> Writes<T> {
             self.commands.pop_front();
             self.oldest += 1;
             self.since = now;
-            self.retry_timeout = FIRST_RETRY_TIMEOUT_TICKS;
+            self.reset_retry_timeout();
         }
         self.next = self.next.max(self.oldest);
         command
+    }
+
+    /// Takes back the doublings of the retry timeout.
+    pub(crate) const fn reset_retry_timeout(&mut self) {
+        self.retry_timeout = FIRST_RETRY_TIMEOUT_TICKS;
     }
 
     /// Returns whether all writes have their results.

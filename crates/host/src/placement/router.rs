@@ -267,8 +267,7 @@ impl Router {
                         transport.budget(host).wait(sender, Priority::Quorum);
                     }
                 }
-                // Without a leader, the route has queued its long polls again. They need ticks for
-                // their timeout.
+                // Long polls may have become ordinary reads, which need ticks for their timeout.
                 if !route.is_empty() && route.resume(now) {
                     self.active.push_back(id);
                 }
@@ -369,8 +368,8 @@ impl Router {
             // the watches without a leader end.
             let is_outdated = catalog.is_outdated;
             planted!(WatchWithOldCatalog => let is_outdated = false);
-            if route.waited(now) > CALL_WAITING_TICKS && is_outdated {
-                route.end_lost_watches();
+            if is_outdated {
+                route.end_lost_watches(now);
             }
             route.is_active = !route.is_empty();
             self.touched.extend(route.may_send().then_some(id));
@@ -383,8 +382,8 @@ impl Router {
             let is_relayed = |it: ReplicaId| it.host() != me && hosts.is_lost(it.host());
             self.routes.retain(|&id, it| {
                 let is_used = it.is_active || it.may_send() || now - it.used < ROUTE_IDLE_TICKS;
-                let is_renewed = it.renew(now, it.leader.is_some_and(is_relayed));
-                self.touched.extend(is_renewed.then_some(id));
+                let has_work = it.renew(now, it.leader.is_some_and(is_relayed));
+                self.touched.extend(has_work.then_some(id));
                 is_used && !catalog.is_lost()
             });
         }

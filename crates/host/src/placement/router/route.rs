@@ -4,10 +4,10 @@
 //! asks all replicas, and then sends everything again to the one that leads.
 //!
 //! A read request whose answer will take long, such as a watch, becomes a long poll on the leader.
-//! Then the route needs no ticks. It renews its long polls rarely, so that the leader can drop
-//! those of a host that has stopped.
+//! Then the route needs no ticks. It renews its long polls, so that the leader can drop those of a
+//! host that has stopped. A renewal repeats no other call, and does not change its timeout.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 
@@ -21,7 +21,10 @@ use crate::machine::{Caller, Guard, LogCommand};
 use crate::membership::{HostId, ReplicaId};
 use crate::placement::relay::{ReadRequest, Relay, RpcId};
 use crate::placement::request::AnswerSender;
-use crate::tuning::{ELECTION_TICKS, MAX_ROUTE_TIMEOUT_TICKS, MAX_SEARCH_PAUSE, RENEWAL_TICKS};
+use crate::tuning::{
+    CALL_WAITING_TICKS, ELECTION_TICKS, MAX_ROUTE_TIMEOUT_TICKS, MAX_SEARCH_PAUSE, RENEWAL_TICKS,
+    ROUTE_IDLE_TICKS,
+};
 
 /// A leader that answers fewer sleeping groups than this in a tick is probably not only busy.
 const SLOWEST_RATE: u64 = 64;
@@ -76,6 +79,8 @@ impl OldestCall {
 pub(super) struct Route {
     /// The replica that receives the calls. `None` during a search.
     pub(super) leader: Option<ReplicaId>,
+    /// The last tick that the route has begun with a leader.
+    led_at: Tick,
     /// The earliest tick for the next search for the leader, and the backoff between searches. An
     /// answer resets the backoff.
     next_search: Tick,
@@ -89,9 +94,13 @@ pub(super) struct Route {
     reads: BTreeMap<ReadNumber, PendingRead>,
     /// The requests from this number on have not been sent to the current leader.
     first_unsent_read: ReadNumber,
-    /// The reads that the leader keeps open, and the tick since which it has had the oldest one.
+    /// The reads that the leader keeps open, and the tick of their beginning or their last renewal.
     long_polls: BTreeMap<ReadNumber, PendingRead>,
     polled_since: Tick,
+    /// The long polls whose renewal the leader has not confirmed, and the first one that was not
+    /// sent.
+    renewals: BTreeSet<ReadNumber>,
+    first_unsent_renewal: ReadNumber,
     /// Whether a caller may have given up a read request, and the numbers of such requests that the
     /// leader still has.
     pub(super) has_abandoned_reads: bool,
@@ -120,6 +129,7 @@ impl Route {
     ) -> Self {
         Self {
             leader,
+            led_at: now,
             next_search: now,
             search_backoff: 0,
             writes,
@@ -130,6 +140,8 @@ impl Route {
             first_unsent_read: ReadNumber(0),
             long_polls: BTreeMap::new(),
             polled_since: now,
+            renewals: BTreeSet::new(),
+            first_unsent_renewal: ReadNumber(0),
             has_abandoned_reads: false,
             cancelled: Vec::new(),
             abandoned_writes_end: 0,
@@ -210,7 +222,11 @@ impl Route {
     /// Records that the leader keeps a request for a later answer, so that it is not retried. If
     /// its caller has given up, the next `send` cancels it. Ignores the messages of other replicas.
     pub(super) fn begin_long_poll(&mut self, replica: ReplicaId, number: ReadNumber, now: Tick) {
-        if self.leader != Some(replica) || self.long_polls.contains_key(&number) {
+        if self.leader != Some(replica) {
+            return;
+        }
+        if self.long_polls.contains_key(&number) {
+            self.renewals.remove(&number);
             return;
         }
         if !self.has_long_polls() {
@@ -223,28 +239,49 @@ impl Route {
         self.search_backoff = 0;
     }
 
-    /// Moves the long polls back among the ordinary reads, and marks all read requests as unsent.
-    /// An idle route restarts its waiting time.
-    fn requeue_long_polls(&mut self, now: Tick) {
-        if self.has_long_polls() {
+    /// Moves a long poll back among the ordinary reads, which have a timeout. An idle route restarts
+    /// its waiting time.
+    fn end_long_poll(&mut self, number: ReadNumber, now: Tick) {
+        if let Some(read) = self.long_polls.remove(&number) {
             if self.is_empty() {
                 self.restart_waiting_time(now);
             }
-            self.reads.append(&mut self.long_polls);
-            self.first_unsent_read = ReadNumber(0);
+            self.reads.insert(number, read);
         }
     }
 
-    /// Queues the long polls again if their renewal is due, and returns whether it was. It is always
-    /// due if another host relays the calls: nothing else would reveal that the leader has failed,
-    /// or that an answer was lost.
-    pub(super) fn renew(&mut self, now: Tick, is_relayed: bool) -> bool {
-        let is_old = now - self.polled_since >= RENEWAL_TICKS;
-        let is_due = self.has_long_polls() && (is_old || is_relayed);
-        if is_due {
-            self.requeue_long_polls(now);
+    /// Ends all long polls, because the next leader does not have them.
+    fn requeue_long_polls(&mut self, now: Tick) {
+        self.renewals.clear();
+        while let Some(&number) = self.long_polls.keys().next() {
+            self.end_long_poll(number, now);
         }
-        is_due
+    }
+
+    /// Renews the long polls if that is due. It is always due if another host relays the calls:
+    /// nothing else would reveal that the leader has failed, or that an answer was lost. A long poll
+    /// whose last renewal is still unconfirmed becomes an ordinary read instead.
+    ///
+    /// Call this every `ROUTE_IDLE_TICKS`. Returns whether `send` has work.
+    pub(super) fn renew(&mut self, now: Tick, is_relayed: bool) -> bool {
+        if !self.has_long_polls() {
+            return false;
+        }
+        // Without its long polls, this route would be dropped, and a new one has no backoff.
+        if self.is_empty() && now - self.used >= ROUTE_IDLE_TICKS {
+            self.writes.reset_retry_timeout();
+        }
+        let has_unconfirmed = !self.renewals.is_empty();
+        for number in std::mem::take(&mut self.renewals) {
+            self.end_long_poll(number, now);
+        }
+        let is_due = is_relayed || now - self.polled_since >= RENEWAL_TICKS;
+        if is_due {
+            self.renewals.extend(self.long_polls.keys());
+            self.first_unsent_renewal = ReadNumber(0);
+            self.polled_since = now;
+        }
+        is_due || has_unconfirmed
     }
 
     /// Returns the number of ticks for which the oldest call has waited.
@@ -322,10 +359,10 @@ impl Route {
         }
     }
 
-    /// Drops the watches while no leader is known, which closes the channels of their callers.
-    /// Unlike other callers, a watcher cannot use a timeout, because it expects silence.
-    pub(super) fn end_lost_watches(&mut self) {
-        if self.leader.is_none() {
+    /// Drops the watches after a long search for the leader, which closes the channels of their
+    /// callers. Unlike other callers, a watcher cannot use a timeout, because it expects silence.
+    pub(super) fn end_lost_watches(&mut self, now: Tick) {
+        if self.leader.is_none() && self.waited(now).min(now - self.led_at) > CALL_WAITING_TICKS {
             self.reads
                 .retain(|_, read| !matches!(read.request, ReadRequest::Watch(..)));
         }
@@ -352,6 +389,9 @@ impl Route {
     /// so that `send` searches again. With `is_reliable`, the connection reports its losses, so
     /// writes get a longer timeout.
     pub(super) fn tick(&mut self, now: Tick, is_reliable: bool) {
+        if self.leader.is_some() {
+            self.led_at = now;
+        }
         let is_sweep_due = now - self.swept_at >= ELECTION_TICKS;
         if std::mem::take(&mut self.has_abandoned_reads) {
             self.long_polls.retain(|&number, read| {
@@ -431,10 +471,11 @@ impl Route {
                 Relay::Cancel(cancelled.map(|it| self.rpc_id(it)).collect()),
             ),
         }
-        if self.is_empty() {
+        if !self.is_empty() {
+            self.used = now;
+        } else if self.renewals.is_empty() {
             return;
         }
-        self.used = now;
         if let Some(leader) = self.leader {
             while let Some(calls) = self.next_calls(leader, room) {
                 send(leader, calls);
@@ -459,8 +500,8 @@ impl Route {
         }
     }
 
-    /// Builds the next message with unsent writes and reads, and charges it to `room`. Returns
-    /// `None` if nothing is left, or nothing fits.
+    /// Builds the next message with unsent writes, renewals and reads, and charges it to `room`.
+    /// Returns `None` if nothing is left, or nothing fits.
     fn next_calls(&mut self, leader: ReplicaId, room: &mut SendLimits) -> Option<Relay> {
         let max_bytes = room.message_bytes.min(room.lane_bytes);
         let mut commands = Vec::new();
@@ -486,7 +527,10 @@ impl Route {
             }
             has_room
         });
-        for (&number, PendingRead { request, .. }) in self.reads.range(self.first_unsent_read..) {
+        let renewals = self.renewals.range(self.first_unsent_renewal..);
+        let renewals = renewals.filter_map(|it| self.long_polls.get_key_value(it));
+        let unsent = renewals.chain(self.reads.range(self.first_unsent_read..));
+        for (&number, PendingRead { request, .. }) in unsent {
             // An earlier release drops a whole message with a request that it does not know. So
             // such requests get messages of their own.
             let fits = match reads.first() {
@@ -499,7 +543,11 @@ impl Route {
             bytes += request.size_bytes();
             room.spent += request.size_bytes();
             reads.push((self.rpc_id(number), request.clone()));
-            self.first_unsent_read = ReadNumber(number.0 + 1);
+            if self.long_polls.contains_key(&number) {
+                self.first_unsent_renewal = ReadNumber(number.0 + 1);
+            } else {
+                self.first_unsent_read = ReadNumber(number.0 + 1);
+            }
         }
         self.has_sent |= !commands.is_empty();
         room.lane_bytes = room.lane_bytes.saturating_sub(bytes);
@@ -508,32 +556,4 @@ impl Route {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::machine::Origin;
-
-    #[test]
-    fn a_leader_gets_more_time_behind_many_groups_but_not_forever() {
-        let timeout = |routes| {
-            let mut route = Route::new(
-                Writes::new(
-                    Origin {
-                        replica: 1,
-                        start: 1,
-                    },
-                    0,
-                ),
-                Some(ReplicaId(2)),
-                Tick::START,
-            );
-            let (caller, _answer) = tokio::sync::oneshot::channel();
-            route.queue_behind(routes, Tick::START);
-            route.ask(ReadNumber(0), ReadRequest::Ready, caller);
-            (0..1000).find(|&now| {
-                route.tick(Tick::after_start(now), false);
-                route.leader.is_none()
-            })
-        };
-        assert_eq!([10, 6400, 1_000_000].map(timeout), [50, 150, 450].map(Some));
-    }
-}
+mod tests;
