@@ -267,8 +267,8 @@ impl Router {
                         transport.budget(host).wait(sender, Priority::Quorum);
                     }
                 }
-                // Long polls may have become ordinary reads, which need ticks for their timeout.
-                if !route.is_empty() && route.resume(now) {
+                // Long polls may have become ordinary reads, or wait for their renewal.
+                if route.needs_ticks() && route.resume(now) {
                     self.active.push_back(id);
                 }
             }
@@ -371,7 +371,7 @@ impl Router {
             if is_outdated {
                 route.end_lost_watches(now);
             }
-            route.is_active = !route.is_empty();
+            route.is_active = route.needs_ticks();
             self.touched.extend(route.may_send().then_some(id));
             self.active.extend(route.is_active.then_some(id));
         }

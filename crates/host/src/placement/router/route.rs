@@ -5,7 +5,7 @@
 //!
 //! A read request whose answer will take long, such as a watch, becomes a long poll on the leader.
 //! Then the route needs no ticks. It renews its long polls, so that the leader can drop those of a
-//! host that has stopped. A renewal repeats no other call, and does not change its timeout.
+//! host that has stopped. A renewal neither repeats other calls nor delays their timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -187,6 +187,12 @@ impl Route {
         self.writes.is_empty() && self.reads.is_empty()
     }
 
+    /// Returns whether a call has a timeout, or a renewal waits for room in the send queue.
+    pub(super) fn needs_ticks(&self) -> bool {
+        let mut unsent = self.renewals.range(self.first_unsent_renewal..);
+        !self.is_empty() || unsent.any(|it| self.long_polls.contains_key(it))
+    }
+
     /// Describes the writes for admission control.
     pub(super) fn state_of_writes(&self) -> GroupState {
         GroupState {
@@ -267,11 +273,11 @@ impl Route {
         if !self.has_long_polls() {
             return false;
         }
+        let has_unconfirmed = !self.renewals.is_empty();
         // Without its long polls, this route would be dropped, and a new one has no backoff.
-        if self.is_empty() && now - self.used >= ROUTE_IDLE_TICKS {
+        if self.is_empty() && !has_unconfirmed && now - self.used >= ROUTE_IDLE_TICKS {
             self.writes.reset_retry_timeout();
         }
-        let has_unconfirmed = !self.renewals.is_empty();
         for number in std::mem::take(&mut self.renewals) {
             self.end_long_poll(number, now);
         }
@@ -421,8 +427,11 @@ impl Route {
             }
         }
         self.oldest_write.update(self.writes.numbers().next(), now);
-        self.oldest_read
-            .update(self.reads.keys().next().map(|number| number.0), now);
+        // A former long poll has a lower number, but must not restart the time of a waiting read.
+        let is_waiting = |&number: &u64| self.reads.contains_key(&ReadNumber(number));
+        let waiting = self.oldest_read.number.filter(is_waiting);
+        let first = self.reads.keys().next().map(|number| number.0);
+        self.oldest_read.update(waiting.or(first), now);
         let delay = match self.writes.get(self.writes.numbers().start) {
             Some((command, _)) if is_reliable => reliable_delay_ticks(command.len()),
             Some(_) | None => 0,

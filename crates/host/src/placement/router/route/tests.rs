@@ -28,6 +28,7 @@ struct Relayed {
     route: Route,
     now: u64,
     watch: Answer,
+    lane_bytes: u64,
 }
 
 impl Relayed {
@@ -38,6 +39,7 @@ impl Relayed {
             route,
             now: 0,
             watch,
+            lane_bytes: u64::MAX,
         };
         assert_eq!(this.tick(), [WATCH]);
         this.confirm();
@@ -60,7 +62,7 @@ impl Relayed {
         }
         let mut room = SendLimits {
             message_bytes: u64::MAX,
-            lane_bytes: u64::MAX,
+            lane_bytes: self.lane_bytes,
             allowance: u64::MAX,
             spent: 0,
         };
@@ -100,16 +102,35 @@ fn a_leader_gets_more_time_behind_many_groups_but_not_forever() {
 
 #[test]
 fn a_renewal_neither_repeats_a_query_nor_delays_its_timeout() {
-    let mut relayed = Relayed::new();
-    let _answer = ask(&mut relayed.route, QUERY, ReadRequest::Query(Bytes::new()));
-    let mut sent = Vec::new();
-    while relayed.route.leader.is_some() && relayed.now < 1000 {
-        sent.extend(relayed.tick());
-        if relayed.now % ROUTE_IDLE_TICKS == 5 {
-            relayed.confirm();
+    // The late confirmation comes when the watch has become an ordinary read.
+    for (asked_at, confirmed_at) in [(1, 45), (60, 85)] {
+        let mut relayed = Relayed::new();
+        while relayed.now < asked_at {
+            relayed.tick();
         }
+        let _answer = ask(&mut relayed.route, QUERY, ReadRequest::Query(Bytes::new()));
+        let mut queries = 0;
+        while relayed.route.leader.is_some() && relayed.now < 1000 {
+            queries += relayed.tick().iter().filter(|&&it| it == QUERY).count();
+            if relayed.now == confirmed_at {
+                relayed.confirm();
+            }
+        }
+        assert_eq!((queries, relayed.now - asked_at), (1, 51));
     }
-    assert_eq!((sent, relayed.now), (vec![QUERY, WATCH], 52));
+}
+
+#[test]
+fn a_renewal_waits_for_room_in_the_send_queue() {
+    let mut relayed = Relayed::new();
+    relayed.lane_bytes = 0;
+    while relayed.now < ROUTE_IDLE_TICKS + 5 {
+        assert!(relayed.tick().is_empty());
+    }
+    assert!(relayed.route.needs_ticks());
+    relayed.lane_bytes = u64::MAX;
+    assert_eq!(relayed.tick(), [WATCH]);
+    assert!(!relayed.route.needs_ticks());
 }
 
 #[test]
