@@ -148,6 +148,12 @@ impl Network {
             .for_each(|it| it[at] = until);
     }
 
+    /// Cuts two machines off from each other, in both directions.
+    pub(crate) fn separate(&mut self, one: usize, other: usize, until: Time) {
+        self.partitioned_until[one][other] = until;
+        self.partitioned_until[other][one] = until;
+    }
+
     pub(crate) fn connect(&mut self, now: Time, from: ProcessId, id: ConnectionId, to: usize) {
         self.opened += 1;
         let end = |machine, owner| End {

@@ -132,8 +132,7 @@ pub(super) fn a_host_that_has_missed_its_removal_puts_nobody_on_probation(world:
     world.wait_until_healthy();
     for _ in 0..5 {
         let until = world.now() + 3 * SECOND;
-        world.cluster.network.partitioned_until[JUDGE][FLAPPING] = until;
-        world.cluster.network.partitioned_until[FLAPPING][JUDGE] = until;
+        world.cluster.network.separate(JUDGE, FLAPPING, until);
         world.pass(8 * SECOND);
     }
     let is_own =
@@ -142,8 +141,7 @@ pub(super) fn a_host_that_has_missed_its_removal_puts_nobody_on_probation(world:
 
     let until = world.now() + 20 * SECOND + world.dice.below(SECOND);
     world.cluster.network.isolate(JUDGE, FOREVER);
-    world.cluster.network.partitioned_until[JUDGE][FLAPPING] = until;
-    world.cluster.network.partitioned_until[FLAPPING][JUDGE] = until;
+    world.cluster.network.separate(JUDGE, FLAPPING, until);
     world.pass(3 * SECOND);
     world.operator.members.remove(&JUDGE);
     world.begin_change(None, Some(JUDGE));

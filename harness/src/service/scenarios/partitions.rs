@@ -49,8 +49,7 @@ pub(super) fn an_idle_leader_at_a_cut_waits_for_its_successor(world: &mut World<
     world.operate(|operator, console| operator.begin_role(console, follower, true));
     world.wait_for_roles();
     world.complete_on(third, |it| async move { it.hand_over().await });
-    world.cluster.network.partitioned_until[leader][follower] = FOREVER;
-    world.cluster.network.partitioned_until[follower][leader] = FOREVER;
+    world.cluster.network.separate(leader, follower, FOREVER);
     world.pass(20 * SECOND);
     assert!(
         !world.status(third, group).is_leader,

@@ -96,10 +96,7 @@ pub(super) fn an_unknown_member_does_not_lift_the_limit(world: &mut World<'_>) {
     (0..8).for_each(|_| world.write(at, group, SMALL_LOG_BYTES / 16));
     world.pass(SECOND / 2);
     world.close_for_long(at, group);
-    (
-        world.cluster.network.partitioned_until[at][3],
-        world.cluster.network.partitioned_until[3][at],
-    ) = (FOREVER, FOREVER);
+    world.cluster.network.separate(at, 3, FOREVER);
     world.begin_change(Some(3), None);
     world.wait_until("a member is not added", 20 * SECOND, |world| {
         world.status(at, FIRST).replicas.len() == 4

@@ -213,8 +213,7 @@ pub(super) fn reports_do_not_wait_for_a_state_machine(world: &mut World<'_>) {
 pub(super) fn a_caller_reaches_the_leader_through_another_host(world: &mut World<'_>) {
     let id = begin_with_group(world, 5);
     let [leader, ..] = leader_and_followers(world, id);
-    world.cluster.network.partitioned_until[4][leader] = FOREVER;
-    world.cluster.network.partitioned_until[leader][4] = FOREVER;
+    world.cluster.network.separate(4, leader, FOREVER);
     use_group(world, 4, id);
 }
 

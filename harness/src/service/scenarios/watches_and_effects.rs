@@ -85,9 +85,7 @@ pub(super) fn a_relayed_watch_finds_the_next_leader(world: &mut World<'_>) {
     // A repair could give the watcher a replica.
     set_paused(world, true);
     let leader = leader_of(world, id).expect("the group has a leader");
-    for (from, to) in [(watcher, leader), (leader, watcher)] {
-        world.cluster.network.partitioned_until[from][to] = FOREVER;
-    }
+    world.cluster.network.separate(watcher, leader, FOREVER);
     world.pass(40 * SECOND);
     assert_eq!(leader_of(world, id), Some(leader));
     world.stop_for_long(leader);
