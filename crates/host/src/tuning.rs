@@ -587,7 +587,8 @@ pub(crate) const SPLIT_TICKS: u64 = 10 * ELECTION_TICKS;
 /// version rises within a few ticks.
 pub(crate) const VERSION_WAIT_TICKS: u64 = 5 * ELECTION_TICKS;
 
-/// A route without calls remembers its leader for at least this number of ticks.
+/// A route without calls remembers its leader for at least this number of ticks. Relayed long polls
+/// are renewed at this interval, and a leader has this time to confirm any renewal.
 pub(crate) const ROUTE_IDLE_TICKS: u64 = 2 * ELECTION_TICKS;
 
 /// Calls that have waited for this number of ticks are a problem.
@@ -607,7 +608,8 @@ pub(crate) const RELAY_TICKS: u64 = 3 * ELECTION_TICKS;
 /// longer than the timeout of a route.
 pub(crate) const CLIENT_IDLE_TICKS: u64 = 30 * ELECTION_TICKS;
 
-/// A route renews its long polls after this number of ticks. This wakes no group.
+/// A route that reaches its leader directly renews its long polls after this number of ticks. This
+/// wakes no group.
 pub(crate) const RENEWAL_TICKS: u64 = 120 * ELECTION_TICKS;
 
 /// A scatter-gather waits for this number of ticks for the answers of all hosts.
