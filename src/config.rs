@@ -7,7 +7,8 @@
 use getset::CopyGetters;
 use thiserror::Error;
 
-use crate::types::{LogId, NodeId};
+use crate::applied::Applied;
+use crate::types::NodeId;
 
 /// The settings of a node. Create them with [`Config::new`] or [`Config::builder`].
 ///
@@ -124,6 +125,7 @@ pub struct Config {
     /// The maximum number of reads on this node that wait for their read index (Thesis 6.4).
     /// Default: 4096.
     ///
+    /// A read also counts while it waits until its index is applied.
     /// The limit applies separately to the reads that were requested on this node, and to the reads
     /// that peers have forwarded to this node.
     pub(crate) max_pending_reads: usize,
@@ -134,17 +136,10 @@ pub struct Config {
     /// node uses this number to recognize late answers to earlier reads, and ignores them. If the
     /// number is not set, the node accepts reads only while it is the leader.
     pub(crate) incarnation: Option<u32>,
-    /// Whether a leader checks proposed membership changes (Raft 6). Default: true. The leader
-    /// rejects an impossible change, for example one that removes all voters. It also rejects a
-    /// change if an earlier change is not applied yet.
-    ///
-    /// Disable this check only in tools that repair a group. Without the check, the leader appends
-    /// even an impossible change to the log. Such a change is rejected only when it is applied.
-    ///
-    /// Overlapping changes are unsafe: two quorums can commit different entries. So without the
-    /// check, propose a change only while
-    /// [`RawNode::has_pending_conf_change`](crate::RawNode::has_pending_conf_change) is false.
-    pub(crate) validate_conf_changes: bool,
+    /// Whether a leader rejects a membership change that is impossible, or that overlaps an earlier
+    /// one (Raft 6). Default: true.
+    #[getset(skip)]
+    pub(crate) checks_conf_changes: bool,
     /// The priority of this node in elections. Default: 0.
     ///
     /// Nodes with a higher priority are preferred as leaders. If the logs of a voter and a
@@ -200,32 +195,8 @@ pub struct Config {
     /// [`Storage`](crate::Storage) if necessary. Entries that are not persisted yet always stay in
     /// memory.
     pub(crate) max_tail_bytes: u64,
-    /// The last entry that the state machine contains when the node starts. Default:
-    /// [`LogId::ZERO`].
-    ///
-    /// Only committed entries are applied. So if the log contains this entry, the node knows that
-    /// the log is committed up to this entry.
-    ///
-    /// The log can begin with a snapshot that is newer than this entry. This happens if the node
-    /// was stopped after it had stored the snapshot, but before it had restored the state machine
-    /// from it. [`RawNode::drive`](crate::RawNode::drive) restores this snapshot first. If you use
-    /// [`RawNode::ready`](crate::RawNode::ready), restore the snapshot before you start the node,
-    /// and pass its last entry here: see [`halt_if_behind_log`](Self::halt_if_behind_log).
-    pub(crate) applied: LogId,
-    /// Whether [`RawNode::ready`](crate::RawNode::ready) stops the node if
-    /// [`applied`](Self::applied) is before the start of the log. Default: false.
-    ///
-    /// The node cannot return compacted entries, so a state machine that lacks them stays wrong.
-    /// The first call of `ready` reports
-    /// [`Event::StateMachineBehindLog`](crate::Event::StateMachineBehindLog). By default, it then
-    /// continues after the compacted entries, because a program may have restored the snapshot
-    /// without setting `applied`. With this setting, it returns [`Halted`](crate::Halted) instead
-    /// of any work. Enable it if your program always sets `applied`.
-    ///
-    /// The setting has no effect on a witness, or if a newer snapshot from the leader has already
-    /// arrived. It also has none with [`RawNode::drive`](crate::RawNode::drive), which restores
-    /// the snapshot itself.
-    pub(crate) halt_if_behind_log: bool,
+    #[getset(skip)]
+    pub(crate) applied: Option<Applied>,
     /// The seed of all random choices. Default: 0.
     ///
     /// The node combines the seed with its id, so all nodes of a group can have the same seed. The
@@ -250,9 +221,40 @@ pub struct Config {
     /// Otherwise it waits only for its entry, as in raft-rs. Default: true.
     #[getset(skip)]
     pub(crate) sync_commit_of_changes: bool,
+    /// Whether `ready` withholds a read until its index is applied. Default: true.
+    #[getset(skip)]
+    pub(crate) reads_wait_for_apply: bool,
 }
 
 impl Config {
+    /// The position and the membership of the state machine when the node starts. Default: none,
+    /// which is enough for a log without entries.
+    ///
+    /// The node returns only later entries, and counts the log as committed up to this position. A
+    /// start takes the value out of the settings, because it is outdated at the next start. So
+    /// [`RawNode::config`](crate::RawNode::config) has none.
+    ///
+    /// The log can begin after this position, for example if the node was stopped between storing
+    /// and restoring a snapshot. [`RawNode::drive`](crate::RawNode::drive) then restores the
+    /// snapshot of the log. [`RawNode::ready`](crate::RawNode::ready) stops the node instead, so
+    /// restore that snapshot before the start.
+    #[must_use]
+    pub const fn applied(&self) -> Option<&Applied> {
+        self.applied.as_ref()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn checks_conf_changes(&self) -> bool {
+        self.checks_conf_changes
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn reads_wait_for_apply(&self) -> bool {
+        self.reads_wait_for_apply
+    }
+
     #[doc(hidden)]
     #[must_use]
     pub const fn sync_commit_of_changes(&self) -> bool {
@@ -274,44 +276,44 @@ impl Config {
     /// Returns a builder that starts with the defaults.
     pub const fn builder(id: NodeId) -> ConfigBuilder {
         ConfigBuilder {
-            config: Self {
-                id,
-                heartbeat_interval_ticks: 1,
-                election_timeout_ticks: 10,
-                max_election_timeout_ticks: 20,
-                campaign_delay_ticks: 0,
-                lead_until_replaced: false,
-                empty_repeated_probes: false,
-                pre_vote: true,
-                check_quorum: true,
-                lease_reads: false,
-                lease_margin_ticks: 2,
-                max_pending_reads: 4096,
-                incarnation: None,
-                validate_conf_changes: true,
-                priority: 0,
-                max_message_bytes: 1 << 20,
-                max_inflight_messages: 256,
-                max_inflight_bytes: 16 << 20,
-                max_uncommitted_bytes: 64 << 20,
-                max_committed_bytes_per_ready: 16 << 20,
-                max_apply_unpersisted_entries: 0,
-                skip_commit_broadcast: false,
-                max_tail_bytes: 16 << 20,
-                applied: LogId::ZERO,
-                halt_if_behind_log: false,
-                seed: 0,
-                witness: false,
-                membership_from_log: false,
-                sync_commit_of_changes: true,
-            },
+            config: Self::new(id),
         }
     }
 
     /// Returns the default settings for the node with this id.
     #[must_use]
     pub const fn new(id: NodeId) -> Self {
-        Self::builder(id).config
+        Self {
+            id,
+            heartbeat_interval_ticks: 1,
+            election_timeout_ticks: 10,
+            max_election_timeout_ticks: 20,
+            campaign_delay_ticks: 0,
+            lead_until_replaced: false,
+            empty_repeated_probes: false,
+            pre_vote: true,
+            check_quorum: true,
+            lease_reads: false,
+            lease_margin_ticks: 2,
+            max_pending_reads: 4096,
+            incarnation: None,
+            checks_conf_changes: true,
+            priority: 0,
+            max_message_bytes: 1 << 20,
+            max_inflight_messages: 256,
+            max_inflight_bytes: 16 << 20,
+            max_uncommitted_bytes: 64 << 20,
+            max_committed_bytes_per_ready: 16 << 20,
+            max_apply_unpersisted_entries: 0,
+            skip_commit_broadcast: false,
+            max_tail_bytes: 16 << 20,
+            applied: None,
+            seed: 0,
+            witness: false,
+            membership_from_log: false,
+            sync_commit_of_changes: true,
+            reads_wait_for_apply: true,
+        }
     }
 }
 
@@ -341,8 +343,8 @@ pub enum ConfigError {
     #[error("lease_margin_ticks must be at least 1 and less than election_timeout_ticks")]
     LeaseMarginOutOfRange,
     /// Only the term or only the index of `applied` is zero, or one of them exceeds its maximum.
-    /// For an empty state machine, use [`LogId::ZERO`].
-    #[error("applied must be LogId::ZERO, or the term and index of an entry")]
+    /// For an empty state machine, use [`Applied::empty`].
+    #[error("applied must be empty, or have the term and index of an entry")]
     AppliedOutOfRange,
 }
 
@@ -428,11 +430,6 @@ impl ConfigBuilder {
         /// [`ReadError::TooManyPending`](crate::ReadError::TooManyPending). Nodes can have
         /// different values.
         max_pending_reads: usize,
-        /// Enables or disables the check of proposed membership changes (Raft 6). Default: true.
-        ///
-        /// Disable the check only in tools that repair a group. Only the setting on the leader has
-        /// an effect. Overlapping changes are unsafe: see [`Config::validate_conf_changes`].
-        validate_conf_changes: bool,
         /// Sets the priority of this node in elections. Default: 0.
         ///
         /// Nodes with higher values are preferred as leaders, so nodes usually have different
@@ -490,22 +487,9 @@ impl ConfigBuilder {
         /// The node reads older entries from the [`Storage`](crate::Storage) when it needs them.
         /// Nodes can have different values.
         max_tail_bytes: u64,
-        /// Sets the last entry that the state machine contains. Default: [`LogId::ZERO`], for an
-        /// empty state machine.
-        ///
-        /// Each node has its own value. Store the value together with the state of the state
-        /// machine, and load both at each start. A wrong value makes the state machine skip entries
-        /// or apply them twice.
-        applied: LogId,
-        /// Sets whether `ready` stops the node if [`applied`](Self::applied) is before the start of
-        /// the log. Default: false, so the node only warns.
-        ///
-        /// Nodes can have different values. [`Config::halt_if_behind_log`] has the details.
-        halt_if_behind_log: bool,
         /// Sets the seed of all random choices. Default: 0.
         ///
-        /// Nodes can have the same value, because each node combines the seed with its id. Do not
-        /// pass the id itself: then all nodes get the same election timeouts.
+        /// Nodes can have the same value, because each node combines the seed with its id.
         seed: u64,
         /// Sets whether this node is a witness, which stores no data. Default: false.
         ///
@@ -521,6 +505,23 @@ impl ConfigBuilder {
         /// leader.
         #[doc(hidden)]
         sync_commit_of_changes: bool,
+        /// Only `almadia-raft` disables this, because it has a check of its own. Overlapping changes
+        /// are unsafe: two quorums can commit different entries.
+        #[doc(hidden)]
+        checks_conf_changes: bool,
+        /// Only `almadia-raft` and `almadia-host` disable this. The caller must then serve a read
+        /// only after the state machine has applied its index.
+        #[doc(hidden)]
+        reads_wait_for_apply: bool,
+    }
+
+    /// Sets the position and the membership of the state machine. Default: none.
+    ///
+    /// A node whose log has entries does not start without this value. If the state machine begins
+    /// empty again, pass [`Applied::empty`]. [`Config::applied`] has the details.
+    pub fn applied(mut self, applied: Applied) -> Self {
+        self.config.applied = Some(applied);
+        self
     }
 
     /// Sets a number that is different at each start of this node, for example a count of its
@@ -560,7 +561,7 @@ impl ConfigBuilder {
         {
             return Err(ConfigError::LeaseMarginOutOfRange);
         }
-        if !config.applied.is_position() {
+        if config.applied().is_some_and(|it| !it.id().is_position()) {
             return Err(ConfigError::AppliedOutOfRange);
         }
         Ok(config)

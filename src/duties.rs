@@ -51,27 +51,24 @@ pub trait Duties<S> {
     fn persist(&mut self, storage: &mut S, write: LogWrite<'_>) -> Result<(), StorageError>;
 
     /// Replaces the content of the state machine with this snapshot. The snapshot is already
-    /// durable in the log, because `persist` has stored it there. Store the snapshot's `conf_state`
-    /// and `last_included` together with the state.
+    /// durable in the log, because `persist` has stored it there. Store [`Snapshot::applied`]
+    /// together with the state.
     ///
     /// If the node stops before the snapshot is restored, `drive` calls this method again after the
     /// restart. `drive` knows from [`Config::applied`](crate::Config::applied) that the state
-    /// machine is older than the snapshot. So set `applied` to the last entry in the state machine,
-    /// not to the last entry in the log.
+    /// machine is older than the snapshot.
     ///
     /// # Errors
     ///
     /// Returns an error if the snapshot could not be restored. The node then stops.
     fn restore(&mut self, storage: &mut S, snapshot: &Snapshot) -> Result<(), StorageError>;
 
-    /// Applies committed entries to the state machine. Store [`last_id`](Committed::last_id)
-    /// together with the state, and pass it to [`Config::applied`](crate::Config::applied) at the
-    /// next start.
+    /// Applies committed entries to the state machine. Pass them to
+    /// [`Applied::advance_all`](crate::Applied::advance_all) first, and store that value together
+    /// with the state.
     ///
-    /// If these entries change the membership, `membership` contains the new membership. Store it
-    /// together with the state, because [`Storage::initial_state`](crate::Storage::initial_state)
-    /// must return it at the next start. A node that starts with an outdated membership could help
-    /// to elect a second leader.
+    /// If these entries change the membership, `membership` contains the new one, for example for
+    /// the connections of your transport.
     ///
     /// # Errors
     ///
@@ -195,8 +192,7 @@ impl<'a> Committed<'a> {
         self.runs.iter().flatten()
     }
 
-    /// Returns the log id of the last entry. Pass it to [`Config::applied`](crate::Config::applied)
-    /// at the next start.
+    /// Returns the log id of the last entry.
     #[must_use]
     pub const fn last_id(&self) -> LogId {
         self.last

@@ -19,7 +19,7 @@ use crate::types::{LogId, LogIndex};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Payload {
     /// A command for the state machine. Each new leader first appends an entry with an empty
-    /// command (Raft 8). Ignore empty commands when you apply entries.
+    /// command (Raft 8). Ignore empty commands when you apply entries: no node accepts one from you.
     Data(Bytes),
     /// A membership change. If you use [`RawNode::ready`](crate::RawNode::ready), pass the change
     /// to [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change) when you apply the
@@ -409,7 +409,7 @@ impl fmt::Debug for Entries {
 }
 
 /// A snapshot of the state machine. It replaces all log entries up to and including `last_included`
-/// (Raft 7).
+/// (Raft 7). [`Applied::snapshot`](crate::Applied::snapshot) creates one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Snapshot {
     /// The last entry that the snapshot contains.

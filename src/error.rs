@@ -5,7 +5,7 @@
 //! ([`ConfigError`](crate::ConfigError), [`StorageError`], [`MembershipError`]). A bug in this
 //! crate causes no error, but a failed assertion (see `raft/invariants.rs`).
 //!
-//! Every error except [`Halted`] leaves the node unchanged.
+//! Every error except [`Halted`] and [`StepError::CommitBeyondLog`] leaves the node unchanged.
 
 mod step;
 
@@ -19,7 +19,8 @@ use crate::storage::StorageError;
 use crate::types::{LogId, LogIndex, NodeId, Term};
 
 /// The node has stopped permanently, because its [`Storage`](crate::Storage) or one of its
-/// [`Duties`](crate::Duties) has failed or has violated its contract.
+/// [`Duties`](crate::Duties) has failed or has violated its contract, or because the run loop has
+/// left out a step.
 ///
 /// The node does no more work, and calls such as [`tick`](crate::RawNode::tick) return this error.
 /// The votes and acknowledgements that the node has sent remain valid, so never delete its data.
@@ -54,6 +55,23 @@ pub enum StartError {
     /// The stored membership is inconsistent. The value is the reason.
     #[error("the stored membership is inconsistent: {0}; correct it, or {REPLACE_NODE}")]
     Membership(#[from] MembershipError),
+    /// The log has been used, but [`Config::applied`](crate::Config::applied) is not set. The node
+    /// cannot know which entries the state machine contains.
+    #[error(
+        "the log has been used, so the start needs Config::applied; pass the value that was stored with \
+         the state machine, or Applied::empty with the first members if the state machine is empty"
+    )]
+    AppliedMissing,
+    /// The log contradicts the membership of an [`Applied`](crate::Applied). With the wrong
+    /// members, the node could become a second leader.
+    #[error(
+        "the log shows other members after entry {applied} than the state machine; pass the members that \
+         belong to this entry, or start with an empty state machine and the first members of this node"
+    )]
+    MembersDiffer {
+        /// The position of the state machine.
+        applied: LogId,
+    },
     /// The stored commit index is outside the log. Either the log has lost its end, or the hard
     /// state belongs to another log.
     #[error(
@@ -80,7 +98,7 @@ pub enum StartError {
          log has lost entries: {REPLACE_NODE}"
     )]
     AppliedBeyondLog {
-        /// The value of [`Config::applied`](crate::Config::applied).
+        /// The position of [`Config::applied`](crate::Config::applied).
         applied: LogId,
         /// The last index of the log.
         last_index: LogIndex,
@@ -96,7 +114,7 @@ pub enum StartError {
          otherwise the log and the state machine do not belong together: {REPLACE_NODE}"
     )]
     AppliedDiffers {
-        /// The value of [`Config::applied`](crate::Config::applied).
+        /// The position of [`Config::applied`](crate::Config::applied).
         applied: LogId,
         /// The entry that the log contains at that index.
         found: LogId,
@@ -178,8 +196,12 @@ pub enum ProposeError {
     /// The log index has reached its maximum.
     #[error("the log index has reached its maximum; start a new group with the data of this group")]
     NoIndexLeft,
-    /// The proposal has no data, and its context has a reserved value. This value marks entries
-    /// whose payload was removed for a witness.
+    /// The command has no bytes. It would look like the empty entry of a new leader, which state
+    /// machines skip. Protobuf encodes a message in this way if all its fields have their defaults.
+    #[error("the command is empty, so no state machine would apply it; add at least one byte")]
+    EmptyCommand,
+    /// A forwarded proposal has no data, and its context has a reserved value. This value marks
+    /// entries whose payload was removed for a witness.
     #[error("this context marks entries without data; use another context, or add data")]
     ReservedContext,
     /// After this membership change, all voters would be witnesses. So no node could become the
@@ -208,6 +230,9 @@ pub enum CampaignError {
     /// voters. Entries that the storage cannot return now count as such a change.
     #[error("this node has not applied a committed membership change yet")]
     UnappliedChange,
+    /// The node has lost committed entries: see [`StepError::CommitBeyondLog`].
+    #[error("this node has lost committed entries, and waits until a leader has sent them again")]
+    LostEntries,
     /// A leader may still have a valid lease, so this node must not start an election yet. Occurs
     /// only with [`Config::lease_reads`](crate::Config::lease_reads).
     #[error("the lease of a leader may be valid for {ticks} more ticks")]
@@ -251,9 +276,11 @@ pub enum TransferError {
     /// The requested node is not a voter, so it cannot become the leader.
     #[error("node {0} is not a voter")]
     NotAVoter(NodeId),
-    /// A membership change has removed the vote of this leader. So the leader is already handing
-    /// over to another voter.
-    #[error("this leader has lost its vote and is already transferring the leadership")]
+    /// This leader has lost its vote, or has [discarded its
+    /// state](crate::RawNode::request_snapshot). So it is already handing over to another voter.
+    #[error(
+        "this leader has lost its vote or its state, and is already transferring the leadership"
+    )]
     Removed,
     /// The requested node is a witness, which never leads.
     #[error("node {0} is a witness, which never leads")]
@@ -327,15 +354,18 @@ pub enum ReadError {
     /// This node is a witness, which stores no data.
     #[error("this node is a witness and stores no data; read from another node")]
     Witness,
+    /// This node has [discarded its state](crate::RawNode::request_snapshot), and has not restored
+    /// a snapshot yet.
+    #[error("this node waits for a snapshot that replaces its state; read from another node")]
+    StateDiscarded,
 }
 
 /// The reason why the node has dropped a read that it had accepted.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ReadDropped {
-    /// No leader has confirmed the read in time. With [`RawNode::drive`](crate::RawNode::drive),
-    /// another cause is possible: the state machine has not applied the index of the read in time.
-    /// You can request the read again.
+    /// No leader has confirmed the read in time, or the state machine has not applied its index in
+    /// time. You can request the read again.
     #[error("the read was not answered in time; try again")]
     TimedOut,
 }
@@ -437,4 +467,17 @@ pub enum ChangeError {
     /// The change cannot be applied to the current membership. The value is the reason.
     #[error("the membership change is impossible: {0}")]
     Membership(#[from] MembershipError),
+    /// The change is not the next one that the node has returned in
+    /// [`Ready::committed_entries`](crate::Ready::committed_entries).
+    #[error(
+        "this is not the next committed membership change; pass each change of \
+         Ready::committed_entries once, in their order"
+    )]
+    NotNext,
+    /// The rejection could be for the next change, or for one that a restored snapshot contains.
+    #[error(
+        "the rejection could be for an entry before the restored snapshot; first pass the changes of \
+         these entries as they are, which has no effect, or start the node again"
+    )]
+    AmbiguousRejection,
 }

@@ -96,16 +96,6 @@ pub enum Event<'a> {
         /// The entry that contains the change.
         index: LogIndex,
     },
-    /// A `Ready` was returned to [`RawNode::advance`](crate::RawNode::advance), but an earlier
-    /// `Ready` was not. The earlier `Ready` contained entries to write or to apply.
-    ///
-    /// The node now assumes that the work in the earlier `Ready` is done too. Your program may have
-    /// dropped that `Ready` by mistake, for example by `node.ready()?;`. In this case, the node has
-    /// lost data: stop the node, and replace it.
-    ReadySkipped {
-        /// The number of the `Ready` that was returned.
-        number: u64,
-    },
     /// A leader transfer that was requested on this node has ended.
     TransferEnded(&'a TransferOutcome),
     /// This leader has asked another node to take over. It has also stepped down, except with
@@ -133,19 +123,6 @@ pub enum Event<'a> {
     SnapshotNotReported {
         /// The peer.
         peer: NodeId,
-    },
-    /// [`Config::applied`](crate::Config::applied) is before the start of the log, so
-    /// [`RawNode::ready`](crate::RawNode::ready) cannot return the entries between them.
-    ///
-    /// Restore the snapshot of the log before you start the node, and set `applied` to its last
-    /// entry. If your program has restored it, only the setting is wrong. Otherwise the state
-    /// machine skips these entries, unless
-    /// [`Config::halt_if_behind_log`](crate::Config::halt_if_behind_log) stops the node.
-    StateMachineBehindLog {
-        /// The index of `Config::applied`.
-        applied: LogIndex,
-        /// The last entry that was removed from the log.
-        compacted: LogIndex,
     },
 }
 

@@ -14,13 +14,12 @@
 //!
 //! ```
 //! use almadia::{Committed, ConfState, Config, Duties, MemStorage, Message, NodeId, RawNode};
-//! use almadia::{LogId, LogWrite, ReadState, RoleKind, Snapshot, StorageError};
+//! use almadia::{Applied, LogWrite, ReadState, RoleKind, Snapshot, StorageError};
 //!
 //! /// Counts the commands that were applied.
-//! #[derive(Default)]
 //! struct Counter {
 //!     count: usize,
-//!     applied: LogId,
+//!     applied: Applied,
 //! }
 //!
 //! impl Duties<MemStorage> for Counter {
@@ -30,24 +29,20 @@
 //!     fn persist(&mut self, log: &mut MemStorage, write: LogWrite) -> Result<(), StorageError> {
 //!         log.write(write) // One atomic write, with an fsync if `write.must_sync`.
 //!     }
-//!     fn restore(&mut self, log: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
+//!     fn restore(&mut self, _: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
 //!         self.count = snapshot.data.len();
-//!         self.applied = snapshot.last_included;
-//!         log.set_conf_state(snapshot.conf_state.clone());
+//!         self.applied = snapshot.applied();
 //!         Ok(())
 //!     }
 //!     fn apply(
 //!         &mut self,
-//!         log: &mut MemStorage,
+//!         _: &mut MemStorage,
 //!         committed: &Committed,
-//!         members: Option<&ConfState>,
+//!         _: Option<&ConfState>,
 //!     ) -> Result<(), StorageError> {
-//!         // On a disk, store the state, its position and the members in one transaction.
+//!         // On a disk, store both fields in one transaction.
+//!         self.applied.advance_all(committed)?;
 //!         self.count += committed.commands().count();
-//!         self.applied = committed.last_id();
-//!         if let Some(members) = members {
-//!             log.set_conf_state(members.clone());
-//!         }
 //!         Ok(())
 //!     }
 //!     fn answer_read(&mut self, read: ReadState) {
@@ -61,8 +56,8 @@
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let id = NodeId::new(1).ok_or("node ids start at 1")?;
-//! let mut counter = Counter::default();
-//! let config = Config::builder(id).applied(counter.applied).build()?;
+//! let mut counter = Counter { count: 0, applied: Applied::empty(ConfState::of_voters([id])) };
+//! let config = Config::builder(id).applied(counter.applied.clone()).build()?;
 //! let mut node = RawNode::new(config, MemStorage::with_voters([id]))?;
 //! while counter.count == 0 {
 //!     node.tick()?; // At regular intervals.
@@ -122,9 +117,9 @@
 //!
 //! | cause | error types | effect on the node |
 //! |---|---|---|
-//! | a peer or the network | [`StepError`] | none |
+//! | a peer or the network | [`StepError`] | none, except for [`StepError::CommitBeyondLog`] |
 //! | a call of the embedder | [`ConfigError`], [`ProposeError`], [`ChangeError`], [`CampaignError`], [`TransferError`], [`ReadError`], [`RequestSnapshotError`], [`AcknowledgeError`], [`DriveError`] | none |
-//! | the storage, or a method of [`Duties`] | [`StartError`], [`Halted`] | it does not start, or it stops |
+//! | the storage, a method of [`Duties`], or a step that the run loop has left out | [`StartError`], [`Halted`] | it does not start, or it stops |
 //! | a bug in this crate | a failed assertion, also in release builds | panic |
 //!
 //! Most error types have a variant `Halted`. It means that the node has stopped permanently: repair
@@ -178,6 +173,7 @@ struct ReadsPage;
 #[doc = include_str!("../docs/many-groups.md")]
 struct ManyGroupsPage;
 
+mod applied;
 mod buffer;
 mod config;
 mod duties;
@@ -208,6 +204,7 @@ mod witness;
 
 pub use bytes::Bytes;
 
+pub use crate::applied::Applied;
 pub use crate::config::{Config, ConfigBuilder, ConfigError};
 pub use crate::duties::{Command, Committed, Duties, LogWrite};
 pub use crate::entry::{Entries, Entry, Payload, Snapshot};
@@ -232,7 +229,9 @@ pub use crate::message::{
 pub use crate::progress::{Inflight, Progress, ProgressState, Window};
 pub use crate::raw_node::{ElectionKind, RawNode, SnapshotStatus};
 pub use crate::ready::{ReadState, Ready, ReadyParts, ReadyPool};
-pub use crate::status::{BasicStatus, RoleKind, Status, Timers};
+#[doc(hidden)]
+pub use crate::status::Timers;
+pub use crate::status::{BasicStatus, RoleKind, Status};
 pub use crate::storage::{
     Acknowledged, EntriesRequest, InitialState, MemStorage, MemStorageError, Purpose, Storage,
     StorageError,

@@ -18,8 +18,9 @@ use core::mem::take;
 
 use bytes::Bytes;
 
+use self::apply::Reports;
 pub(crate) use self::changes::ChangeSearch;
-pub(crate) use self::fetch::Fetched;
+pub(crate) use self::fetch::{Fetched, SCAN_STRIDE_BYTES};
 use self::incoming::Incoming;
 use self::tail::Tail;
 use crate::entry::{Entries, Entry, Payload, Snapshot};
@@ -49,6 +50,7 @@ pub(crate) struct Log<S> {
     /// Whether `Storage` could not return the next entries to apply. The node asks again after a
     /// tick.
     apply_waits: bool,
+    reports: Reports,
     /// Whether this node is a witness. Only the log of a witness may contain entries without
     /// payloads.
     is_of_witness: bool,
@@ -128,6 +130,7 @@ impl<S: Storage> Log<S> {
             outstanding: Outstanding::default(),
             last_applied: applied,
             apply_waits: false,
+            reports: Reports::default(),
             is_of_witness,
         })
     }
@@ -170,6 +173,11 @@ impl<S: Storage> Log<S> {
         self.incoming.is_some()
     }
 
+    /// Returns whether no received snapshot ends after `index`.
+    pub(crate) fn is_not_replaced_after(&self, index: LogIndex) -> bool {
+        self.before_first.index <= index
+    }
+
     /// Returns whether the embedder must persist a snapshot before it can report `index` as
     /// applied. Entries that it had received to apply before the snapshot arrived do not depend on
     /// the snapshot.
@@ -207,7 +215,7 @@ impl<S: Storage> Log<S> {
             Err(StorageError::Unavailable | StorageError::TemporarilyUnavailable) => Err(
                 StorageError::Contract("the term of an entry inside the log is not there"),
             ),
-            Err(error @ (StorageError::Contract(_) | StorageError::Other(_))) => Err(error),
+            Err(error) => Err(error),
         }
     }
 

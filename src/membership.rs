@@ -157,7 +157,7 @@ impl MembershipChange {
 
     /// Returns whether the leader leaves the joint configuration automatically, or `None` if the
     /// change is applied in one step, without a joint configuration.
-    fn joint_auto_leave(&self) -> Option<bool> {
+    pub(crate) fn joint_auto_leave(&self) -> Option<bool> {
         match self.transition {
             Transition::Auto => (self.changes.len() > 1).then_some(true),
             Transition::Implicit => Some(true),

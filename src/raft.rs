@@ -22,11 +22,14 @@ mod follower;
 mod invariants;
 mod leader;
 mod output;
+mod past_members;
 mod pending_changes;
 mod preview;
 mod read_index;
+mod reads_due;
 mod reconfigure;
 mod replication;
+mod start;
 mod transfer;
 mod unapplied;
 mod validation;
@@ -50,7 +53,7 @@ use crate::quorum::Tally;
 use crate::raw_node::ElectionKind;
 use crate::status::RoleKind;
 use crate::storage::{Storage, StorageError};
-use crate::types::{LogIndex, NodeId, Term};
+use crate::types::{LogId, LogIndex, NodeId, Term};
 
 /// The state of one node. [`RawNode`](crate::RawNode) adds the public API.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -147,6 +150,10 @@ impl<S: Storage> Raft<S> {
 
     fn report_refusal(&mut self, message: &Message, error: &StepError) {
         let (from, kind) = (message.from, message.body.kind());
+        if let &StepError::CommitBeyondLog { leader_commit, .. } = error {
+            let (term, index) = (message.term, leader_commit);
+            self.core.note_lost_entries(LogId { term, index });
+        }
         if let StepError::Halted(halted) = error {
             self.core.halt(halted.error.clone());
         } else {
@@ -417,8 +424,11 @@ impl<S: Storage> Raft<S> {
     /// leader has already ended its lease.
     ///
     /// If this node must first apply a membership change or restore a snapshot, it campaigns
-    /// afterwards.
+    /// afterwards. A node without a state would only hand over again, so it ignores the request.
     fn take_over(&mut self) -> Result<(), StorageError> {
+        if self.core.unapplied.awaits_new_state() {
+            return Ok(());
+        }
         match self.plan_campaign() {
             Ok(pending_changes) => {
                 self.core.pending_changes = pending_changes;
@@ -449,6 +459,9 @@ impl<S: Storage> Raft<S> {
         self.check_stores_data()?;
         if self.core.log.is_installing_snapshot() {
             return Err(CampaignError::InstallingSnapshot);
+        }
+        if self.core.log.last() < self.core.lost_through {
+            return Err(CampaignError::LostEntries);
         }
         if self.core.current_term >= Term::MAX || self.core.log.last_index() >= LogIndex::MAX {
             return Err(CampaignError::NothingLeft);
@@ -535,8 +548,10 @@ impl<S: Storage> Raft<S> {
         // Only a campaign needs the search for uncommitted membership changes. Its result stays in
         // `pending_changes`, and limits what this leader commits.
         self.core.change_search = None;
-        // Only a leader sends snapshots, so no node could answer a request of this one.
-        self.core.snapshot_request = SnapshotRequest::None;
+        // Only a leader sends snapshots. A node without a state asks its successor.
+        if !self.core.unapplied.awaits_new_state() {
+            self.core.snapshot_request = SnapshotRequest::None;
+        }
         let votes = match &self.role {
             Role::Candidate(candidate) => candidate.tally().clone(),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Leader(_) => Tally::default(),

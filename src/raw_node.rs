@@ -7,6 +7,7 @@
 
 mod adapter;
 mod leadership;
+mod members;
 mod peers;
 mod queries;
 
@@ -21,11 +22,10 @@ use crate::config::Config;
 use crate::duties::Duties;
 use crate::entry::Payload;
 use crate::error::{
-    AcknowledgeError, ChangeError, DriveError, Halted, ProposeError, ReadError,
-    RequestSnapshotError, StartError, StepError,
+    AcknowledgeError, DriveError, Halted, ProposeError, ReadError, RequestSnapshotError,
+    StartError, StepError,
 };
 use crate::event::{Observer, ObserverHandle};
-use crate::membership::{ConfState, MembershipChange};
 use crate::message::Message;
 use crate::quiet::Quiet;
 use crate::raft::{FastPath, Raft};
@@ -60,16 +60,13 @@ impl<S: Storage> RawNode<S> {
     ///
     /// * All first members begin with the same membership, and with an empty log or the same
     ///   snapshot. Any other node begins with the same, or with no membership and no log.
-    /// * [`Config::applied`] and [`InitialState::conf_state`](crate::InitialState::conf_state)
-    ///   match the state machine. If it begins empty again, the membership is the first one again.
-    /// * The state machine has all compacted entries, unless [`drive`](Self::drive) can restore
-    ///   them from the snapshot.
+    /// * [`Config::applied`] is the value that was stored in the same write as the state machine.
     /// * An id belongs to one disk. Replace a node that has lost its disk by one with a new id.
     ///
     /// # Errors
     ///
-    /// Returns an error if the storage cannot be read, or if its data is incomplete or
-    /// inconsistent. See [`StartError`] for the remedies.
+    /// Returns an error if the storage cannot be read, if its data is incomplete or inconsistent,
+    /// or if the log has entries and [`Config::applied`] is not set. See [`StartError`] for the remedies.
     pub fn new(config: Config, storage: S) -> Result<Self, StartError> {
         Ok(Self {
             raft: Raft::open(config, storage, ObserverHandle::default())?,
@@ -206,7 +203,7 @@ impl<S: Storage> RawNode<S> {
     /// # Errors
     ///
     /// Returns [`StepError::Halted`] if the storage fails or has failed before. In this case, stop
-    /// the node. Any other error leaves the node unchanged: log the error, send the message of
+    /// the node. After any other error, log it, send the message of
     /// [`StepError::into_reply`] if there is one, and continue.
     pub fn step(&mut self, mut message: Message) -> Result<(), StepError> {
         let before = self.quiet;
@@ -237,84 +234,34 @@ impl<S: Storage> RawNode<S> {
     /// When you apply the entry with this index, compare its term with the returned one. If the
     /// terms differ, another leader has replaced this command with another entry.
     ///
-    /// Do not propose empty data. It cannot be distinguished from the empty entry that each new
-    /// leader appends.
-    ///
     /// The node sends nothing before the next call of [`drive`](Self::drive) or
     /// [`ready`](Self::ready), so proposals between two of these calls are sent together.
     ///
     /// # Errors
     ///
-    /// Returns the reason if the proposal was rejected. A rejected proposal is not in the log.
+    /// Returns the reason if the proposal was rejected, for example because `data` is empty. A
+    /// rejected proposal is not in the log.
     pub fn propose(
         &mut self,
         context: impl Into<Bytes>,
         data: impl Into<Bytes>,
     ) -> Result<LogId, ProposeError> {
-        let mut payload = Payload::Data(data.into());
+        let data = data.into();
+        if data.is_empty() {
+            return Err(ProposeError::EmptyCommand);
+        }
+        let mut payload = Payload::Data(data);
         self.active().propose(&mut payload, &mut context.into())
     }
 
-    /// Appends a membership change to the log if this node is the leader, and returns its log id.
-    ///
-    /// The change takes effect when it is applied: see
-    /// [`apply_conf_change`](Self::apply_conf_change).
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason if the change was rejected, for example because another change is in
-    /// progress.
-    pub fn propose_conf_change(
-        &mut self,
-        context: impl Into<Bytes>,
-        change: MembershipChange,
-    ) -> Result<LogId, ProposeError> {
-        let mut payload = Payload::Change(Arc::new(change));
-        self.active().propose(&mut payload, &mut context.into())
-    }
-
-    /// Applies a committed membership change, and returns the new membership. Store this membership
-    /// together with the applied state.
-    ///
-    /// [`drive`](Self::drive) does this itself. If you use [`ready`](Self::ready), call this method
-    /// for every [`Payload::Change`] among the committed entries, in order.
-    ///
-    /// Until you call this method, the entry counts as not applied, even if you have reported it as
-    /// applied. During this time, the node proposes no further change and does not campaign. If you
-    /// restore a later snapshot first, the call has no effect, and you can omit it.
-    ///
-    /// To reject a change, pass a change that contains only
-    /// [`MemberChange::Nothing`](crate::MemberChange::Nothing) in its place. All nodes must reject
-    /// the same changes, also when they apply them again after a restart. A rejection does not name
-    /// its change. So if you reject changes, make no call for an entry after you have restored a
-    /// later snapshot.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the change cannot be applied to the current membership. In this case,
-    /// the membership remains unchanged.
-    pub fn apply_conf_change(
-        &mut self,
-        change: &MembershipChange,
-    ) -> Result<ConfState, ChangeError> {
-        self.active().apply_change(change)?;
-        Ok(self.membership().to_conf_state())
-    }
-
-    /// Requests the index that the state machine must have applied before it serves a linearizable
-    /// read (Thesis 6.4).
+    /// Requests a linearizable read (Thesis 6.4).
     ///
     /// A follower or learner asks the leader. This works only if
     /// [`Config::incarnation`](crate::Config::incarnation) is set. If the leader changes before the
     /// answer arrives, the node asks the new leader.
     ///
-    /// Later, you receive the result of the read, which is the index or the reason why the read was
-    /// dropped:
-    ///
-    /// * [`drive`](Self::drive) passes the result to [`Duties::answer_read`]. If the result is an
-    ///   index, `drive` first applies the entry at this index.
-    /// * [`ready`](Self::ready) returns the result in [`Ready::read_states`], even if the index is
-    ///   not applied yet. Serve the read only after the state machine has applied this index.
+    /// You receive the result in [`Duties::answer_read`] or in [`Ready::read_states`]. A confirmed
+    /// read arrives only after the state machine has applied its index, so serve it at once.
     ///
     /// The result also contains the `context`, so that you can recognize the read. Several reads
     /// can have the same context. All reads that you request between two calls of `drive` or
@@ -355,32 +302,26 @@ impl<S: Storage> RawNode<S> {
         self.active().ping();
     }
 
-    /// Requests a snapshot from the leader, because the state machine of this node is lost or may
-    /// be damaged.
+    /// Discards the state machine of this node, because it is lost or may be damaged, and requests
+    /// a snapshot from the leader in its place.
     ///
-    /// First, durably store that the state machine is empty, and pass [`LogId::ZERO`] to
-    /// [`Config::applied`](crate::Config::applied) at the next start. Otherwise, if the node
-    /// crashes before the snapshot is restored, it starts with the old state again.
-    ///
-    /// In the same write, reset the stored membership to the one before the first entry of the log.
-    /// That is the membership of the log's snapshot, or the one with which this node has first
-    /// started. Otherwise the node applies old changes to its latest members after a crash, and can
-    /// become a second leader.
+    /// First, durably replace the state with an empty one and [`Applied::empty`](crate::Applied).
+    /// After a crash, the node then begins with the snapshot and the entries of its own log.
     ///
     /// The node sends the request as soon as its log contains an entry from the leader's term. It
     /// repeats the request until it has received a snapshot that covers its whole log. Until then,
-    /// its log does not grow. If this node becomes the leader, it drops the request.
+    /// its log does not grow, and it returns no entries to apply.
     ///
-    /// The node does not know that the state is wrong, so it still returns entries and read
-    /// indexes, and can campaign. Until you have restored the snapshot, serve no reads and create
-    /// no snapshot. If the node becomes the leader, [transfer the
-    /// leadership](Self::transfer_leader), and repeat the request.
+    /// Until you report the restore, the node answers no read, and neither requests nor sends a
+    /// snapshot of its own. It may have the only electable log, so it can still become the leader.
+    /// It then accepts no proposals, and hands over as soon as another voter has its whole log.
     ///
     /// # Errors
     ///
-    /// Returns the reason if no snapshot was requested.
+    /// Returns the reason if no snapshot was requested. The node then still counts on its state, so
+    /// repeat the call, or start the node again with the empty state.
     pub fn request_snapshot(&mut self) -> Result<(), RequestSnapshotError> {
-        self.active().request_snapshot()
+        self.active().replace_state()
     }
 
     /// Reports that the storage can now return entries that were not available before. Pass the
@@ -440,9 +381,8 @@ impl<S: Storage> RawNode<S> {
     ///
     /// # Errors
     ///
-    /// Returns [`Halted`] if the storage fails or has failed before. With
-    /// [`Config::halt_if_behind_log`], also returns it if the state machine lacks compacted
-    /// entries.
+    /// Returns [`Halted`] if the storage fails or has failed before. Also returns it if the log
+    /// begins after [`Config::applied`], because the state machine would skip entries.
     pub fn ready(&mut self) -> Result<Option<Box<Ready>>, Halted> {
         if self.quiet.has_no_ready && !self.has_ready() {
             return Ok(None);
@@ -458,9 +398,14 @@ impl<S: Storage> RawNode<S> {
     /// Reports that all work in this `Ready` is done, and returns its memory to the node. Use this
     /// method instead of [`persisted`](Self::persisted) and [`applied`](Self::applied).
     ///
+    /// Return the `Ready`s in their order. If you report entries only with this method, the node
+    /// returns further ones only after you have returned the earlier ones.
+    ///
     /// # Errors
     ///
     /// Returns an error if the `Ready` was made by another node, or if this node has [`Halted`].
+    /// The node stops if the work of an earlier `Ready` was never reported, or if the storage lacks
+    /// the write: see [`Storage::acknowledged`].
     pub fn advance(&mut self, ready: Box<Ready>) -> Result<(), AcknowledgeError> {
         let before = self.quiet;
         let is_news = self.active().done(ready)?;
@@ -527,7 +472,7 @@ impl<S: Storage> RawNode<S> {
     /// You can report entries before the write of their `Ready` is durable. A snapshot needs
     /// [`persisted`](Self::persisted) first.
     ///
-    /// You need not report the same index twice, but it does no harm. There is one exception: a
+    /// Report each restored snapshot. Apart from that, you need not report the same index twice. A
     /// snapshot can set the state machine back to an older state, if the state machine was ahead of
     /// the log. Then `ready` returns the entries after the snapshot again. Apply these entries
     /// again, and report them again.

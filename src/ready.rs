@@ -16,8 +16,7 @@ use crate::error::{ReadDropped, TransferOutcome};
 use crate::message::{Body, Message};
 use crate::types::{HardState, LogIndex};
 
-/// One batch of work. If you ignore a part of it, you lose data. [`parts`](Self::parts) lets the
-/// compiler check that you handle every part.
+/// One batch of work. [`parts`](Self::parts) lets the compiler check that you handle every part.
 ///
 /// A program that waits for each write need not process a `Ready` itself. It can call
 /// [`RawNode::drive`](crate::RawNode::drive), which does all of this work in the right order.
@@ -53,7 +52,7 @@ use crate::types::{HardState, LogIndex};
 /// | Send [`messages`](Self::messages). | They promise nothing that is not durable. A leader can send entries while it writes them, because it counts its own copy only afterwards. |
 /// | Apply [`committed_entries`](Self::committed_entries), answer their clients, and call [`applied`](crate::RawNode::applied). | They are durable on a quorum. The node withholds each entry until its own disk has what a restart needs: see below. |
 /// | Pass the membership changes among them to [`apply_conf_change`](crate::RawNode::apply_conf_change). | The node withholds a change until a commit index that covers it is durable. |
-/// | Answer [`read_states`](Self::read_states). | A read depends only on the state machine. Keep each read until its index is applied. |
+/// | Answer [`read_states`](Self::read_states). | The node withholds each read until you have reported its index as applied. |
 /// | Process [`transfer_outcomes`](Self::transfer_outcomes). | They only report a result. |
 /// | Create the snapshot for [`snapshot_wanted`](Self::snapshot_wanted). | It contains only applied entries. This does not allow you to compact the log: see below. |
 ///
@@ -77,13 +76,13 @@ use crate::types::{HardState, LogIndex};
 /// is not always ready for compaction: see [`needed_log_start`](crate::RawNode::needed_log_start).
 ///
 /// A crash between the write of a snapshot and its restore leaves the state machine behind the
-/// start of the log. Restore that snapshot before you start the node: see
-/// [`Config::halt_if_behind_log`](crate::Config::halt_if_behind_log).
+/// start of the log. Restore that snapshot before you start the node, or `ready` stops it.
 ///
 /// # Run loops
 ///
 /// A loop that waits for each write does all work of one `Ready`, and then returns it with
-/// `advance`.
+/// `advance`. If it drops a `Ready` with a write or with entries, for example through `?`, the next
+/// `advance` stops the node.
 ///
 /// A loop that writes in the background continues to call [`ready`](crate::RawNode::ready) during
 /// the writes. It calls `persisted` and `applied` instead of `advance`. A `Ready` without
@@ -91,17 +90,17 @@ use crate::types::{HardState, LogIndex};
 ///
 /// ```
 /// # use std::collections::VecDeque;
-/// # use almadia::{MemStorage, Message, Payload, RawNode, Ready, Snapshot};
+/// # use almadia::{Applied, MemStorage, Message, Payload, RawNode, Ready, Snapshot};
 /// # fn send(_: &mut Vec<Message>) {}
 /// # fn begin_write(_: &Ready) {}
 /// # fn restore(_: &Snapshot) {}
-/// # fn apply<T>(_: &almadia::Entry, _: Option<T>) {}
+/// # fn apply(_: &almadia::Entry, _: &Applied) {}
 /// # fn process_results(_: &mut Ready) {}
-/// # fn answer_applied_reads() {}
 /// /// Call this after inputs, and after each fsync. The writes up to the `Ready` with the number
 /// /// `durable` are on the disk, and the storage returns them.
 /// fn work(
 ///     node: &mut RawNode<MemStorage>,
+///     applied: &mut Applied,
 ///     waiting: &mut VecDeque<Box<Ready>>,
 ///     durable: u64,
 /// ) -> Result<(), Box<dyn std::error::Error>> {
@@ -112,6 +111,7 @@ use crate::types::{HardState, LogIndex};
 ///         send(&mut ready.messages_after_persist);
 ///         if let Some(snapshot) = &ready.snapshot {
 ///             restore(snapshot);
+///             *applied = snapshot.applied();
 ///             node.applied(snapshot.last_included.index)?;
 ///         }
 ///         node.recycle(ready);
@@ -120,28 +120,21 @@ use crate::types::{HardState, LogIndex};
 ///         send(&mut ready.messages);
 ///         begin_write(&ready); // Queues `snapshot`, `entries` and `hard_state` for the disk.
 ///         for entry in ready.committed_entries.iter().flatten() {
-///             let membership = match &entry.payload {
-///                 Payload::Data(_) => None,
-///                 Payload::Change(change) => match node.apply_conf_change(change) {
-///                     Ok(membership) => Some(membership),
-///                     // All nodes refuse this change, so the entry has no effect.
-///                     Err(almadia::ChangeError::Membership(_)) => None,
-///                     // The entry must not count as applied without its new members.
-///                     Err(error) => return Err(error.into()),
-///                 },
-///             };
-///             apply(entry, membership);
+///             applied.advance(entry)?;
+///             if let Payload::Change(change) = &entry.payload {
+///                 node.apply_conf_change(change)?;
+///             }
+///             apply(entry, applied); // Stores `applied` together with the state.
 ///             node.applied(entry.index())?;
 ///         }
 ///         process_results(&mut ready); // `read_states`, `transfer_outcomes`, `snapshot_wanted`
 ///         waiting.push_back(ready);
 ///     }
-///     answer_applied_reads();
 ///     Ok(())
 /// }
 /// ```
 #[derive(Debug)]
-#[must_use = "a `Ready` contains work that you must do; if you drop it, the node can lose data"]
+#[must_use = "a `Ready` contains work that you must do; if you drop it, the node stops"]
 pub struct Ready {
     /// The number of this batch. [`RawNode::persisted`](crate::RawNode::persisted) uses it to
     /// acknowledge this batch and all earlier ones.
@@ -173,7 +166,7 @@ pub struct Ready {
     /// The results of reads that were requested by
     /// [`RawNode::read_index`](crate::RawNode::read_index) or
     /// [`RawNode::lease_read`](crate::RawNode::lease_read), in the order in which they became
-    /// available.
+    /// available. You can answer them at once.
     pub read_states: Vec<ReadState>,
     /// The results of transfers that were requested by
     /// [`RawNode::transfer_leader`](crate::RawNode::transfer_leader).
@@ -181,7 +174,8 @@ pub struct Ready {
     /// A peer needs a snapshot that contains at least the entry at this index, and
     /// [`Storage::snapshot`](crate::Storage::snapshot) has none.
     ///
-    /// Create a snapshot of the applied state, and make it available through that method. The node
+    /// Create it with [`Applied::snapshot`](crate::Applied::snapshot), and make it available through
+    /// that method. The node
     /// asks the storage again when the peer answers a heartbeat. So you can ignore the request
     /// while the stored log lacks the last applied entry, or while you write a received snapshot.
     pub snapshot_wanted: Option<LogIndex>,
@@ -190,6 +184,8 @@ pub struct Ready {
     pub(crate) applies_to: Option<LogIndex>,
     /// Whether the embedder had unfinished work from earlier batches when this batch was created.
     pub(crate) is_ahead: bool,
+    /// With `is_ahead`, the last entry to apply in the earlier batches.
+    pub(crate) applies_after: LogIndex,
     /// The node that created this batch.
     pub(crate) origin: Origin,
 }
@@ -278,8 +274,8 @@ pub struct ReadState {
     /// The context that was passed to [`RawNode::read_index`](crate::RawNode::read_index) or
     /// [`RawNode::lease_read`](crate::RawNode::lease_read).
     pub context: Bytes,
-    /// The index that the state machine must have applied before it serves the read, or the reason
-    /// why the read was dropped.
+    /// The index of the read, which the state machine has applied, or the reason why the read was
+    /// dropped.
     pub outcome: Result<LogIndex, ReadDropped>,
 }
 
@@ -355,6 +351,7 @@ impl Ready {
             snapshot_wanted: None,
             applies_to: None,
             is_ahead: false,
+            applies_after: LogIndex::ZERO,
             origin,
         }
     }
@@ -492,7 +489,11 @@ impl NextReady {
 
     /// Moves the memory to the pool if there is no content.
     pub(crate) fn return_to(&mut self, pool: &mut ReadyPool) {
-        let unused = self.0.take_if(|ready| !ready.holds_anything());
+        // A duty that has failed leaves its entries here, and no other group may get them.
+        let has_entries = |it: &Ready| it.entries.len() | it.committed_entries.len() > 0;
+        let unused = self
+            .0
+            .take_if(|it| !it.holds_anything() && !has_entries(it));
         pool.0.extend(unused.filter(|_| pool.0.len() < KEPT));
     }
 

@@ -4,7 +4,7 @@
 //! Owns the names of serialized fields and variants. The names are part of the public API, because
 //! files and messages of embedders contain them. `tests/serialization.rs` has JSON examples.
 //!
-//! The structs and enums below only describe the serialized formats, and no values of them exist.
+//! The types whose names end with `Form` only describe the serialized formats, and no values of them exist.
 //! For example, `LogIdForm` describes the format of `LogId`. If a field or a variant is missing
 //! here, the code does not compile.
 
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::applied::Applied;
 use crate::membership::{ChangeForm, ConfState, MemberChange, MembershipChange, Transition};
 use crate::types::{HardState, LogId, LogIndex, NodeId, Term};
 
@@ -78,6 +79,27 @@ impl<'de> Deserialize<'de> for NodeId {
         let id = u64::deserialize(deserializer)?;
         Self::new(id).ok_or_else(|| D::Error::custom("a node id must not be 0"))
     }
+}
+
+impl Serialize for Applied {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (id, conf_state) = (self.id(), Cow::Borrowed(self.conf_state()));
+        AppliedParts { id, conf_state }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Applied {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let AppliedParts { id, conf_state } = AppliedParts::deserialize(deserializer)?;
+        Ok(Self::from_parts_unchecked(id, conf_state.into_owned()))
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "Applied")]
+struct AppliedParts<'a> {
+    id: LogId,
+    conf_state: Cow<'a, ConfState>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -24,9 +24,10 @@ pub struct InitialState {
     /// The last hard state that was persisted, or the default value if no hard state was persisted
     /// yet.
     pub hard_state: HardState,
-    /// The membership as of [`Config::applied`](crate::Config::applied), the last entry that the
-    /// state machine contains. But if the log begins with a later snapshot, the membership as of
-    /// that snapshot. Empty if the node does not know the members of its group yet.
+    /// The members with which this node has first started, or those of the snapshot that has
+    /// replaced its log. Empty if the node has begun without members, to join a group.
+    ///
+    /// Later membership changes belong to the state machine: see [`Applied`](crate::Applied).
     pub conf_state: ConfState,
 }
 
@@ -84,6 +85,8 @@ pub struct Acknowledged {
     pub current_term: Term,
     /// The durable vote in that term.
     pub voted_for: Option<NodeId>,
+    /// Whether the default of [`Storage::acknowledged`] looks for `last_log`.
+    pub(crate) is_sampled: bool,
 }
 
 /// Reads the data that the embedder has persisted.
@@ -114,7 +117,7 @@ pub struct Acknowledged {
 /// positions that compaction has removed, and [`StorageError::TemporarilyUnavailable`] from methods
 /// that allow it.
 pub trait Storage {
-    /// Returns the state from which the node starts. Called once.
+    /// Returns the state from which the node starts. Called only before and at the start.
     ///
     /// # Errors
     ///
@@ -179,10 +182,11 @@ pub trait Storage {
     fn snapshot(&self, request_index: LogIndex, to: NodeId) -> Result<Snapshot, StorageError>;
 
     /// Receives the last entry, the term and the vote that the embedder has acknowledged as
-    /// durable. The node calls this method after each acknowledgement. The default does nothing.
+    /// durable. The node calls this method after each acknowledgement.
     ///
-    /// A storage can use this to detect a run loop that acknowledges a write without storing it.
-    /// Check that the storage contains the entry, the term and the vote in `acknowledged`. If the
+    /// It detects a run loop that acknowledges a write without storing it. Such a mistake is
+    /// systematic, so the default checks only snapshots and the first entries after a start, with
+    /// [`term`](Self::term). Your own version can check all three values at each call. If the
     /// embedder has already written more, the storage can contain later values instead.
     ///
     /// # Errors
@@ -191,8 +195,23 @@ pub trait Storage {
     /// before it counts its own vote or commits entries. Messages that depend on the missing data
     /// may already have been sent.
     fn acknowledged(&self, acknowledged: &Acknowledged) -> Result<(), StorageError> {
-        let _ = acknowledged;
-        Ok(())
+        match acknowledged.is_sampled {
+            true => check_contains(self, acknowledged.last_log),
+            false => Ok(()),
+        }
+    }
+}
+
+#[cold]
+fn check_contains(storage: &(impl Storage + ?Sized), entry: LogId) -> Result<(), StorageError> {
+    match storage.term(entry.index) {
+        Ok(term) if term == entry.term => Ok(()),
+        Err(StorageError::Compacted) => Ok(()),
+        Ok(_) | Err(StorageError::Unavailable) => Err(StorageError::RunLoop(
+            "a write was reported as done, but the storage lacks it; store the snapshot and the \
+             entries of a Ready before you call advance or persisted",
+        )),
+        Err(error) => Err(error),
     }
 }
 
@@ -253,6 +272,9 @@ pub enum StorageError {
     /// The disk or another part of the embedder's program has failed.
     #[error("the Storage failed: {0}")]
     Other(Arc<dyn StdError + Send + Sync>),
+    /// The run loop has left out a step, or has made a wrong one. The text names it.
+    #[error("the run loop is faulty: {0}")]
+    RunLoop(&'static str),
 }
 
 impl StorageError {

@@ -85,7 +85,7 @@ mod pieces;
 mod state;
 mod wire;
 
-use almadia::{ConfState, Entry, HardState, MembershipChange, Message, Snapshot};
+use almadia::{Applied, ConfState, Entry, HardState, MembershipChange, Message, Snapshot};
 use bytes::{BufMut, Bytes};
 
 #[cfg(feature = "prost-0_14")]
@@ -161,6 +161,7 @@ encode_fields!(
     HardState,
     ConfState,
     Snapshot,
+    Applied,
     MembershipChange
 );
 
@@ -190,6 +191,18 @@ impl Decode for Snapshot {
         let mut snapshot = state::empty_snapshot();
         state::read_snapshot(Reader::new(&bytes, &state::SNAPSHOT), &mut snapshot)?;
         Ok(snapshot)
+    }
+}
+
+/// Decodes a `SnapshotMetadata`, which has a position and a membership too.
+impl Decode for Applied {
+    fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let mut parts = state::empty_snapshot();
+        state::read_metadata(Reader::new(&bytes, &state::SNAPSHOT_METADATA), &mut parts)?;
+        Ok(Self::from_parts_unchecked(
+            parts.last_included,
+            parts.conf_state,
+        ))
     }
 }
 

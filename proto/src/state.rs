@@ -3,7 +3,7 @@
 //!
 //! Owns the fields of these values. Does not depend on the Raft messages that contain a snapshot.
 
-use almadia::{ConfState, HardState, LogId, NodeId, Snapshot};
+use almadia::{Applied, ConfState, HardState, LogId, NodeId, Snapshot};
 use bytes::Bytes;
 
 use crate::error::DecodeError;
@@ -90,13 +90,19 @@ pub(crate) fn read_conf_state(
     Ok(())
 }
 
-struct Metadata<'a>(&'a Snapshot);
+struct Metadata<'a>(LogId, &'a ConfState);
 
 impl Fields for Metadata<'_> {
     fn put(&self, sink: &mut impl Sink) {
-        sink.message(1, &self.0.conf_state);
-        sink.uint(2, self.0.last_included.index.0);
-        sink.uint(3, self.0.last_included.term.0);
+        sink.message(1, self.1);
+        sink.uint(2, self.0.index.0);
+        sink.uint(3, self.0.term.0);
+    }
+}
+
+impl Fields for Applied {
+    fn put(&self, sink: &mut impl Sink) {
+        Metadata(self.id(), self.conf_state()).put(sink);
     }
 }
 
@@ -104,7 +110,7 @@ impl Fields for Metadata<'_> {
 /// separate piece, so that it is not copied. Any fields after the data would need one more piece.
 impl Fields for Snapshot {
     fn put(&self, sink: &mut impl Sink) {
-        sink.message(2, &Metadata(self));
+        sink.message(2, &Metadata(self.last_included, &self.conf_state));
         sink.payload(1, &self.data);
     }
 }
@@ -142,7 +148,7 @@ pub(crate) fn read_snapshot(
     Ok(())
 }
 
-static SNAPSHOT_METADATA: Schema = Schema {
+pub(crate) static SNAPSHOT_METADATA: Schema = Schema {
     message: "SnapshotMetadata",
     fields: &[
         "SnapshotMetadata.conf_state",
@@ -151,7 +157,10 @@ static SNAPSHOT_METADATA: Schema = Schema {
     ],
 };
 
-fn read_metadata(mut reader: Reader<'_>, snapshot: &mut Snapshot) -> Result<(), DecodeError> {
+pub(crate) fn read_metadata(
+    mut reader: Reader<'_>,
+    snapshot: &mut Snapshot,
+) -> Result<(), DecodeError> {
     const CONF_STATE_OF: u32 = delimited(1);
     const INDEX: u32 = number(2);
     const TERM: u32 = number(3);

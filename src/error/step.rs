@@ -15,7 +15,7 @@ const CHECK_NODES: &str = "check that no messages of other groups arrive here, a
      disk was emptied, replaced or restored from a copy";
 
 /// The reason why the node has rejected a message. The node is unchanged, unless the error is
-/// [`Halted`].
+/// [`Halted`] or [`CommitBeyondLog`](Self::CommitBeyondLog).
 ///
 /// Log the error, and continue. If [`into_reply`](Self::into_reply) returns a message, send it.
 #[derive(Clone, Debug, Error, PartialEq, Eq, Hash)]
@@ -85,6 +85,10 @@ pub enum StepError {
     /// The leader has committed entries that are missing on this node, although this node has
     /// acknowledged them. So this node has lost the end of its log. Send `reply`, so that the
     /// leader sends the missing entries again.
+    ///
+    /// The node remembers this loss while it runs. Until it has the entries again, it does not
+    /// campaign, and votes only for a log that has them. Still replace the node, because it may
+    /// have lost more than the leader has shown.
     #[error(
         "the leader has committed index {leader_commit}, but the log of this node ends at {last_log}: \
          its end was lost; send the reply in this error, and replace this node"

@@ -72,10 +72,6 @@ impl Observer for SlogObserver {
             Event::ChangeOverdue { index } => {
                 warn!(log, "apply_conf_change was not called for the applied entry {}", index; "node" => node);
             }
-            Event::ReadySkipped { number } => {
-                error!(log, "Ready {} was returned, but an earlier Ready was not; if its work was not \
-                    done, replace this node", number; "node" => node);
-            }
             Event::TransferEnded(outcome) => match &outcome.result {
                 Ok(()) => {
                     info!(log, "transferred leadership to node {}", outcome.transferee; "node" => node)
@@ -96,10 +92,6 @@ impl Observer for SlogObserver {
                 warn!(
                     log, "report_snapshot was not called for the snapshot to node {}", peer; "node" => node
                 );
-            }
-            Event::StateMachineBehindLog { applied, compacted } => {
-                warn!(log, "Config::applied is entry {}, but the log begins after entry {}; restore its \
-                    snapshot before the start, and set Config::applied", applied, compacted; "node" => node);
             }
         }
     }

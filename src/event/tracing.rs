@@ -82,11 +82,6 @@ impl Observer for TracingObserver {
                     "apply_conf_change was not called for an applied entry"
                 );
             }
-            Event::ReadySkipped { number } => {
-                let text = "a Ready was returned, but an earlier Ready was not; if its work was not \
-                            done, replace this node";
-                record!(error, number, "{text}");
-            }
             Event::AcknowledgedEntryLost { peer, acknowledged } => {
                 let (peer, index) = (peer.get(), acknowledged.0);
                 let text = "a peer rejects an entry that it had acknowledged; check its disk";
@@ -109,12 +104,6 @@ impl Observer for TracingObserver {
             Event::SnapshotNotReported { peer } => {
                 let text = "report_snapshot was not called for a snapshot";
                 record!(warn, peer = peer.get(), "{text}");
-            }
-            Event::StateMachineBehindLog { applied, compacted } => {
-                let (applied, compacted) = (applied.0, compacted.0);
-                let text = "the log begins after Config::applied; restore its snapshot before the \
-                            start, and set Config::applied";
-                record!(warn, applied, compacted, "{text}");
             }
         }
     }

@@ -10,7 +10,30 @@ use crate::entry::Entries;
 use crate::storage::{Purpose, Storage, StorageError};
 use crate::types::LogIndex;
 
+/// The calls with which the embedder has reported entries as applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Reports {
+    has_used_advance: bool,
+    has_used_applied: bool,
+}
+
 impl<S: Storage> Log<S> {
+    /// Notes that the embedder reports entries with `advance`.
+    pub(crate) const fn note_advance(&mut self) {
+        self.reports.has_used_advance = true;
+    }
+
+    /// Notes that the embedder reports entries apart from their `Ready`.
+    pub(crate) const fn note_separate_report(&mut self) {
+        self.reports.has_used_applied = true;
+    }
+
+    /// Returns whether the embedder returns each `Ready` with its entries. It then gets one batch
+    /// at a time. Otherwise it could drop a batch, and apply the next one before the node notices.
+    pub(crate) const fn awaits_each_batch(&self) -> bool {
+        self.reports.has_used_advance && !self.reports.has_used_applied
+    }
+
     /// Returns the last index that can be applied now: the commit index, but at most `persisted`.
     /// Returns zero while a snapshot must still be persisted or restored, because all later entries
     /// depend on it.
@@ -24,7 +47,8 @@ impl<S: Storage> Log<S> {
     /// Returns whether the embedder can receive more entries to apply. The total size of the
     /// entries that it has received, but not reported as applied, is limited to about `max_bytes`.
     pub(crate) fn has_unapplied(&self, persisted: LogIndex, max_bytes: u64) -> bool {
-        let has_room = self.outstanding.is_empty() || self.outstanding.bytes() < max_bytes;
+        let has_room = self.outstanding.is_empty()
+            || self.outstanding.bytes() < max_bytes && !self.awaits_each_batch();
         has_room && !self.apply_waits && self.applying < self.may_apply_to(persisted)
     }
 

@@ -11,7 +11,7 @@ use crate::storage::{EntriesRequest, Purpose, Storage, StorageError};
 use crate::types::{LogId, LogIndex, Term};
 
 /// The number of bytes that a search reads at once.
-const SCAN_STRIDE_BYTES: u64 = 1 << 20;
+pub(crate) const SCAN_STRIDE_BYTES: u64 = 1 << 20;
 
 /// The error for a data node whose storage returns an entry without its payload. Only a witness,
 /// which stores no data, may have such entries.
@@ -44,6 +44,7 @@ impl<S: Storage> Log<S> {
             outstanding: self.outstanding.clone(),
             last_applied: self.last_applied,
             apply_waits: true,
+            reports: self.reports,
             is_of_witness: self.is_of_witness,
         }
     }
@@ -167,7 +168,7 @@ impl<S: Storage> Log<S> {
                     "entries inside the log are not there",
                 ));
             }
-            Err(error @ (StorageError::Contract(_) | StorageError::Other(_))) => return Err(error),
+            Err(error) => return Err(error),
         };
         let before = LogId {
             term: entries.first_id().map_or(Term::ZERO, |id| id.term),

@@ -7,6 +7,7 @@
 use alloc::boxed::Box;
 
 use super::core::Core;
+use super::past_members::PastMembers;
 use super::{Next, Raft, Role};
 use crate::error::{AcknowledgeError, Halted};
 use crate::event::Event;
@@ -26,6 +27,7 @@ impl<S: Storage> Core<S> {
     /// Stops counting the size of the entries that the embedder has received. They remain
     /// unapplied.
     pub(crate) fn allow_more_committed(&mut self) {
+        self.log.note_separate_report();
         if self.log.is_applying() {
             let applying = self.log.applying();
             self.log.free_outstanding(applying);
@@ -36,7 +38,8 @@ impl<S: Storage> Core<S> {
     /// Notes that the state machine contains everything up to `index`. If this includes a snapshot
     /// that was not restored before, the membership of the snapshot takes effect.
     pub(super) fn restored_through(&mut self, index: LogIndex) {
-        if let Some(membership) = self.unapplied.restored(index) {
+        if let Some((last_included, membership)) = self.unapplied.restored(index) {
+            self.past_members = PastMembers::since(last_included);
             self.membership = membership;
             self.emit(&Event::MembershipChanged(&self.membership));
         }
@@ -49,13 +52,25 @@ impl<S: Storage> Core<S> {
     #[cold]
     fn note_reported(&mut self, index: LogIndex) -> LogIndex {
         self.restored_through(index);
+        // A report for entries that the embedder had received before the snapshot proves no restore.
+        let is_for_entries = self.log.is_applying() && !self.log.awaits_earlier(index);
+        if !self.log.is_installing_snapshot() && !is_for_entries {
+            self.unapplied.state_replaced(index);
+        }
         let timeout_ticks = self.config.election_timeout_ticks;
         self.unapplied
             .reported(index, &self.membership, timeout_ticks)
     }
 
     /// Reports the durable state to the storage, which can compare this state with its own data.
-    pub(super) fn confirm_durable(&self) -> Result<(), StorageError> {
+    pub(super) fn confirm_durable(
+        &mut self,
+        has_entries: bool,
+        has_snapshot: bool,
+    ) -> Result<(), StorageError> {
+        // A later write may already have replaced the stored log with a snapshot.
+        let is_sampled = (has_snapshot || has_entries && self.durability.take_sample())
+            && self.log.is_not_replaced_after(self.durability.log());
         let (current_term, voted_for) = self.durability.vote();
         let durable = self.durability.log();
         let mut last_log = self.log.last();
@@ -66,6 +81,7 @@ impl<S: Storage> Core<S> {
             last_log,
             current_term,
             voted_for,
+            is_sampled,
         };
         self.log.storage().acknowledged(&acknowledged)
     }
@@ -91,14 +107,17 @@ impl<S: Storage> Raft<S> {
         self.core.durability.check(number)?;
         let is_news = self.core.durability.is_writing() || applies_to.is_some();
         if ready.is_ahead {
-            self.report_skipped(number, applies_to);
+            self.check_none_skipped(&ready)?;
         }
         self.core.next_ready.recycle(ready);
         // If nothing was waiting, the memory has been released already.
         if is_news {
             let persisted = self.note_persisted(number);
             let result = match applies_to {
-                Some(index) => persisted.and_then(|()| self.note_applied(index)),
+                Some(index) => {
+                    self.core.log.note_advance();
+                    persisted.and_then(|()| self.note_applied(index))
+                }
                 None => persisted,
             };
             self.finish_acknowledgement(result)?;
@@ -106,15 +125,21 @@ impl<S: Storage> Raft<S> {
         Ok(is_news)
     }
 
-    /// Reports [`Event::ReadySkipped`] if the embedder has acknowledged the `Ready` with this
-    /// number, but not all work of the earlier ones.
+    /// Stops the node if the embedder returns this `Ready`, but has not acknowledged the work of an
+    /// earlier one. This acknowledgement would cover that work too.
     #[cold]
-    fn report_skipped(&self, number: u64, applies_to: Option<LogIndex>) {
-        if self.core.durability.awaits_earlier(number)
-            || applies_to.is_some_and(|index| self.core.log.awaits_earlier(index))
+    fn check_none_skipped(&mut self, ready: &Ready) -> Result<(), Halted> {
+        let core = &mut self.core;
+        let needs_entries = ready.applies_to.is_some() || core.log.awaits_each_batch();
+        if core.durability.awaits_earlier(ready.number)
+            || needs_entries && core.log.awaits_earlier(ready.applies_after.next())
         {
-            self.core.emit(&Event::ReadySkipped { number });
+            return Err(core.halt(StorageError::RunLoop(
+                "an earlier Ready was dropped; return each Ready to advance in order, and start the \
+                 node again after an error in the loop",
+            )));
         }
+        Ok(())
     }
 
     /// Notes that all writes up to the `Ready` with this number are durable.
@@ -128,6 +153,9 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn applied(&mut self, index: LogIndex) -> Result<(), AcknowledgeError> {
         self.core.check_running()?;
         let result = self.note_applied(index);
+        if result.is_ok() {
+            self.core.log.note_separate_report();
+        }
         self.finish_acknowledgement(result)
     }
 
@@ -148,11 +176,13 @@ impl<S: Storage> Raft<S> {
     fn note_persisted(&mut self, number: u64) -> Result<(), AcknowledgeError> {
         let before = self.core.durability.log();
         let was_writing = self.core.durability.is_writing();
-        if let Some(snapshot) = self.core.durability.acknowledge(number)? {
+        let snapshot = self.core.durability.acknowledge(number)?;
+        if let Some(snapshot) = snapshot {
             self.core.log.snapshot_persisted(snapshot);
         }
         if was_writing {
-            let result = self.core.confirm_durable();
+            let has_entries = self.core.durability.log() > before;
+            let result = self.core.confirm_durable(has_entries, snapshot.is_some());
             result.map_err(|error| Halted { error })?;
         }
         let next = match &mut self.role {
@@ -176,12 +206,12 @@ impl<S: Storage> Raft<S> {
         if self.core.log.needs_unpersisted_snapshot(index) {
             return Err(AcknowledgeError::NotPersisted(index));
         }
-        self.core.log.free_outstanding(index);
-        let index = match self.core.unapplied.is_any() {
+        let counted = match self.core.unapplied.is_any() {
             true => self.core.note_reported(index),
             false => index,
         };
-        let result = self.count_as_applied(index);
+        self.core.log.free_outstanding(index);
+        let result = self.count_as_applied(counted);
         Ok(result.map_err(|error| Halted { error })?)
     }
 
@@ -189,6 +219,9 @@ impl<S: Storage> Raft<S> {
     /// be in effect.
     pub(super) fn count_as_applied(&mut self, index: LogIndex) -> Result<(), StorageError> {
         self.core.log.applied_to(index);
+        if self.core.unapplied.has_reads() {
+            self.core.release_reads();
+        }
         let next = match &mut self.role {
             Role::Leader(leader) => {
                 if self.core.pending_changes.is_some() {

@@ -47,7 +47,7 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(crate) fn set_membership(&mut self, membership: Membership) {
-        let result = self.use_membership(membership);
+        let result = self.force_membership(membership);
         drop(self.finish(result));
     }
 

@@ -17,6 +17,9 @@ use crate::event::Event;
 use crate::message::{AppendEntriesResponse, Body, Message};
 use crate::storage::{Storage, StorageError};
 
+/// Spreads the bits of a seed. It is odd, so different seeds stay different.
+const SEED_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
+
 impl<S: Storage> Raft<S> {
     /// Advances the clock by one tick, and does the work that is due.
     pub(crate) fn tick(&mut self) -> Result<(), Halted> {
@@ -269,9 +272,11 @@ impl<S: Storage> Core<S> {
     }
 
     fn draw(&self, round: u64) -> u64 {
+        // Without this factor, a seed that contains the id would cancel it out.
+        let seed = self.config.seed.wrapping_mul(SEED_FACTOR);
         [self.config.id.get(), self.current_term.0, round]
             .iter()
-            .fold(self.config.seed, |seed, part| {
+            .fold(seed, |seed, part| {
                 Xoshiro256PlusPlus::seed_from_u64(seed ^ part).next_u64()
             })
     }

@@ -69,6 +69,9 @@ impl<S: Storage> Raft<S> {
         if self.core.config.witness {
             return Err(ReadError::Witness);
         }
+        if self.core.unapplied.lacks_state() {
+            return Err(ReadError::StateDiscarded);
+        }
         match &self.role {
             // The next round of heartbeats confirms the read.
             Role::Leader(_) => {
@@ -94,6 +97,9 @@ impl<S: Storage> Raft<S> {
         self.core.check_running()?;
         match &self.role {
             Role::Leader(leader) if leader.holds_lease(&self.core) => {
+                if self.core.unapplied.reads() >= self.core.config.max_pending_reads.max(1) {
+                    return Err(ReadError::TooManyPending);
+                }
                 let read_index = self.core.log.commit_index();
                 self.core.end_read(context, Ok(read_index));
                 Ok(())
@@ -169,6 +175,13 @@ impl<S: Storage> Raft<S> {
         if let Role::Leader(leader) = &mut self.role {
             leader.heartbeat_due |= !leader.peers.is_empty();
         }
+    }
+
+    /// Requests a snapshot in place of a state that the embedder has discarded.
+    pub(crate) fn replace_state(&mut self) -> Result<(), RequestSnapshotError> {
+        self.request_snapshot()?;
+        self.core.discard_state();
+        Ok(())
     }
 
     pub(crate) fn request_snapshot(&mut self) -> Result<(), RequestSnapshotError> {

@@ -11,11 +11,14 @@ use alloc::vec::Vec;
 
 use super::adaptive_timeout::AdaptiveTimeout;
 use super::durability::{Durability, Vote};
+use super::past_members::PastMembers;
 use super::pending_changes::{CampaignRetry, PendingChanges};
 use super::read_index::Reads;
+use super::start::first_membership;
 use super::transfer::Transfers;
 use super::unapplied::Unapplied;
 use super::witness::{MemberAttributes, check_role};
+use crate::applied::Applied;
 use crate::buffer::push_made;
 use crate::config::Config;
 use crate::entry::{Entries, Snapshot};
@@ -66,6 +69,7 @@ pub(crate) struct Core<S> {
     pub(crate) config: Config,
     pub(crate) log: Log<S>,
     pub(crate) membership: Membership,
+    pub(super) past_members: PastMembers,
     /// Further memberships that a candidate or a new leader must respect. Usually there are none.
     pub(super) pending_changes: Option<Box<PendingChanges>>,
     /// The progress of the search for uncommitted membership changes, until there is a leader.
@@ -100,6 +104,9 @@ pub(crate) struct Core<S> {
     pub(crate) reads: Reads,
     pub(crate) transfers: Transfers,
     pub(crate) snapshot_request: SnapshotRequest,
+    /// A log that is at least as up-to-date as this position has the committed entries that this
+    /// node has lost. Zero unless the node knows of such a loss.
+    pub(super) lost_through: LogId,
     pub(crate) halted: Option<Box<Halted>>,
     /// Whether `drive` is running. If this is still `true` when the embedder calls the node again,
     /// a method of the embedder's `Duties` has panicked.
@@ -109,7 +116,7 @@ pub(crate) struct Core<S> {
 
 impl<S: Storage> Core<S> {
     pub(crate) fn open(
-        config: Config,
+        mut config: Config,
         storage: S,
         observer: ObserverHandle,
     ) -> Result<Self, StartError> {
@@ -118,7 +125,18 @@ impl<S: Storage> Core<S> {
         if hard_state.current_term > Term::MAX {
             return Err(StorageError::Contract("the hard state's term is out of range").into());
         }
-        let membership = Membership::try_from(&initial.conf_state)?;
+        let applied = config.applied.take();
+        let position = applied.as_ref().map_or(LogId::ZERO, Applied::id);
+        let may_apply_unpersisted = config.max_apply_unpersisted_entries > 0;
+        let log = Log::open(
+            storage,
+            &hard_state,
+            position,
+            may_apply_unpersisted,
+            config.witness,
+        )?;
+        let stored = &initial.conf_state;
+        let membership = first_membership(&config, applied.as_ref(), stored, &hard_state, &log)?;
         // A node without a membership joins the group through a snapshot, which contains the
         // membership.
         let snapshot_request = if membership.is_empty() && !config.membership_from_log {
@@ -126,19 +144,12 @@ impl<S: Storage> Core<S> {
         } else {
             SnapshotRequest::None
         };
-        let may_apply_unpersisted = config.max_apply_unpersisted_entries > 0;
-        let log = Log::open(
-            storage,
-            &hard_state,
-            config.applied,
-            may_apply_unpersisted,
-            config.witness,
-        )?;
         let vote = (hard_state.current_term, hard_state.voted_for);
         let durability = Durability::at_start(log.last_index(), vote, handed_out.commit_index);
         let reads = Reads::new(config.id, config.incarnation);
         let mut core = Self {
             config,
+            past_members: PastMembers::since(log.last_applied()),
             log,
             membership,
             pending_changes: None,
@@ -160,6 +171,7 @@ impl<S: Storage> Core<S> {
             reads,
             transfers: Transfers::default(),
             snapshot_request,
+            lost_through: LogId::ZERO,
             halted: None,
             is_driving: false,
             observer,
@@ -167,7 +179,7 @@ impl<S: Storage> Core<S> {
         core.heard_from_leader();
         core.restart_election_clock();
         // A witness has no state machine, so it has nothing to restore.
-        if core.log.last_applied() > core.config.applied.index && !core.config.witness {
+        if core.log.last_applied() > position.index && !core.config.witness {
             core.unapplied.await_snapshot_of_log();
         }
         Ok(core)
@@ -404,7 +416,7 @@ impl<S: Storage> Core<S> {
         self.log.restore(snapshot);
         let last_included = last;
         self.emit(&Event::SnapshotAccepted { last_included });
-        self.unapplied.await_restored(last.index, membership);
+        self.unapplied.await_restored(last, membership);
         // The embedder need not report this index again. But the node may have started with other
         // members.
         if self.log.last_applied() == last.index {

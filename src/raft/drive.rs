@@ -12,14 +12,14 @@ use core::slice;
 
 use bytes::Bytes;
 
-use super::core::Core;
+use super::core::{Core, SnapshotRequest};
+use super::past_members::PastMembers;
 use super::{Next, Raft, Role};
 use crate::duties::{Committed, Duties, LogWrite};
 use crate::entry::{Entries, Payload, Snapshot};
 use crate::error::{DriveError, Halted};
 use crate::membership::Membership;
 use crate::message::Message;
-use crate::ready::ReadState;
 use crate::storage::{Storage, StorageError};
 use crate::types::LogIndex;
 
@@ -55,7 +55,7 @@ impl<S: Storage> Raft<S> {
             // A node that has broken its own rules must not send or store anything.
             self.check_invariants();
             let has_new_peers = self.write_and_apply(duties)?;
-            if self.core.unapplied.has_reads() || self.core.next_ready.is_due() {
+            if self.core.next_ready.is_due() {
                 self.core.deliver_results(duties)?;
             }
             // Without output, no peer needs a message: the log and the commit index have not
@@ -103,6 +103,7 @@ impl<S: Storage> Raft<S> {
         self.core.log.snapshot_persisted(index);
         duties.restore(self.core.log.storage_mut(), snapshot)?;
         self.core.restored_through(index);
+        self.core.unapplied.state_replaced(index);
         self.count_as_applied(index)
     }
 
@@ -139,8 +140,12 @@ impl<S: Storage> Raft<S> {
         duties.restore(self.core.log.storage_mut(), &snapshot)?;
         self.core.unapplied.forget_snapshot_of_log();
         self.core.log.restored_at_start(last.index);
+        self.core.past_members = PastMembers::since(last.index);
+        if self.core.awaits_membership() && !self.core.unapplied.lacks_state() {
+            self.core.snapshot_request = SnapshotRequest::None;
+        }
         if self.core.membership != membership {
-            self.change_membership(membership)?;
+            self.use_membership(membership)?;
         }
         self.count_as_applied(last.index)
     }
@@ -216,7 +221,7 @@ impl<S: Storage> Raft<S> {
                 let storage = self.core.log.storage_mut();
                 duties.apply(storage, &committed, conf_state.as_ref())?;
                 if let Some(membership) = membership {
-                    self.change_membership(membership)?;
+                    self.change_membership(entry.index(), membership)?;
                 }
                 start = at + 1;
             }
@@ -300,7 +305,7 @@ impl<S: Storage> Core<S> {
         let vote = (self.current_term, self.voted_for);
         let commit_index = self.handed_out.commit_index;
         self.durability.written(log_through, vote, commit_index);
-        self.confirm_durable()?;
+        self.confirm_durable(log_through.is_some(), snapshot.is_some())?;
         Ok(Some(snapshot))
     }
 
@@ -335,20 +340,9 @@ impl<S: Storage> Core<S> {
         duties: &mut (impl Duties<S> + ?Sized),
     ) -> Result<(), StorageError> {
         let applied = self.log.last_applied();
-        let is_due = |read: &ReadState| read.outcome.map_or(true, |index| index <= applied);
-        if self.unapplied.has_reads() {
-            for read in self.unapplied.take_reads(|read, _| is_due(read)) {
-                duties.answer_read(read);
-            }
-        }
-        let max_ticks = self.max_read_ticks();
-        for read in take(&mut self.next_ready().read_states) {
-            if is_due(&read) {
-                duties.answer_read(read);
-            } else {
-                self.unapplied.keep_read(read, max_ticks);
-            }
-        }
+        let mut reads = take(&mut self.next_ready().read_states);
+        self.withhold_early_reads(&mut reads);
+        reads.into_iter().for_each(|read| duties.answer_read(read));
         for outcome in take(&mut self.next_ready().transfer_outcomes) {
             self.report_transfer(&outcome);
             duties.end_transfer(outcome);

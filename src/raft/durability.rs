@@ -14,6 +14,7 @@
 //!   index 5 is durable only after write 3.
 
 use alloc::collections::VecDeque;
+use core::hash::{Hash, Hasher};
 
 use crate::buffer::{give_back, give_back_all, pop_front_if};
 use crate::config::Config;
@@ -39,6 +40,26 @@ pub(crate) struct Write {
     pub(crate) commit_index: LogIndex,
 }
 
+/// The number of writes with entries that the storage still looks for. Comparisons of nodes ignore
+/// it, because it makes no difference with a correct run loop.
+#[derive(Clone, Debug, Eq)]
+struct Samples(u8);
+
+impl Samples {
+    /// A loop that reports its writes too early can be lucky a few times, but not this often.
+    const AT_START: Self = Self(32);
+}
+
+impl PartialEq for Samples {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Hash for Samples {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Durability {
     writes: VecDeque<Write>,
@@ -50,6 +71,7 @@ pub(crate) struct Durability {
     commit_index: LogIndex,
     /// The index of the last membership change that has waited for a write.
     awaited_change: LogIndex,
+    samples: Samples,
 }
 
 impl Durability {
@@ -63,7 +85,18 @@ impl Durability {
             vote,
             commit_index,
             awaited_change: LogIndex::ZERO,
+            samples: Samples::AT_START,
         }
+    }
+
+    /// Returns whether the storage is to look for the entries that were just reported as durable.
+    #[inline]
+    pub(crate) const fn take_sample(&mut self) -> bool {
+        let is_left = self.samples.0 > 0;
+        if is_left {
+            self.samples.0 -= 1;
+        }
+        is_left
     }
 
     /// Returns the index up to which the log is durable.

@@ -87,6 +87,9 @@ impl Leader {
         }
         leader.sync_peers(core, |peer| votes.vote(peer) == Some(true));
         leader.begin_with_witnesses(core)?;
+        if core.unapplied.awaits_new_state() {
+            leader.adapt_transfer(core);
+        }
         let opening = Payload::Data(Bytes::new());
         core.log
             .append_proposal(core.current_term, || (opening, Bytes::new()));
@@ -471,6 +474,9 @@ impl Leader {
         let count = proposals.len();
         match self.transfer.as_ref().map(|transfer| transfer.target) {
             Some(Target::Node(_)) => return Err(ProposeError::Transferring),
+            Some(Target::MostCaughtUp) if core.unapplied.awaits_new_state() => {
+                return Err(ProposeError::Transferring);
+            }
             Some(Target::MostCaughtUp) => return Err(ProposeError::Removed),
             None => {}
         }

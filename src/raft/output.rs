@@ -67,12 +67,12 @@ impl<S: Storage> Core<S> {
     ///
     /// If the node waits for a snapshot with the members of its group, returns zero, so that the
     /// embedder receives no entries. The entries could contain membership changes, which cannot be
-    /// applied to an unknown membership.
+    /// applied to an unknown membership. A state that the embedder has discarded gets none either.
     ///
     /// A membership change waits for a write (Thesis 4.1, Deviation D12).
     #[inline(always)]
     fn may_apply(&self) -> LogIndex {
-        if self.awaits_membership() {
+        if self.awaits_membership() || self.unapplied.awaits_new_state() {
             return LogIndex::ZERO;
         }
         if self.durability.withholds_change(&self.config) || self.awaits_term() {
@@ -131,6 +131,10 @@ impl<S: Storage> Core<S> {
             .map(|snapshot| snapshot.last_included.index);
         if snapshot_index.is_some() {
             ready.applies_to = snapshot_index;
+            // The snapshot can set back a state machine that was ahead of its log.
+            if self.config.reads_wait_for_apply {
+                self.withhold_early_reads(&mut ready.read_states);
+            }
         }
         let log_through = self.log.take_unpersisted(&mut ready.entries);
 
@@ -168,9 +172,8 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Reports a state machine that is behind the start of the log, once. Only `drive` restores the
-    /// snapshot of the log. An embedder that calls `ready` must have done so before the start, but
-    /// may not have set `Config::applied`. So this is an error only on request.
+    /// Returns an error, because the state machine is behind the start of the log. Only `drive`
+    /// restores the snapshot of the log.
     #[cold]
     fn check_start_of_log(&mut self) -> Result<(), StorageError> {
         self.unapplied.forget_snapshot_of_log();
@@ -178,25 +181,10 @@ impl<S: Storage> Core<S> {
             // A newer snapshot has arrived since the start, and replaces the state.
             return Ok(());
         }
-        self.emit(&Event::StateMachineBehindLog {
-            applied: self.config.applied.index,
-            compacted: self.log.last_applied(),
-        });
-        if self.config.halt_if_behind_log {
-            return Err(StorageError::Contract(
-                "the log begins after Config::applied; restore its snapshot before the start, and \
-                 set Config::applied",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Moves all reads that wait for their index into the next `Ready`. Only `drive` keeps them: an
-    /// embedder that calls `ready` waits for the index itself.
-    fn hand_out_kept_reads(&mut self) {
-        let mut reads = self.unapplied.take_reads(|_, _| true);
-        reads.append(&mut self.next_ready().read_states);
-        self.next_ready().read_states = reads;
+        Err(StorageError::RunLoop(
+            "the log begins after Config::applied; restore its snapshot before the start, and pass \
+             Snapshot::applied",
+        ))
     }
 
     pub(super) fn report_transfer(&self, outcome: &TransferOutcome) {
@@ -231,13 +219,10 @@ impl<S: Storage> Raft<S> {
                 return self.finish(Err(error));
             }
         }
-        if self.core.unapplied.is_any() {
-            if self.core.unapplied.awaits_snapshot_of_log() {
-                if let Err(error) = self.core.check_start_of_log() {
-                    return self.finish(Err(error));
-                }
+        if self.core.unapplied.awaits_snapshot_of_log() {
+            if let Err(error) = self.core.check_start_of_log() {
+                return self.finish(Err(error));
             }
-            self.core.hand_out_kept_reads();
         }
         let has_work = self.core.has_work();
         if !has_work && !self.core.next_ready.is_due() {
@@ -248,6 +233,7 @@ impl<S: Storage> Raft<S> {
         let mut ready = self.core.next_ready.take(self.core.origin);
         ready.number = self.core.durability.next_number();
         ready.is_ahead = self.core.durability.is_writing() || self.core.log.is_applying();
+        ready.applies_after = self.core.log.applying();
         if has_work {
             if let Err(error) = self.take_work(&mut ready) {
                 return self.finish(Err(error));

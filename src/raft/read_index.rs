@@ -25,9 +25,8 @@ use super::core::Core;
 use super::leader::Leader;
 use crate::buffer::{give_back, give_back_all, make_room_behind, pop_front_if};
 use crate::config::Config;
-use crate::error::{ReadDropped, ReadError, StepError};
+use crate::error::{ReadError, StepError};
 use crate::message::{Body, ReadIndexResponse, Token};
-use crate::ready::ReadState;
 use crate::storage::{Storage, StorageError};
 use crate::types::{LogId, LogIndex, NodeId};
 
@@ -156,7 +155,7 @@ impl<S: Storage> Core<S> {
 
     /// Adds a read to the waiting reads of this node, and returns the number of the read.
     pub(super) fn accept_read(&mut self, context: Bytes) -> Result<u64, ReadError> {
-        if self.reads.waiting.len() >= self.config.max_pending_reads {
+        if self.reads.waiting.len() + self.unapplied.reads() >= self.config.max_pending_reads {
             return Err(ReadError::TooManyPending);
         }
         let number = self.reads.accepted.checked_add(1);
@@ -170,12 +169,6 @@ impl<S: Storage> Core<S> {
             ticks_left,
         });
         Ok(number)
-    }
-
-    /// Reports the result of a read to the embedder that has requested the read on this node.
-    pub(super) fn end_read(&mut self, context: Bytes, outcome: Result<LogIndex, ReadDropped>) {
-        let states = &mut self.next_ready().read_states;
-        states.push(ReadState { context, outcome });
     }
 
     /// Answers all waiting reads of this node whose number is at most `number`.

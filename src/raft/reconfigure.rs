@@ -9,7 +9,10 @@ use bytes::Bytes;
 
 use super::core::Core;
 use super::leader::Leader;
+use super::past_members::PastMembers;
+use super::unapplied::Call;
 use super::{Next, Raft, Role};
+use crate::applied::Applied;
 use crate::entry::Payload;
 use crate::error::{ChangeError, ProposeError};
 use crate::event::Event;
@@ -25,35 +28,68 @@ impl<S: Storage> Core<S> {
     pub(super) fn awaits_membership(&self) -> bool {
         self.membership.is_empty() && !self.config.membership_from_log
     }
+
+    /// Returns whether this node knows that the entry at `index` leads to another membership.
+    pub(super) fn contradicts(&self, index: LogIndex, membership: &Membership) -> bool {
+        let is_settled = self.unapplied.first_change().is_none_or(|it| index < it);
+        let known = self.past_members.at(index, &self.membership);
+        is_settled && index <= self.log.applying() && known.is_some_and(|it| it != membership)
+    }
 }
 
 impl<S: Storage> Raft<S> {
-    /// Puts a committed change into effect (Thesis 4.1).
-    pub(crate) fn apply_change(&mut self, change: &MembershipChange) -> Result<(), ChangeError> {
-        self.core.check_running()?;
-        if self.core.awaits_membership() {
-            return Err(ChangeError::NoMembership);
-        }
-        // The change would undo later ones that the snapshot contains too (Deviation D9).
+    /// Puts the next committed change into effect (Thesis 4.1). Returns its position, and the
+    /// membership after it.
+    pub(crate) fn apply_change(
+        &mut self,
+        change: &MembershipChange,
+    ) -> Result<Applied, ChangeError> {
+        self.check_has_members()?;
         let core = &mut self.core;
-        if core.unapplied.take_superseded(change, &core.membership) {
-            return Ok(());
-        }
-        let membership = match self.core.unapplied.is_rejected_by(change) {
-            true => self.core.membership.clone(),
-            false => self.core.membership.changed(change)?,
+        let (id, membership) = match core.unapplied.take_call(change, &core.membership)? {
+            // The change would undo later ones that the snapshot contains too (Deviation D9).
+            Call::Superseded(snapshot) => return Ok(snapshot),
+            Call::Next(id, membership) => (id, membership),
         };
-        self.core
-            .unapplied
-            .skip_impossible_before(change, &self.core.membership);
-        let result = self.change_membership(membership);
+        let applied = Applied::from_parts_unchecked(id, membership.to_conf_state());
+        let applied_late = core.unapplied.change_applied(&membership);
+        let result = self
+            .change_membership(id.index, membership)
+            .and_then(|()| applied_late.map_or(Ok(()), |index| self.count_as_applied(index)));
+        self.finish(result)?;
+        Ok(applied)
+    }
+
+    /// Puts a change into effect that no quorum has committed. This is outside the proof.
+    pub(crate) fn force_change(&mut self, change: &MembershipChange) -> Result<(), ChangeError> {
+        self.check_has_members()?;
+        let result = self.force_membership(self.core.membership.changed(change)?);
         Ok(self.finish(result)?)
     }
 
-    pub(super) fn change_membership(&mut self, membership: Membership) -> Result<(), StorageError> {
-        let applied_late = self.core.unapplied.change_applied(&membership);
-        self.use_membership(membership)?;
-        applied_late.map_or(Ok(()), |index| self.count_as_applied(index))
+    fn check_has_members(&self) -> Result<(), ChangeError> {
+        self.core.check_running()?;
+        match self.core.awaits_membership() {
+            true => Err(ChangeError::NoMembership),
+            false => Ok(()),
+        }
+    }
+
+    /// Uses the membership that results from the change at `index`.
+    pub(super) fn change_membership(
+        &mut self,
+        index: LogIndex,
+        membership: Membership,
+    ) -> Result<(), StorageError> {
+        let core = &mut self.core;
+        core.past_members.note_change(index, &core.membership);
+        self.use_membership(membership)
+    }
+
+    /// Uses a membership that no entry explains.
+    pub(super) fn force_membership(&mut self, membership: Membership) -> Result<(), StorageError> {
+        self.core.past_members = PastMembers::UNKNOWN;
+        self.use_membership(membership)
     }
 
     /// Replaces the membership, and adapts the role to it.
@@ -101,7 +137,7 @@ impl Leader {
         core: &Core<S>,
         change: &MembershipChange,
     ) -> Result<(), ProposeError> {
-        if !core.config.validate_conf_changes {
+        if !core.config.checks_conf_changes {
             return Ok(());
         }
         if self.change_is_pending(core) {

@@ -289,7 +289,8 @@ fn send_snapshot<S: Storage>(
     progress: &mut Progress,
 ) -> Result<(), StorageError> {
     // A peer that does not answer would probably not receive the snapshot.
-    if !progress.recently_active {
+    // A storage may create its snapshot from a state that the embedder has discarded.
+    if !progress.recently_active || core.unapplied.lacks_state() {
         progress.fetching = true;
         return Ok(());
     }
@@ -400,6 +401,11 @@ fn check_snapshot<S: Storage>(
         snapshot = next;
     }
     match Membership::try_from(&snapshot.conf_state) {
+        Ok(membership) if core.contradicts(snapshot.last_included.index, &membership) => {
+            Err(StorageError::RunLoop(
+                "a snapshot has the members of another position; create it with Applied::snapshot",
+            ))
+        }
         Ok(membership) => Ok(Some((snapshot, membership))),
         Err(_) => Err(StorageError::Contract(
             "the snapshot's membership is inconsistent",

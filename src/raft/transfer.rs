@@ -1,5 +1,5 @@
 //! Transfers of leadership (Thesis 3.10): on request, or because the leader has lost its vote
-//! (Thesis 4.2.2).
+//! (Thesis 4.2.2) or its state.
 //!
 //! Decides when the successor can take over and when a transfer has failed, and reports the result.
 //! Does not know how a node wins an election.
@@ -50,7 +50,7 @@ pub(super) enum Target {
     /// The voter that was requested as the next leader.
     Node(NodeId),
     /// The first voter that has the whole log. The leader looks for such a voter when it has lost
-    /// its own vote.
+    /// its own vote or its state.
     MostCaughtUp,
 }
 
@@ -149,6 +149,11 @@ impl Transfers {
 }
 
 impl<S: Storage> Core<S> {
+    /// Returns whether this node can lead for longer than it takes to find a successor.
+    fn is_fit_to_lead(&self) -> bool {
+        self.membership.is_voter(self.id()) && !self.unapplied.awaits_new_state()
+    }
+
     /// Notes a transfer that was requested on this node. The node must report its result.
     ///
     /// The result is known when the group has a new leader. The old leader can take up to one
@@ -236,7 +241,7 @@ impl Leader {
     }
 
     /// Adapts the transfer to a new membership. If the successor can no longer lead, ends the
-    /// transfer. If this leader has lost its vote, starts to look for a successor.
+    /// transfer. If this leader has lost its vote or its state, starts to look for a successor.
     pub(super) fn adapt_transfer<S: Storage>(&mut self, core: &mut Core<S>) {
         if let Some(Target::Node(transferee)) = self.transfer.as_ref().map(|it| it.target) {
             if !core.membership.is_voter(transferee) || core.is_witness(transferee) {
@@ -245,7 +250,7 @@ impl Leader {
                 core.end_transfer(transferee, failure);
             }
         }
-        if !core.membership.is_voter(core.id()) && self.transfer.is_none() {
+        if !core.is_fit_to_lead() && self.transfer.is_none() {
             self.transfer = Some(Transfer::to(Target::MostCaughtUp));
         }
     }
@@ -264,7 +269,7 @@ impl Leader {
         let Some(target) = self.transfer.as_ref().map(|transfer| transfer.target) else {
             return Ok(Next::Stay);
         };
-        let stays = core.config.lead_until_replaced && core.membership.is_voter(core.id());
+        let stays = core.config.lead_until_replaced && core.is_fit_to_lead();
         if self.is_handed_over() {
             return Ok(if stays { Next::Stay } else { Next::StepDown });
         }
@@ -314,6 +319,10 @@ impl Leader {
         }
         if !core.membership.is_voter(core.id()) {
             return Next::StepDown;
+        }
+        // A leader without a state may have the only electable log, so it looks again.
+        if core.unapplied.awaits_new_state() {
+            self.adapt_transfer(core);
         }
         self.leave_joint_if_due(core);
         Next::Stay

@@ -11,10 +11,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem::take;
 
+use crate::applied::Applied;
 use crate::entry::{Entries, Payload};
+use crate::error::ChangeError;
 use crate::membership::{MemberChange, Membership, MembershipChange};
 use crate::ready::ReadState;
-use crate::types::LogIndex;
+use crate::types::{LogId, LogIndex};
 
 /// Everything that waits for the embedder to apply or restore something. Boxed to save memory,
 /// because usually nothing waits.
@@ -31,29 +33,47 @@ struct Waiting {
     /// reports it as applied. So the node neither proposes another change nor campaigns with an
     /// outdated membership. A late call does no harm (Deviation D9). A change that is impossible in
     /// the current membership has no effect and needs no call.
-    changes: VecDeque<(LogIndex, Arc<MembershipChange>)>,
+    changes: VecDeque<(LogId, Arc<MembershipChange>)>,
     /// The changes that still waited for their call when a snapshot was restored. The snapshot
     /// contains them, so their calls must have no effect. The embedder can also omit these calls.
-    superseded: Vec<Arc<MembershipChange>>,
+    /// Each has the position and the membership of its snapshot.
+    superseded: Vec<(Arc<MembershipChange>, Applied)>,
     /// The highest index that the embedder has reported as applied while a change was waiting. If
     /// no change waits, a report takes effect immediately and is not noted here.
     reported: LogIndex,
     /// The number of ticks until the node reports that a call of `apply_conf_change` is missing.
     /// Zero if no call is missing, or if the node has already reported the missing call.
     ticks_left: u32,
-    /// The last index and the membership of a snapshot that the node has accepted, but that the
+    /// The last entry and the membership of a snapshot that the node has accepted, but that the
     /// embedder has not restored yet. The membership takes effect when the snapshot is restored.
     /// Until then, the embedder can still apply membership changes from before the snapshot.
-    restoring: Option<(LogIndex, Membership)>,
+    restoring: Option<(LogId, Membership)>,
     /// Reads whose index is not applied yet, each with the number of ticks until its timeout. A
-    /// timeout is necessary, because the entries up to the index may never arrive. Used only by
-    /// [`RawNode::drive`](crate::RawNode::drive).
+    /// timeout is necessary, because the entries up to the index may never arrive.
     reads: Vec<(ReadState, u32)>,
     /// Whether the state machine is older than the snapshot at the start of the log. This happens
     /// if the node stops before it has restored that snapshot.
     /// [`RawNode::drive`](crate::RawNode::drive) then restores it, and
-    /// [`RawNode::ready`](crate::RawNode::ready) reports the gap.
+    /// [`RawNode::ready`](crate::RawNode::ready) stops the node.
     is_older_than_log: bool,
+    discarded: Option<Discarded>,
+}
+
+/// The progress of replacing a state that the embedder has discarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Discarded {
+    /// The node has accepted no snapshot yet.
+    AwaitsSnapshot,
+    /// The embedder must still restore the snapshot with this last index.
+    AwaitsRestore(LogIndex),
+}
+
+/// The entry to which a call of `apply_conf_change` belongs.
+pub(super) enum Call {
+    /// The first waiting change, and the membership after it.
+    Next(LogId, Membership),
+    /// A change that this restored snapshot contains.
+    Superseded(Applied),
 }
 
 impl Unapplied {
@@ -68,16 +88,16 @@ impl Unapplied {
                     if entry.index() > limit {
                         return Some(entry.index());
                     }
-                    self.await_call(entry.index(), change);
+                    self.await_call(entry.id, change);
                 }
             }
         }
         None
     }
 
-    fn await_call(&mut self, index: LogIndex, change: &Arc<MembershipChange>) {
+    fn await_call(&mut self, id: LogId, change: &Arc<MembershipChange>) {
         let waiting = self.0.get_or_insert_default();
-        waiting.changes.push_back((index, Arc::clone(change)));
+        waiting.changes.push_back((id, Arc::clone(change)));
     }
 
     /// Returns whether a change waits for a call of `apply_conf_change`.
@@ -85,68 +105,26 @@ impl Unapplied {
         self.0.as_ref().is_some_and(|it| !it.changes.is_empty())
     }
 
-    /// Returns whether this call of `apply_conf_change` is for a change that a restored snapshot
-    /// contains, and then forgets the change.
-    ///
-    /// If the next waiting change is equal, the call counts for that one, because the embedder may
-    /// omit the late call. Otherwise its second call counts as the late one.
-    pub(super) fn take_superseded(
+    /// Returns the index of the first change that waits for a call of `apply_conf_change`.
+    pub(super) fn first_change(&self) -> Option<LogIndex> {
+        self.0.as_ref()?.first_change()
+    }
+
+    /// Finds the entry for a call of `apply_conf_change`. After [`Call::Next`], the caller must use
+    /// the membership, and call [`change_applied`](Self::change_applied). An error changes nothing.
+    pub(super) fn take_call(
         &mut self,
         called: &MembershipChange,
         membership: &Membership,
-    ) -> bool {
-        let Some(waiting) = self.0.as_mut().filter(|it| !it.superseded.is_empty()) else {
-            return false;
+    ) -> Result<Call, ChangeError> {
+        let call = match &mut self.0 {
+            Some(waiting) => waiting.take_call(called, membership)?,
+            None => None,
         };
-        let mut changes = waiting.changes.iter().map(|(_, change)| &**change);
-        let next = changes.find(|&it| it == called || membership.changed(it).is_ok());
-        let rejects = next.is_none() && *called.changes == [MemberChange::Nothing];
-        let position = waiting
-            .superseded
-            .iter()
-            .position(|it| rejects || **it == *called);
-        match position {
-            Some(_) if next == Some(called) => return false,
-            Some(position) => drop(waiting.superseded.remove(position)),
-            // Calls come in the order of the log, so no late one follows that for a later change.
-            None if next == Some(called) => waiting.superseded.clear(),
-            None => {}
-        }
         self.forget_if_empty();
-        position.is_some()
-    }
-
-    /// Returns whether the embedder rejects the next waiting change. To do so, it passes
-    /// [`MemberChange::Nothing`] to `apply_conf_change` in place of the change.
-    ///
-    /// In this case, `apply_conf_change` keeps the current membership. It does not apply `Nothing`,
-    /// because that is an error in a joint configuration. Otherwise, the embedder could not reject
-    /// the change that leaves the joint configuration.
-    pub(super) fn is_rejected_by(&self, called: &MembershipChange) -> bool {
-        let waiting = self.0.as_ref().and_then(|it| it.changes.front());
-        let is_nothing = *called.changes == [MemberChange::Nothing];
-        is_nothing && waiting.is_some_and(|(_, change)| **change != *called)
-    }
-
-    /// Removes the changes that the embedder has skipped before it passed `called` to
-    /// `apply_conf_change`. The embedder can skip changes that are impossible in the current
-    /// membership, because they need no such call. If one of the skipped changes is possible,
-    /// removes nothing.
-    pub(super) fn skip_impossible_before(
-        &mut self,
-        called: &MembershipChange,
-        membership: &Membership,
-    ) {
-        let Some(waiting) = &mut self.0 else {
-            return;
-        };
-        let changes = &mut waiting.changes;
-        let is_called = |(_, change): &(LogIndex, Arc<MembershipChange>)| **change == *called;
-        // The embedder may reject a change and pass another one in its place.
-        let position = changes.iter().position(is_called).unwrap_or(0);
-        let mut before = changes.iter().take(position);
-        if before.all(|(_, change)| membership.changed(change).is_err()) {
-            changes.drain(..position);
+        match call {
+            Some(call) => Ok(call),
+            None => Err(membership.changed(called).map(|_| ChangeError::NotNext)?),
         }
     }
 
@@ -157,7 +135,7 @@ impl Unapplied {
     pub(super) fn change_applied(&mut self, membership: &Membership) -> Option<LogIndex> {
         let waiting = self.0.as_mut()?;
         let (called, _) = waiting.changes.pop_front()?;
-        let was_late = waiting.reported >= called;
+        let was_late = waiting.reported >= called.index;
         let applied = waiting.applied(membership);
         waiting.ticks_left = 0;
         self.forget_if_empty();
@@ -216,38 +194,64 @@ impl Unapplied {
     ) -> Option<LogIndex> {
         self.0.as_mut()?.superseded.clear();
         let mut applied = None;
-        while self
-            .0
-            .as_ref()
-            .and_then(|it| it.first_change())
-            .is_some_and(|it| it <= index)
-        {
+        while self.first_change().is_some_and(|it| it <= index) {
             applied = self.change_applied(membership).or(applied);
         }
         self.forget_if_empty();
         applied
     }
 
-    /// Notes the last index and the membership of an accepted snapshot. The membership takes effect
+    /// Notes the last entry and the membership of an accepted snapshot. The membership takes effect
     /// when the snapshot is restored.
-    pub(super) fn await_restored(&mut self, index: LogIndex, membership: Membership) {
-        self.0.get_or_insert_default().restoring = Some((index, membership));
+    pub(super) fn await_restored(&mut self, last: LogId, membership: Membership) {
+        let waiting = self.0.get_or_insert_default();
+        waiting.restoring = Some((last, membership));
+        if let Some(discarded) = &mut waiting.discarded {
+            *discarded = Discarded::AwaitsRestore(last.index);
+        }
     }
 
     /// Notes that the state machine contains everything up to `index`. If this includes a snapshot
-    /// that was not restored before, returns the membership of the snapshot. In this case, the
+    /// that was not restored before, returns its last index and its membership. In this case, the
     /// changes from before the snapshot wait no longer.
-    pub(super) fn restored(&mut self, index: LogIndex) -> Option<Membership> {
+    pub(super) fn restored(&mut self, index: LogIndex) -> Option<(LogIndex, Membership)> {
         let waiting = self.0.as_mut()?;
-        let restored = waiting.restoring.take_if(|(last, _)| *last <= index);
-        let (last_included, membership) = restored?;
-        let count = waiting
-            .changes
-            .partition_point(|&(at, _)| at <= last_included);
-        let contained = waiting.changes.drain(..count).map(|(_, change)| change);
+        let restored = waiting.restoring.take_if(|(last, _)| last.index <= index);
+        let (last, membership) = restored?;
+        let snapshot = Applied::from_parts_unchecked(last, membership.to_conf_state());
+        let changes = &mut waiting.changes;
+        let count = changes.partition_point(|(id, _)| id.index <= last.index);
+        let contained = changes.drain(..count).map(|(_, it)| (it, snapshot.clone()));
         waiting.superseded.extend(contained);
         self.forget_if_empty();
-        Some(membership)
+        Some((last.index, membership))
+    }
+
+    /// Notes that the embedder has discarded its state.
+    pub(super) fn discard_state(&mut self) {
+        self.0.get_or_insert_default().discarded = Some(Discarded::AwaitsSnapshot);
+    }
+
+    /// Returns whether the embedder has discarded its state, and has not restored another one.
+    #[inline]
+    pub(super) fn lacks_state(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.discarded.is_some())
+    }
+
+    /// Returns whether the embedder has discarded its state, and no snapshot has arrived since.
+    #[inline]
+    pub(super) fn awaits_new_state(&self) -> bool {
+        let discarded = self.0.as_ref().and_then(|it| it.discarded);
+        discarded == Some(Discarded::AwaitsSnapshot)
+    }
+
+    /// Notes that the embedder has restored every accepted snapshot up to `index`.
+    pub(super) fn state_replaced(&mut self, index: LogIndex) {
+        if let Some(waiting) = &mut self.0 {
+            let discarded = &mut waiting.discarded;
+            discarded.take_if(|it| matches!(*it, Discarded::AwaitsRestore(at) if at <= index));
+        }
+        self.forget_if_empty();
     }
 
     /// Returns whether any change, snapshot or read waits.
@@ -266,10 +270,7 @@ impl Unapplied {
         self.0.as_ref().is_some_and(|it| it.is_older_than_log)
     }
 
-    /// Notes that the node need no longer restore the snapshot at the start of the log. There are
-    /// three possible reasons. The snapshot is restored, or a newer snapshot replaces it, or the
-    /// embedder calls `ready` instead of `drive`. An embedder that calls `ready` must restore this
-    /// snapshot itself, before it starts the node.
+    /// Notes that the snapshot at the start of the log is restored, or that a newer one replaces it.
     pub(super) fn forget_snapshot_of_log(&mut self) {
         if let Some(waiting) = &mut self.0 {
             waiting.is_older_than_log = false;
@@ -277,7 +278,14 @@ impl Unapplied {
         self.forget_if_empty();
     }
 
+    /// Returns the number of reads that wait for their index to be applied.
+    #[inline]
+    pub(super) fn reads(&self) -> usize {
+        self.0.as_ref().map_or(0, |it| it.reads.len())
+    }
+
     /// Returns whether reads wait for their index to be applied.
+    #[inline]
     pub(super) fn has_reads(&self) -> bool {
         self.0.as_ref().is_some_and(|it| !it.reads.is_empty())
     }
@@ -315,13 +323,49 @@ impl Unapplied {
                 && it.reads.is_empty()
                 && it.restoring.is_none()
                 && !it.is_older_than_log
+                && it.discarded.is_none()
         });
     }
 }
 
 impl Waiting {
     fn first_change(&self) -> Option<LogIndex> {
-        self.changes.front().map(|&(index, _)| index)
+        self.changes.front().map(|(id, _)| id.index)
+    }
+
+    /// Returns `None` if the call belongs to no entry.
+    fn take_call(
+        &mut self,
+        called: &MembershipChange,
+        membership: &Membership,
+    ) -> Result<Option<Call>, ChangeError> {
+        // Impossible changes need no call, so the embedder can skip them.
+        let is_next = |it: &MembershipChange| it == called || membership.changed(it).is_ok();
+        let position = self.changes.iter().position(|(_, it)| is_next(it));
+        let next = position.and_then(|it| Some((it, self.changes.get(it)?)));
+        // If a superseded change is equal, the call still counts for the next one, because the
+        // embedder may omit the late call. Otherwise its second call counts as the late one.
+        if let Some((position, &(id, _))) = next.filter(|(_, (_, it))| **it == *called) {
+            let changed = membership.changed(called)?;
+            // Calls come in the order of the log, so no late one follows that for a later change.
+            if self.superseded.iter().all(|(it, _)| **it != *called) {
+                self.superseded.clear();
+            }
+            self.changes.drain(..position);
+            return Ok(Some(Call::Next(id, changed)));
+        }
+        let rejects = *called.changes == [MemberChange::Nothing];
+        let mut superseded = self.superseded.iter();
+        let late = superseded.position(|(it, _)| **it == *called || rejects && next.is_none());
+        if let Some(late) = late {
+            return Ok(Some(Call::Superseded(self.superseded.remove(late).1)));
+        }
+        if rejects && !self.superseded.is_empty() {
+            return Err(ChangeError::AmbiguousRejection);
+        }
+        // A rejection keeps the membership. To apply `Nothing` would be an error in a joint one.
+        let rejected = self.changes.front().filter(|_| rejects);
+        Ok(rejected.map(|&(id, _)| Call::Next(id, membership.clone())))
     }
 
     /// Returns whether the embedder has reported the first waiting change as applied, but has not
@@ -346,7 +390,7 @@ impl Waiting {
     /// first change that waits for a call of `apply_conf_change`. Drops impossible changes first,
     /// because they need no call.
     fn applied(&mut self, membership: &Membership) -> LogIndex {
-        while let Some((index, change)) = self.changes.front() {
+        while let Some((LogId { index, .. }, change)) = self.changes.front() {
             if *index > self.reported {
                 break;
             }

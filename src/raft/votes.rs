@@ -9,7 +9,7 @@ use super::core::Core;
 use super::pending_changes::CampaignRetry;
 use crate::message::{Body, Message, RequestVote, VoteResponse};
 use crate::storage::{Storage, StorageError};
-use crate::types::{LogIndex, NodeId, Term};
+use crate::types::{LogId, LogIndex, NodeId, Term};
 
 impl<S: Storage> Core<S> {
     /// Processes RequestVote in the current term (Figure 2).
@@ -64,7 +64,7 @@ impl<S: Storage> Core<S> {
 
     /// Returns whether this node would vote for a candidate, if it has not voted in the candidate's
     /// term. The candidate's log must be at least as up-to-date as the log of this node
-    /// (Raft 5.4.1).
+    /// (Raft 5.4.1), including the entries that this node is known to have lost.
     ///
     /// Two more rules can delay a vote, but not for a successor that the leader has chosen
     /// (Deviation D7):
@@ -84,7 +84,14 @@ impl<S: Storage> Core<S> {
             && self.priority_ticks_left() > 0
             && !has_live_leader;
         let is_barred = is_outranked || self.lease_ticks_left() > 0;
-        request.last_log >= own_last && (request.leadership_transfer || !is_barred)
+        request.last_log >= own_last.max(self.lost_through)
+            && (request.leadership_transfer || !is_barred)
+    }
+
+    /// Notes that this node has lost committed entries, which every log that reaches `through`
+    /// contains. Its vote for a shorter log could elect a leader without them (Deviation D5).
+    pub(crate) fn note_lost_entries(&mut self, through: LogId) {
+        self.lost_through = self.lost_through.max(through);
     }
 
     fn vote_response(&self, granted: bool) -> Result<VoteResponse, StorageError> {

@@ -1,23 +1,122 @@
-//! Calls for `almadia-raft`, which offers the API of raft-rs on this node. They are no part of the
-//! API.
+//! Calls for `almadia-raft`, which offers the API of raft-rs on this node, and for the harness.
+//! They are no part of the API.
 //!
 //! Owns only the calls. The rules are in `raft/adapter.rs`.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
 use super::RawNode;
-use crate::entry::Snapshot;
-use crate::error::ReadError;
+use crate::entry::{Entry, Payload, Snapshot};
+use crate::error::{Halted, ProposeError, ReadError, RequestSnapshotError};
 use crate::membership::Membership;
 use crate::progress::ProgressState;
-use crate::ready::ReadState;
+use crate::raft::{Role, SnapshotRequest};
+use crate::ready::{ReadState, Ready};
+use crate::status::Timers;
 use crate::storage::Storage;
-use crate::types::{LogIndex, NodeId};
+use crate::types::{LogId, LogIndex, NodeId};
 
 #[doc(hidden)]
 impl<S: Storage> RawNode<S> {
+    /// Returns the number of reads that wait for their read index (Thesis 6.4). On a leader, this
+    /// number includes the reads that peers have forwarded to it.
+    #[must_use]
+    pub fn pending_reads(&self) -> usize {
+        self.raft.pending_reads()
+    }
+
+    /// Returns the results of reads that the next [`Ready`] will contain.
+    #[must_use]
+    pub fn completed_reads(&self) -> &[ReadState] {
+        self.raft.core.next_ready.read_states()
+    }
+
+    /// Returns a copy of the [`Ready`] that [`ready`](Self::ready) would return now, without
+    /// committed entries. Use it only to look at the work: the node returns this work again.
+    ///
+    /// The call copies the node's state, and reads older entries from `storage`. So `storage` must
+    /// have the same content as the node's own storage.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Halted`] if the node has stopped, or if `storage` fails. This does not stop the
+    /// node.
+    pub fn preview(&self, storage: impl Storage) -> Result<Option<Box<Ready>>, Halted> {
+        self.raft.preview(storage)
+    }
+
+    /// Returns the index that a snapshot must contain, while this node waits for one that it has
+    /// [requested](Self::request_snapshot) or needs to join its group.
+    #[must_use]
+    pub fn requested_snapshot(&self) -> Option<LogIndex> {
+        match self.raft.core.snapshot_request {
+            SnapshotRequest::None => None,
+            SnapshotRequest::Waiting => Some(self.last_log().index),
+            SnapshotRequest::Asked(index) => Some(index),
+        }
+    }
+
+    /// Returns the index that this leader must have applied before it accepts a membership change.
+    /// Returns `None` on other nodes.
+    #[must_use]
+    pub fn pending_change_index(&self) -> Option<LogIndex> {
+        match &self.raft.role {
+            Role::Leader(leader) => Some(leader.pending_change),
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
+        }
+    }
+
+    /// Returns the entries at the end of the log that the node has in memory. They include all
+    /// entries that are not durable yet. The `Storage` contains the earlier ones.
+    pub fn entries_in_memory(&self) -> impl Iterator<Item = &Entry> {
+        self.raft.core.log.in_memory()
+    }
+
+    /// Returns the timers for elections and heartbeats.
+    #[must_use]
+    #[inline]
+    pub fn timers(&self) -> Timers {
+        let core = &self.raft.core;
+        Timers {
+            election_elapsed_ticks: core.election_elapsed,
+            election_timeout_ticks: core.randomized_election_timeout,
+            heartbeat_elapsed_ticks: match &self.raft.role {
+                Role::Leader(leader) => leader.ticks_since_heartbeat(core),
+                Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => 0,
+            },
+        }
+    }
+
+    /// Like [`propose`](Self::propose), but also accepts a command without bytes.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the proposal was rejected.
+    #[inline]
+    pub fn propose_any(&mut self, mut context: Bytes, data: Bytes) -> Result<LogId, ProposeError> {
+        self.active()
+            .propose(&mut Payload::Data(data), &mut context)
+    }
+
+    /// Like [`request_snapshot`](Self::request_snapshot), but the node continues to use its state.
+    /// If it becomes the leader, it drops the request.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if no snapshot was requested.
+    pub fn request_snapshot_keeping_state(&mut self) -> Result<(), RequestSnapshotError> {
+        self.active().request_snapshot()
+    }
+
+    /// Reports that the log has lost committed entries. The node does not campaign until its log is
+    /// as up-to-date as `through`, and votes only for such a log.
+    pub fn note_lost_entries(&mut self, through: LogId) {
+        self.active().core.note_lost_entries(through);
+    }
+
     /// Starts a read on a leader, for the node `from`, which need not be a member. The answer to
     /// that node has `token`. If `from` is this node, the result is a [`ReadState`] with `token` as
     /// its context.
@@ -38,12 +137,12 @@ impl<S: Storage> RawNode<S> {
         self.raft.may_complete_reads()
     }
 
-    /// Removes the results of reads from the next [`Ready`](crate::Ready), and returns them.
+    /// Removes the results of reads from the next [`Ready`], and returns them.
     pub fn take_completed_reads(&mut self) -> Vec<ReadState> {
         self.active().take_completed_reads()
     }
 
-    /// Returns the snapshot that the next [`Ready`](crate::Ready) contains, if there is one.
+    /// Returns the snapshot that the next [`Ready`] contains, if there is one.
     #[must_use]
     pub fn next_snapshot(&self) -> Option<&Snapshot> {
         self.raft.core.log.next_snapshot()

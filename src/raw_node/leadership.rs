@@ -106,7 +106,7 @@ impl<S: Storage> RawNode<S> {
         config.check_quorum = is_enabled || config.lease_reads;
     }
 
-    /// Replaces the elapsed time and the random election timeout in [`timers`](Self::timers). The
+    /// Replaces the ticks that have elapsed without a leader, and the random election timeout. The
     /// timeout lasts until the node chooses the next one, for example in an election. This also
     /// cancels the early election that the node has planned after a split vote.
     ///

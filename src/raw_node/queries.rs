@@ -2,19 +2,16 @@
 //!
 //! Owns the read-only part of the public API. No query changes the node.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::RawNode;
 use crate::config::Config;
-use crate::entry::Entry;
 use crate::error::Halted;
 use crate::explain::{NoLeader, NotCommitting, Paused};
 use crate::membership::Membership;
 use crate::progress::Progress;
-use crate::raft::{Role, SnapshotRequest};
-use crate::ready::{ReadState, Ready};
-use crate::status::{BasicStatus, RoleKind, Status, Timers};
+use crate::raft::Role;
+use crate::status::{BasicStatus, RoleKind, Status};
 use crate::storage::{Storage, StorageError};
 use crate::types::{HardState, LogId, LogIndex, NodeId, Term};
 
@@ -25,7 +22,7 @@ impl<S: Storage> RawNode<S> {
         self.raft.core.id()
     }
 
-    /// Returns the settings of the node.
+    /// Returns the settings of the node, without [`Config::applied`].
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.raft.core.config
@@ -154,79 +151,10 @@ impl<S: Storage> RawNode<S> {
         self.raft.has_pending_change()
     }
 
-    /// Returns the number of reads that wait for their read index (Thesis 6.4). On a leader, this
-    /// number includes the reads that peers have forwarded to it.
-    #[must_use]
-    pub fn pending_reads(&self) -> usize {
-        self.raft.pending_reads()
-    }
-
-    /// Returns the results of reads that the next [`Ready`](crate::Ready) will contain.
-    #[must_use]
-    pub fn completed_reads(&self) -> &[ReadState] {
-        self.raft.core.next_ready.read_states()
-    }
-
-    /// Returns a copy of the [`Ready`] that [`ready`](Self::ready) would return now, without
-    /// committed entries. Use it only to look at the work: the node returns this work again.
-    ///
-    /// The call copies the node's state, and reads older entries from `storage`. So `storage` must
-    /// have the same content as the node's own storage.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Halted`] if the node has stopped, or if `storage` fails. This does not stop the
-    /// node.
-    pub fn preview(&self, storage: impl Storage) -> Result<Option<Box<Ready>>, Halted> {
-        self.raft.preview(storage)
-    }
-
-    /// Returns the index that a snapshot must contain, while this node waits for one that it has
-    /// [requested](Self::request_snapshot) or needs to join its group.
-    #[must_use]
-    pub fn requested_snapshot(&self) -> Option<LogIndex> {
-        match self.raft.core.snapshot_request {
-            SnapshotRequest::None => None,
-            SnapshotRequest::Waiting => Some(self.last_log().index),
-            SnapshotRequest::Asked(index) => Some(index),
-        }
-    }
-
-    /// Returns the index that this leader must have applied before it accepts a membership change.
-    /// Returns `None` on other nodes.
-    #[must_use]
-    pub fn pending_change_index(&self) -> Option<LogIndex> {
-        match &self.raft.role {
-            Role::Leader(leader) => Some(leader.pending_change),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        }
-    }
-
     /// Returns the index up to which the log is durable.
     #[must_use]
     pub fn persisted_index(&self) -> LogIndex {
         self.raft.core.durability.log()
-    }
-
-    /// Returns the entries at the end of the log that the node has in memory. They include all
-    /// entries that are not durable yet. The `Storage` contains the earlier ones.
-    pub fn entries_in_memory(&self) -> impl Iterator<Item = &Entry> {
-        self.raft.core.log.in_memory()
-    }
-
-    /// Returns the timers for elections and heartbeats.
-    #[must_use]
-    #[inline]
-    pub fn timers(&self) -> Timers {
-        let core = &self.raft.core;
-        Timers {
-            election_elapsed_ticks: core.election_elapsed,
-            election_timeout_ticks: core.randomized_election_timeout,
-            heartbeat_elapsed_ticks: match &self.raft.role {
-                Role::Leader(leader) => leader.ticks_since_heartbeat(core),
-                Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => 0,
-            },
-        }
     }
 
     /// Returns the index of the first log entry that this node still needs. On a leader, this is

@@ -29,9 +29,7 @@ use crate::types::{HardState, LogId, LogIndex, NodeId, Term};
 #[derive(Clone)]
 pub struct MemStorage {
     hard_state: HardState,
-    /// The membership that the storage returns when a node starts from it. This is the membership
-    /// at the start of the log, until [`set_conf_state`](Self::set_conf_state) replaces it with the
-    /// membership of the applied state.
+    /// The first members, or those of the snapshot that has replaced the log.
     conf_state: CompactConfState,
     /// The position before the first entry of the log. The entry at this position and all earlier
     /// entries were removed.
@@ -166,13 +164,10 @@ impl MemStorage {
         self.hard_state = hard_state;
     }
 
-    /// Replaces the membership that the storage returns when a node starts from it.
+    /// Sets the members with which a new group begins, for example if some of them are learners.
     ///
-    /// When a node starts, the storage must return the membership as of the last applied entry.
-    /// This is the entry that you pass to [`Config::applied`](crate::Config::applied). So call this
-    /// method whenever you save the applied state. If you restore the state machine from a saved
-    /// snapshot before the node starts, pass the membership of that snapshot.
-    pub fn set_conf_state(&mut self, conf_state: ConfState) {
+    /// Later membership changes belong to the state machine: see [`Applied`](crate::Applied).
+    pub fn set_first_members(&mut self, conf_state: ConfState) {
         self.conf_state = conf_state.into();
     }
 

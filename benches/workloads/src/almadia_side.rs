@@ -6,8 +6,8 @@ use std::hint::black_box;
 use std::marker::PhantomData;
 
 use almadia::{
-    Committed, ConfState, Config, Duties, Entry, HardState, LogId, LogIndex, LogWrite, MemStorage,
-    Message, NodeId, RawNode, ReadState, RoleKind, Snapshot, Storage, StorageError,
+    Applied, Committed, ConfState, Config, Duties, Entry, HardState, LogId, LogIndex, LogWrite,
+    MemStorage, Message, NodeId, RawNode, ReadState, RoleKind, Snapshot, Storage, StorageError,
 };
 
 use crate::library::{Library, Settings};
@@ -171,8 +171,15 @@ impl<L: RunLoop> Library for With<L> {
     fn node(id: u64, settings: &Settings, store: MemStorage) -> Node {
         let index = store.hard_state().commit_index;
         let term = store.term(index).expect("what is committed is there");
-        let config = Config::builder(NodeId::new(id).expect("ids begin at 1"))
-            .applied(LogId { term, index })
+        let mut config = Config::builder(NodeId::new(id).expect("ids begin at 1"));
+        if index > LogIndex::ZERO {
+            let members = store.initial_state().expect("it is in memory").conf_state;
+            config = config.applied(Applied::from_parts_unchecked(
+                LogId { term, index },
+                members,
+            ));
+        }
+        let config = config
             .max_message_bytes(MAX_MESSAGE_BYTES)
             .max_inflight_messages(settings.max_inflight)
             .heartbeat_interval_ticks(settings.heartbeat)

@@ -4,7 +4,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use almadia::{ConfigBuilder, LogId, NodeId};
+use almadia::{Applied, ConfigBuilder, NodeId};
 
 use crate::errors::{Error, Result};
 use crate::raft::INVALID_ID;
@@ -201,7 +201,7 @@ impl Config {
 
     /// Converts the settings to those of the `almadia` node. They must be [valid](Self::validate).
     /// `applied` is the last entry that the application has applied.
-    pub(crate) fn to_native(&self, applied: LogId) -> Result<almadia::Config> {
+    pub(crate) fn to_native(&self, applied: Applied) -> Result<almadia::Config> {
         let id = NodeId::new(self.id)
             .ok_or_else(|| Error::ConfigInvalid("id must not be 0".to_owned()))?;
         let (min, max) = (self.min_election_tick(), self.max_election_tick());
@@ -221,7 +221,9 @@ impl Config {
             .max_inflight_messages(self.max_inflight_msgs)
             // This crate checks proposals itself, by the rules of raft 0.7.
             .max_uncommitted_bytes(NO_LIMIT)
-            .validate_conf_changes(false)
+            .checks_conf_changes(false)
+            // Programs get the index of a read at once, and wait for its entries themselves.
+            .reads_wait_for_apply(false)
             .max_pending_reads(usize::MAX)
             .membership_from_log(true)
             // Programs rely on receiving a change together with its commit index.

@@ -215,6 +215,11 @@ impl<T: Storage> almadia::Storage for Place<T> {
         }
         Ok(snapshot_to_native(snapshot))
     }
+
+    /// Some programs report a write before their storage shows it.
+    fn acknowledged(&self, _: &almadia::Acknowledged) -> Result<(), StorageError> {
+        Ok(())
+    }
 }
 
 /// Returns a snapshot that really contains the entry at `index`.

@@ -317,20 +317,14 @@ impl Output {
         raft.forget_stored_snapshot();
         let applied = applied.filter(|&index| raft.is_news(index, true));
         self.vote = None;
-        let is_plain = self.committed.is_empty() && !self.is_combined;
         let restored = returned.as_deref().and_then(restored);
         let restored = restored.max(raft.writes.complete(number.own));
         self.hard_states.written();
         raft.call(|node| {
             // The node has returned this number and this index, so it refuses neither.
-            match (returned, applied) {
-                (Some(ready), Some(_)) if is_plain => drop(node.advance(ready)),
-                (returned, _) => {
-                    // This comes first, so that the node can use its memory again.
-                    returned.into_iter().for_each(|it| node.recycle(it));
-                    drop(node.persisted(number.native));
-                }
-            }
+            // The memory comes first, so that the node can use it again.
+            returned.into_iter().for_each(|it| node.recycle(it));
+            drop(node.persisted(number.native));
             note_applied(node, applied.max(restored));
         });
         raft.skip_compacted();

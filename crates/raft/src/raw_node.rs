@@ -88,6 +88,8 @@ impl<T: Storage> RawNode<T> {
             skipped,
             is_repaired,
         } = Start::of(config, &store, logger)?;
+        let members = convert::conf_state_to_native(&store.initial_state()?.conf_state);
+        let applied = almadia::Applied::from_parts_unchecked(applied, members);
         let node =
             almadia::RawNode::with_logger(config.to_native(applied)?, Place::new(store), logger);
         let mut raft = Raft::new(node.map_err(Error::other)?, config, logger);

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use almadia::{Config, LogId, LogIndex, NodeId, Term};
+use almadia::{Applied, Config, LogId, LogIndex, NodeId, StartError, Storage, Term};
 use parking_lot::Mutex;
 
 use super::observer::GroupEventLog;
@@ -59,7 +59,13 @@ impl Opener {
         let freeze = read_recovery_freeze(&opening.log);
 
         let (storage, mut summary) = replica.open(opening)?;
-        let config = config(settings, origin, summary.last_applied, self.seed)?;
+        // A recovery replaces the members without a membership change in the log.
+        let conf_state = storage
+            .initial_state()
+            .map_err(StartError::from)?
+            .conf_state;
+        let applied = Applied::from_parts_unchecked(summary.last_applied, conf_state);
+        let config = config(settings, origin, applied, self.seed)?;
         let me = config.id();
         let members = Arc::clone(&summary.members);
         let event_log = Arc::new(GroupEventLog {
@@ -123,7 +129,7 @@ impl Opener {
 fn config(
     settings: &Settings,
     origin: Origin,
-    applied: LogId,
+    applied: Applied,
     seed: u64,
 ) -> Result<Config, OpenError> {
     let node = NodeId::new(origin.replica).ok_or(OpenError::Identity)?;
@@ -138,6 +144,8 @@ fn config(
         .lease_reads(settings.has_leases)
         .incarnation(origin.start)
         .applied(applied)
+        // Followers apply their entries in batches, unless they know that a read waits.
+        .reads_wait_for_apply(false)
         .seed(seed)
         .build()
         .map_err(|_| OpenError::Identity)

@@ -118,7 +118,7 @@ impl<F: Files> Group<F> {
         let id = storage.id();
         let saved = storage.last_snapshot().ok().flatten();
         let stored = storage.hard_state();
-        let members_term = config.applied().term;
+        let members_term = config.applied().map_or(Term::ZERO, |it| it.id().term);
         let mut node = match event_log.clone() {
             Some(observer) => RawNode::with_observer(config, storage, observer)?,
             None => RawNode::new(config, storage)?,

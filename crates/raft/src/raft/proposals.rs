@@ -81,7 +81,7 @@ impl<T: Storage> Raft<T> {
         {
             return self.propose(context.into(), Payload::Data(data.into()));
         }
-        let appended = self.peek(|node| node.propose(context, data).is_ok());
+        let appended = self.peek(|node| node.propose_any(context.into(), data.into()).is_ok());
         if appended {
             Ok(())
         } else {
@@ -209,12 +209,12 @@ impl<T: Storage> Raft<T> {
     fn append(&mut self, (context, payload): Proposed) -> Result<()> {
         let mut bytes = size_bytes(&payload);
         let appended = match payload {
-            Payload::Data(data) => self.peek(|node| node.propose(context, data)),
+            Payload::Data(data) => self.peek(|node| node.propose_any(context, data)),
             Payload::Change(change) => match self.accepts_change(&change) {
                 true => self.call(|node| node.propose_conf_change(context, (*change).clone())),
                 false => {
                     bytes = 0;
-                    self.peek(|node| node.propose(Bytes::new(), Bytes::new()))
+                    self.peek(|node| node.propose_any(Bytes::new(), Bytes::new()))
                 }
             },
         };

@@ -36,7 +36,7 @@ impl<T: Storage> Raft<T> {
     ///
     /// Returns the same errors as that method.
     pub fn request_snapshot(&mut self) -> Result<()> {
-        let requested = self.call(almadia::RawNode::request_snapshot);
+        let requested = self.call(almadia::RawNode::request_snapshot_keeping_state);
         requested.map_err(|_| Error::RequestSnapshotDropped)
     }
 

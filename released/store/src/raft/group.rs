@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use almadia::{
-    AcknowledgeError, Body, Config, ConfigError, Halted, HardState, LogId, LogIndex, MemberChange,
-    MembershipChange, Message, NodeId, ProposeError, RawNode, RoleKind, Snapshot, SnapshotStatus,
-    StartError, Storage, Term,
+    AcknowledgeError, Applied, Body, Config, ConfigError, Halted, HardState, LogId, LogIndex,
+    MemberChange, MembershipChange, Message, NodeId, ProposeError, RawNode, RoleKind, Snapshot,
+    SnapshotStatus, StartError, Storage, Term,
 };
 use thiserror::Error;
 
@@ -106,7 +106,10 @@ impl Group {
             // Each node that is started for the region must tell answers to its reads from those of the
             // ones before, in this process too.
             .incarnation((settings.incarnation << 10) | (generation & 1023) as u32)
-            .applied(applied)
+            .applied(Applied::from_parts_unchecked(
+                applied,
+                log.membership.clone(),
+            ))
             .seed(settings.seed ^ id.0)
             .build()?;
         Ok(Self {

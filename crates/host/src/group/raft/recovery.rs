@@ -105,7 +105,7 @@ impl<F: Files> Group<F> {
     /// start elections again.
     pub(super) fn apply_reset(&mut self, reset: &Reset, entry: LogId) -> Result<(), Halted> {
         for change in reset.changes(self.node.membership()) {
-            if let Err(ChangeError::Halted(halted)) = self.node.apply_conf_change(&change) {
+            if let Err(ChangeError::Halted(halted)) = self.node.force_unsafe_conf_change(&change) {
                 return Err(halted);
             }
         }

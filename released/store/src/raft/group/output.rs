@@ -121,7 +121,8 @@ impl Group {
             if let Payload::Change(change) = &entry.payload {
                 let me = self.node.id();
                 let was_member = self.is_member(me);
-                let changed: Option<ConfState> = self.node.apply_conf_change(change).ok();
+                let applied = self.node.apply_conf_change(change).ok();
+                let changed: Option<ConfState> = applied.map(|it| it.conf_state().clone());
                 memberships.extend(changed.map(|membership| (entry.id.index, membership)));
                 if was_member && !self.is_member(me) {
                     // Before a checkpoint can make it durable: whoever starts from that one has to
