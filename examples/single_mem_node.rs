@@ -4,15 +4,14 @@
 //! your transport.
 
 use almadia::{
-    Committed, ConfState, Config, Duties, LogId, LogWrite, MemStorage, Message, NodeId, RawNode,
+    Applied, Committed, ConfState, Config, Duties, LogWrite, MemStorage, Message, NodeId, RawNode,
     ReadState, RoleKind, Snapshot, StorageError,
 };
 
-/// The state machine: the sum of all commands, and the last entry that it has applied.
-#[derive(Default)]
+/// The state machine: the sum of all commands, and its position in the log with the members there.
 struct Counter {
     sum: u64,
-    applied: LogId,
+    applied: Applied,
 }
 
 impl Duties<MemStorage> for Counter {
@@ -28,27 +27,23 @@ impl Duties<MemStorage> for Counter {
         log.write(write)
     }
 
-    /// Replaces the state by a snapshot from the leader. On a disk, store all three values in one transaction.
-    fn restore(&mut self, log: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
+    /// Replaces the state by a snapshot from the leader. On a disk, store both fields in one transaction.
+    fn restore(&mut self, _: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
         self.sum = number(&snapshot.data)?;
-        self.applied = snapshot.last_included;
-        log.set_conf_state(snapshot.conf_state.clone());
+        self.applied = snapshot.applied();
         Ok(())
     }
 
-    /// Applies committed commands. On a disk, store `applied` and the membership in the same transaction.
+    /// Applies committed commands. On a disk, store both fields in one transaction.
     fn apply(
         &mut self,
-        log: &mut MemStorage,
+        _: &mut MemStorage,
         committed: &Committed<'_>,
-        membership: Option<&ConfState>,
+        _: Option<&ConfState>,
     ) -> Result<(), StorageError> {
+        self.applied.advance_all(committed)?;
         for command in committed.commands() {
             self.sum += number(command.data)?;
-        }
-        self.applied = committed.last_id();
-        if let Some(membership) = membership {
-            log.set_conf_state(membership.clone());
         }
         Ok(())
     }
@@ -77,7 +72,10 @@ fn number(data: &[u8]) -> Result<u64, StorageError> {
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let id = NodeId::new(1).ok_or("node ids start at 1")?;
-    let mut counter = Counter::default();
+    let mut counter = Counter {
+        sum: 0,
+        applied: Applied::empty(ConfState::of_voters([id])),
+    };
     let mut node = start(id, MemStorage::with_voters([id]), &counter)?;
     let mut next = 1_u64;
 
@@ -91,7 +89,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Everything that is due.
         node.drive(&mut counter)?;
     }
-    println!("applied {}, sum {}", counter.applied, counter.sum);
+    println!("applied {}, sum {}", counter.applied.id(), counter.sum);
 
     // A restart. The log and the state machine are as they were, and nothing is applied twice.
     let mut node = start(id, node.into_storage(), &counter)?;
@@ -112,7 +110,7 @@ fn start(
 ) -> Result<RawNode<MemStorage>, Box<dyn std::error::Error>> {
     let config = Config::builder(id)
         .seed(42)
-        .applied(counter.applied)
+        .applied(counter.applied.clone())
         .build()?;
     Ok(RawNode::new(config, log)?)
 }

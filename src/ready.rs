@@ -122,7 +122,11 @@ use crate::types::{HardState, LogIndex};
 ///         for entry in ready.committed_entries.iter().flatten() {
 ///             applied.advance(entry)?;
 ///             if let Payload::Change(change) = &entry.payload {
-///                 node.apply_conf_change(change)?;
+///                 match node.apply_conf_change(change) {
+///                     // All nodes refuse an impossible change, so its entry has no effect.
+///                     Ok(_) | Err(almadia::ChangeError::Membership(_)) => {}
+///                     Err(error) => return Err(error.into()),
+///                 }
 ///             }
 ///             apply(entry, applied); // Stores `applied` together with the state.
 ///             node.applied(entry.index())?;

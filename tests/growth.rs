@@ -323,7 +323,10 @@ fn starting_on_a_long_log() {
         let terms = vec![1; count as usize];
         let mut log = nodes::disk(3, &terms);
         log.set_hard_state(nodes::hard_state(1, None, count));
-        let config = settings(1).applied(LogId::new(1, count)).build().unwrap();
+        let config = settings(1)
+            .applied(state_at(LogId::new(1, count)))
+            .build()
+            .unwrap();
         let storage = Counted {
             log,
             calls: Cell::new(0),

@@ -19,6 +19,7 @@ mod examples;
 mod growth;
 mod links;
 mod memory;
+mod mistakes;
 mod paper;
 mod progress;
 mod properties;

@@ -121,11 +121,6 @@ fn neglected_duties_are_records() {
         "WARN message=apply_conf_change was not called for an applied entry node=1 index=9",
     );
     assert_record(
-        &Event::ReadySkipped { number: 7 },
-        "ERROR message=a Ready was returned, but an earlier Ready was not; if its work was not done, \
-         replace this node node=1 number=7",
-    );
-    assert_record(
         &Event::AcknowledgedEntryLost {
             peer: id(2),
             acknowledged: LogIndex(9),
@@ -136,14 +131,6 @@ fn neglected_duties_are_records() {
     assert_record(
         &Event::SnapshotNotReported { peer: id(2) },
         "WARN message=report_snapshot was not called for a snapshot node=1 peer=2",
-    );
-    assert_record(
-        &Event::StateMachineBehindLog {
-            applied: LogIndex(4),
-            compacted: LogIndex(10),
-        },
-        "WARN message=the log begins after Config::applied; restore its snapshot before the start, and \
-         set Config::applied node=1 applied=4 compacted=10",
     );
 }
 

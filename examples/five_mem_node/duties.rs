@@ -8,8 +8,8 @@ use std::mem::take;
 use std::sync::mpsc::{SendError, Sender};
 
 use almadia::{
-    Body, Command as Entry, Committed, ConfState, Duties, LogId, LogWrite, MemStorage, Message,
-    NodeId, ReadState, Snapshot, SnapshotStatus, StorageError, TransferOutcome,
+    Applied, Body, Command as Entry, Committed, ConfState, Duties, LogWrite, MemStorage, Message,
+    NodeId, ReadState, Snapshot, SnapshotStatus, Storage, StorageError, TransferOutcome,
 };
 use almadia_harness::{SnapshotStage, What};
 
@@ -22,8 +22,8 @@ use crate::tracer::Tracer;
 pub(crate) struct NodeDuties {
     id: NodeId,
     pub(crate) machine: StateMachine,
-    /// The last entry that the state machine contains.
-    pub(crate) applied: LogId,
+    /// The last entry that the state machine contains, and the members after it.
+    pub(crate) applied: Applied,
     peers: BTreeMap<NodeId, Sender<Input>>,
     events: Sender<Event>,
     pub(crate) tracer: Tracer,
@@ -45,17 +45,21 @@ impl NodeDuties {
     /// Starts with the state machine of the last snapshot, or an empty one.
     pub(crate) fn new(
         id: NodeId,
-        snapshot: Option<&Snapshot>,
+        storage: &MemStorage,
         peers: BTreeMap<NodeId, Sender<Input>>,
         events: Sender<Event>,
         tracer: Tracer,
     ) -> Result<Self, AnyError> {
-        let mut machine = StateMachine::default();
-        let mut applied = LogId::ZERO;
-        if let Some(snapshot) = snapshot {
-            machine = StateMachine::from_snapshot(&snapshot.data)?;
-            applied = snapshot.last_included;
-        }
+        let (machine, applied) = match storage.saved_snapshot() {
+            Some(snapshot) => (
+                StateMachine::from_snapshot(&snapshot.data)?,
+                snapshot.applied(),
+            ),
+            None => {
+                let first_members = storage.initial_state()?.conf_state;
+                (StateMachine::default(), Applied::empty(first_members))
+            }
+        };
         Ok(Self {
             id,
             machine,
@@ -143,40 +147,38 @@ impl Duties<MemStorage> for NodeDuties {
     }
 
     /// Replaces the state machine by the leader's snapshot.
-    fn restore(&mut self, log: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
+    fn restore(&mut self, _: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
         self.machine = StateMachine::from_snapshot(&snapshot.data).map_err(failed)?;
-        self.applied = snapshot.last_included;
-        log.set_conf_state(snapshot.conf_state.clone());
+        self.applied = snapshot.applied();
         let restored = What::Snapshot {
             stage: SnapshotStage::Restored,
-            last_included: self.applied,
+            last_included: self.applied.id(),
             peer: None,
         };
         self.tracer.record(self.id, restored);
         self.tell(Event::SnapshotInstalled {
             node: self.id,
-            index: self.applied.index,
+            index: self.applied.index(),
             members: snapshot.conf_state.clone(),
         });
         Ok(())
     }
 
-    /// Applies commands. Does not store the membership: the state machine is in memory, and a restart
-    /// continues from the last snapshot, which contains the membership of its own index.
+    /// Applies commands. The state machine is in memory, so a restart continues from the last snapshot.
     fn apply(
         &mut self,
         _: &mut MemStorage,
         committed: &Committed<'_>,
         membership: Option<&ConfState>,
     ) -> Result<(), StorageError> {
+        self.applied.advance_all(committed)?;
         for entry in committed.commands() {
             self.execute(&entry).map_err(failed)?;
         }
-        self.applied = committed.last_id();
         if let Some(members) = membership {
             self.tell(Event::MembershipChanged {
                 node: self.id,
-                index: self.applied.index,
+                index: self.applied.index(),
                 members: members.clone(),
             });
         }

@@ -20,7 +20,7 @@ pub(crate) enum Input {
     Message(Message),
     /// Commands of the client, in order.
     Propose(Vec<Request>),
-    /// An entry that carries nothing, to take the log one step further.
+    /// A command without an effect, to take the log one step further.
     ProposeNothing,
     /// Change who belongs to the cluster.
     ChangeMembership(MembershipChange),

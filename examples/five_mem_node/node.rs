@@ -9,8 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use almadia::{
-    Config, LogIndex, MemStorage, Message, NodeId, ProposeError, RawNode, RoleKind, Snapshot,
-    StepError, Term,
+    Config, LogIndex, MemStorage, Message, NodeId, ProposeError, RawNode, RoleKind, StepError, Term,
 };
 use almadia_harness::What;
 
@@ -23,6 +22,9 @@ const TICK: Duration = Duration::from_millis(5);
 
 /// The most inputs taken before the node is asked what it wants done.
 const MAX_INPUTS_AT_ONCE: usize = 8;
+
+/// The client numbers its commands from 1, so a command with this number has no effect.
+const NO_SEQUENCE: u64 = 0;
 
 /// Everything that a node has in memory. All of it but the storage is lost when it stops.
 pub(crate) struct Node {
@@ -39,23 +41,18 @@ impl Node {
     pub(crate) fn start(
         id: NodeId,
         incarnation: u32,
-        mut storage: MemStorage,
+        storage: MemStorage,
         inbox: Receiver<Input>,
         peers: BTreeMap<NodeId, Sender<Input>>,
         events: Sender<Event>,
         tracer: Tracer,
     ) -> Result<Self, AnyError> {
-        let snapshot = storage.saved_snapshot().cloned();
-        let duties = NodeDuties::new(id, snapshot.as_ref(), peers, events, tracer)?;
-        if let Some(snapshot) = snapshot {
-            // The membership that the node starts with is the one as of `applied`.
-            storage.set_conf_state(snapshot.conf_state);
-        }
+        let duties = NodeDuties::new(id, &storage, peers, events, tracer)?;
         let config = Config::builder(id)
             .heartbeat_interval_ticks(2)
             .election_timeout_ticks(20)
             .max_election_timeout_ticks(40)
-            .applied(duties.applied)
+            .applied(duties.applied.clone())
             .incarnation(incarnation)
             .seed(42)
             .build()?;
@@ -116,7 +113,10 @@ impl Node {
             Input::Message(message) => self.step(message)?,
             Input::Propose(requests) => self.propose(requests),
             // If one of these is refused, whoever wanted it sees nothing come of it.
-            Input::ProposeNothing => drop(self.raft.propose("", "")),
+            Input::ProposeNothing => drop(
+                self.raft
+                    .propose(NO_SEQUENCE.to_be_bytes().to_vec(), "get nothing"),
+            ),
             Input::ChangeMembership(change) => drop(self.raft.propose_conf_change("", change)),
             Input::Read => drop(self.raft.read_index("")),
             Input::TransferLeader { transferee } => self.transfer_leader(transferee),
@@ -187,14 +187,10 @@ impl Node {
 
     /// Saves a snapshot, then forgets the log that it covers.
     fn compact(&mut self) -> Result<(), AnyError> {
-        let applied = self.duties.applied;
-        let through = applied.index;
+        let applied = &self.duties.applied;
+        let through = applied.index();
         if through > LogIndex::ZERO {
-            let snapshot = Snapshot {
-                last_included: applied,
-                conf_state: self.raft.membership().to_conf_state(),
-                data: self.duties.machine.to_snapshot().into(),
-            };
+            let snapshot = applied.snapshot(self.duties.machine.to_snapshot());
             let storage = self.raft.storage_mut();
             storage.save_snapshot(snapshot)?;
             storage.compact(through)?;
@@ -211,7 +207,7 @@ impl Node {
             role: self.raft.role(),
             term: self.raft.current_term(),
             commit_index: self.raft.commit_index(),
-            applied: self.duties.applied.index,
+            applied: self.duties.applied.index(),
             state: with_state.then(|| self.duties.machine.clone()),
         }));
     }

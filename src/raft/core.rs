@@ -178,8 +178,7 @@ impl<S: Storage> Core<S> {
         };
         core.heard_from_leader();
         core.restart_election_clock();
-        // A witness has no state machine, so it has nothing to restore.
-        if core.log.last_applied() > position.index && !core.config.witness {
+        if core.log.last_applied() > position.index {
             core.unapplied.await_snapshot_of_log();
         }
         Ok(core)

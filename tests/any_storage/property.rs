@@ -19,9 +19,9 @@ use crate::common::draw::{at_most, one_of, until_the_end};
 use crate::common::faults::{Disk, id};
 use crate::common::messages::{change, message, payload};
 use almadia::{
-    AppendEntries, AppendEntriesResponse, Body, Bytes, Entry, HeartbeatResponse, LogId, LogIndex,
-    MembershipChange, Message, Payload, Purpose, RawNode, ReadIndexResponse, Ready, Snapshot,
-    SnapshotStatus, Storage, VoteResponse, Window,
+    AppendEntries, AppendEntriesResponse, Applied, Body, Bytes, Entry, HeartbeatResponse, LogId,
+    LogIndex, MembershipChange, Message, Payload, Purpose, RawNode, ReadIndexResponse, Ready,
+    Snapshot, SnapshotStatus, Storage, VoteResponse, Window,
 };
 use arbitrary::{Arbitrary, Result, Unstructured};
 use lying::Lying;
@@ -137,7 +137,7 @@ impl Case {
     /// Goes through the run; panics if a promise is broken.
     pub(crate) fn check(&self) {
         let storage = Lying::honest(self.start.disk());
-        let node = RawNode::new(self.start.config(LogId::ZERO), storage);
+        let node = RawNode::new(self.start.config(self.start.state()), storage);
         let mut run = Run {
             start: &self.start,
             watched: Watched::new(node.expect("the disk is sound")),
@@ -236,11 +236,7 @@ impl Run<'_> {
         self.sent.drain(..forgotten);
         for entry in ready.committed_entries.iter().flatten() {
             if let Payload::Change(change) = &entry.payload {
-                let applied = self.watched.call(|node| node.apply_conf_change(change));
-                if let Some(conf_state) = applied {
-                    let disk = self.watched.storage_mut().disk();
-                    disk.set_conf_state(conf_state);
-                }
+                self.watched.call(|node| node.apply_conf_change(change));
             }
         }
         self.watched.attempt(|node| node.advance(ready));
@@ -380,13 +376,14 @@ impl Run<'_> {
         let applied = term.map(|term| LogId { term, index });
         let applied = applied.unwrap_or_default();
         let applied = if durable && applied.is_position() {
-            applied
+            Applied::from_parts_unchecked(applied, node.membership().to_conf_state())
         } else {
-            LogId::ZERO
+            let snapshot = node.storage().truth().saved_snapshot();
+            snapshot.map_or_else(|| self.start.state(), almadia::Snapshot::applied)
         };
         let lying = node.storage().clone();
         let truthful = Lying::honest(lying.truth().clone());
-        let started = RawNode::new(self.start.config(applied), lying)
+        let started = RawNode::new(self.start.config(applied.clone()), lying)
             .or_else(|_| RawNode::new(self.start.config(applied), truthful));
         if let Ok(node) = started {
             self.watched = Watched::new(node);

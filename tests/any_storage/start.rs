@@ -3,8 +3,8 @@
 //! Owns their variety. Small limits are among it, so that the node reads often and little.
 
 use almadia::{
-    Bytes, ConfState, Config, Entry, HardState, LogId, LogIndex, MemStorage, Payload, Snapshot,
-    Term,
+    Applied, Bytes, ConfState, Config, Entry, HardState, LogId, LogIndex, MemStorage, Payload,
+    Snapshot, Term,
 };
 use arbitrary::{Arbitrary, Result, Unstructured};
 
@@ -95,12 +95,12 @@ impl<'a> Arbitrary<'a> for Start {
 
 impl Start {
     /// The node's settings, when it starts with a state machine that has applied so much.
-    pub(crate) fn config(&self, applied: LogId) -> Config {
+    pub(crate) fn config(&self, applied: Applied) -> Config {
         let settings = &self.settings;
         Config::builder(id(1))
             .pre_vote(settings.pre_vote)
             .lease_reads(settings.lease_reads)
-            .validate_conf_changes(!settings.trusts_changes)
+            .checks_conf_changes(!settings.trusts_changes)
             .skip_commit_broadcast(settings.skips_commit_broadcast)
             .max_message_bytes(settings.max_bytes)
             .max_inflight_bytes(settings.max_bytes.saturating_mul(2))
@@ -112,6 +112,14 @@ impl Start {
             .applied(applied)
             .build()
             .expect("the settings are sound")
+    }
+
+    /// The state machine at the first start, which has restored the snapshot of the disk.
+    pub(crate) fn state(&self) -> Applied {
+        let disk = self.disk();
+        let empty = || Applied::empty(self.conf_state.clone());
+        disk.saved_snapshot()
+            .map_or_else(empty, almadia::Snapshot::applied)
     }
 
     pub(crate) fn disk(&self) -> MemStorage {
@@ -137,7 +145,7 @@ impl Start {
             });
         }
         disk.append(there).expect("the entries are consecutive");
-        disk.set_conf_state(self.conf_state.clone());
+        disk.set_first_members(self.conf_state.clone());
         let committed = (compacted + self.committed).min(entries.len());
         disk.set_hard_state(HardState {
             current_term: Term(last.term.0 + u64::from(self.later_term)),

@@ -36,11 +36,11 @@ fn settings_that_make_no_sense() {
             ConfigError::NoInflightMessages,
         ),
         (
-            builder().applied(LogId::new(1, u64::MAX)),
+            builder().applied(state_at(LogId::new(1, u64::MAX))),
             ConfigError::AppliedOutOfRange,
         ),
         (
-            builder().applied(LogId::new(0, 1)),
+            builder().applied(state_at(LogId::new(0, 1))),
             ConfigError::AppliedOutOfRange,
         ),
     ] {

@@ -195,7 +195,7 @@ fn a_single_voter_is_elected_again_over_its_unpersisted_tail() {
 
 fn restart(storage: MemStorage, applied: u64) -> Node {
     let applied = LogId::new(1, applied);
-    let config = Config::builder(id(1)).applied(applied).build();
+    let config = Config::builder(id(1)).applied(state_at(applied)).build();
     RawNode::new(config.expect("the settings are sound"), storage).expect("the storage is sound")
 }
 
@@ -214,7 +214,7 @@ fn restart_with_more_applied_than_committed() {
 fn restart_with_more_applied_than_the_log_holds() {
     for (terms, applied, last_index) in [(&[1, 1, 1][..], 4, 3), (&[], 1, 0), (&[1], 9, 1)] {
         let (applied, last_index) = (LogId::new(1, applied), LogIndex(last_index));
-        let config = Config::builder(id(1)).applied(applied).build();
+        let config = Config::builder(id(1)).applied(state_at(applied)).build();
         let refused = RawNode::new(config.expect("sound"), storage(terms, 2, 0)).err();
         assert_eq!(
             refused,
@@ -233,7 +233,7 @@ fn restart_with_more_applied_than_the_log_holds() {
 fn restart_with_something_else_applied_than_the_log_holds() {
     let (applied, found) = (LogId::new(3, 3), LogId::new(2, 3));
     let start = |commit: u64, ahead: u64| {
-        let settings = Config::builder(id(1)).applied(applied);
+        let settings = Config::builder(id(1)).applied(state_at(applied));
         let settings = settings.max_apply_unpersisted_entries(ahead).build();
         RawNode::new(settings.expect("sound"), storage(&[1, 1, 2], 3, commit))
     };
@@ -247,7 +247,7 @@ fn restart_with_something_else_applied_than_the_log_holds() {
     // What was compacted is committed, so there is nothing to be ahead of.
     let conf_state = ConfState::of_voters([id(1), id(2), id(3)]);
     let compacted = MemStorage::with_snapshot(snapshot(2, 3, conf_state));
-    let settings = Config::builder(id(1)).applied(applied);
+    let settings = Config::builder(id(1)).applied(state_at(applied));
     let settings = settings.max_apply_unpersisted_entries(9).build();
     let refusal = StartError::AppliedDiffers { applied, found };
     let refused = RawNode::new(settings.expect("sound"), compacted).err();

@@ -144,7 +144,7 @@ fn start_with_an_inconsistent_membership() {
     ];
     for (conf_state, error) in cases {
         let mut storage = sound();
-        storage.inner.set_conf_state(conf_state);
+        storage.inner.set_first_members(conf_state);
         assert_eq!(start_error(storage), StartError::Membership(error));
     }
 }

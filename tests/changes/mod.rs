@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 
 use almadia::{
-    Body, ConfState, Config, ConfigBuilder, LogId, LogIndex, MemStorage, MemberChange,
+    Applied, Body, ConfState, Config, ConfigBuilder, LogId, LogIndex, MemStorage, MemberChange,
     MembershipChange, Message, NodeId, Payload, RawNode, RoleKind, StepError, Term,
 };
 
@@ -42,7 +42,7 @@ struct Member {
     /// The log after the last fsync.
     synced: MemStorage,
     /// The state machine: its last entry, and the membership there.
-    state: (LogId, ConfState),
+    state: Applied,
     /// The member writes in the background, and no write ends before its next crash.
     disk_hangs: bool,
 }
@@ -68,13 +68,13 @@ impl Group {
         group.first_members.voters = voters.iter().copied().map(id).collect();
         group.first_members.learners = learners.iter().copied().map(id).collect();
         let mut log = MemStorage::new();
-        log.set_conf_state(group.first_members.clone());
+        log.set_first_members(group.first_members.clone());
         for &n in voters.iter().chain(learners) {
             group.members.push(Member {
                 node: RawNode::new(settings(n).build().unwrap(), log.clone()).unwrap(),
                 settings: settings(n),
                 synced: log.clone(),
-                state: (LogId::ZERO, group.first_members.clone()),
+                state: Applied::empty(group.first_members.clone()),
                 disk_hangs: false,
             });
         }
@@ -112,9 +112,9 @@ impl Group {
             }
             for entry in ready.committed_entries.iter().flatten() {
                 if let Payload::Change(change) = &entry.payload {
-                    member.state.1 = node.apply_conf_change(change).unwrap();
+                    node.apply_conf_change(change).unwrap();
                 }
-                member.state.0 = entry.id;
+                member.state.advance(entry).unwrap();
                 let others = self.applied.entry(entry.id.index).or_default();
                 others.push((id(n), entry.id.term));
             }
@@ -220,9 +220,8 @@ impl Group {
     /// Restarts `n` from its synced log and its state machine.
     fn crash(&mut self, n: u64) {
         let member = self.member(n);
-        let mut log = member.synced.clone();
-        log.set_conf_state(member.state.1.clone());
-        let config = member.settings.clone().applied(member.state.0);
+        let log = member.synced.clone();
+        let config = member.settings.clone().applied(member.state.clone());
         member.node = RawNode::new(config.build().unwrap(), log).unwrap();
         member.disk_hangs = false;
         self.work(n);

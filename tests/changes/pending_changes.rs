@@ -51,7 +51,7 @@ fn a_leader_commits_its_backlog_with_one_membership_after_the_other() {
 #[test]
 fn overlapping_changes_do_not_count_as_committed() {
     let mut group = Group::with(&[1, 2, 3], &[4, 5], |n| {
-        Config::builder(id(n)).validate_conf_changes(false)
+        Config::builder(id(n)).checks_conf_changes(false)
     });
     group.change(1, add(&[4]));
     assert_eq!(group.change(1, add(&[5])).index, LogIndex(3));
@@ -68,7 +68,7 @@ fn overlapping_changes_do_not_count_as_committed() {
 fn with_very_many_possible_memberships_all_voters_must_agree() {
     let all: Vec<u64> = (1..=13).collect();
     let mut group = Group::with(&all[..3], &all[3..], |n| {
-        Config::builder(id(n)).validate_conf_changes(false)
+        Config::builder(id(n)).checks_conf_changes(false)
     });
     for &n in &all[3..] {
         group.change(1, add(&[n]));

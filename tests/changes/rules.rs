@@ -56,7 +56,7 @@ fn a_commit_index_without_an_fsync_is_written_again_for_a_change() {
 fn a_change_waits_for_the_commit_index_although_the_state_machine_is_ahead() {
     let ahead = settings(2)
         .max_apply_unpersisted_entries(10)
-        .applied(LogId::new(1, 2));
+        .applied(state_at(LogId::new(1, 2)));
     let mut node = open(ahead, disk(3, &[1]));
     tell(&mut node, 1, 1, append((1, 1), &[1], 1));
     elect(&mut node);

@@ -111,8 +111,8 @@ pub(crate) fn storage(terms: &[u64], current_term: u64, commit: u64) -> MemStora
 }
 
 pub(crate) fn open(number: u64, storage: MemStorage, pre_vote: bool) -> Node {
-    let config = Config::builder(id(number)).pre_vote(pre_vote).build();
-    RawNode::new(config.expect("the settings are sound"), storage).expect("the storage is sound")
+    let config = Config::builder(id(number)).pre_vote(pre_vote);
+    super::nodes::try_open(config, storage).expect("the storage is sound")
 }
 
 /// Does everything the node asks for, at once. Returns what it sends.
@@ -152,9 +152,7 @@ pub(crate) fn write<S: Disk>(node: &mut RawNode<S>, ready: &mut Ready) {
 pub(crate) fn apply<S: Disk>(node: &mut RawNode<S>, ready: &Ready) {
     for entry in ready.committed_entries.iter().flatten() {
         if let Payload::Change(change) = &entry.payload {
-            if let Ok(conf_state) = node.apply_conf_change(change) {
-                node.storage_mut().disk().set_conf_state(conf_state);
-            }
+            drop(node.apply_conf_change(change));
         }
     }
 }
@@ -300,11 +298,17 @@ impl Network {
 
     /// Crashes the node and starts it from this storage.
     pub(crate) fn restart(&mut self, number: u64, storage: MemStorage) {
-        self.restart_applied(number, storage, LogId::ZERO);
+        let applied = super::nodes::state_before(&storage);
+        self.restart_applied(number, storage, applied);
     }
 
     /// The same, with a state machine that has survived with all that was applied.
-    pub(crate) fn restart_applied(&mut self, number: u64, storage: MemStorage, applied: LogId) {
+    pub(crate) fn restart_applied(
+        &mut self,
+        number: u64,
+        storage: MemStorage,
+        applied: almadia::Applied,
+    ) {
         let config = Config::builder(id(number))
             .pre_vote(self.pre_vote)
             .applied(applied)
@@ -353,7 +357,7 @@ pub(crate) fn without_tail(full: &MemStorage, last: u64) -> MemStorage {
         }
         Ok(_) | Err(_) => MemStorage::new(),
     };
-    rest.set_conf_state(initial.conf_state);
+    rest.set_first_members(initial.conf_state);
     let kept = (first.0..=last)
         .map_while(|index| {
             let term = full.term(LogIndex(index)).ok()?;

@@ -14,7 +14,7 @@ use almadia::{
     Heartbeat, HeartbeatResponse, LogId, LogIndex, MemStorage, Message, NodeId, Payload, RawNode,
     Ready, RequestVote, RoleKind, Snapshot, StepError, Storage, Term, VoteResponse,
 };
-use almadia::{Bytes, ConfState};
+use almadia::{Applied, Bytes, ConfState, StartError};
 
 pub(crate) type Node = RawNode<MemStorage>;
 
@@ -50,8 +50,37 @@ pub(crate) fn hard_state(term: u64, vote: Option<u64>, commit: u64) -> HardState
     }
 }
 
+/// A state machine that has applied this entry in a group of the voters 1 to 3.
+pub(crate) fn state_at(last: LogId) -> Applied {
+    Applied::from_parts_unchecked(last, ConfState::of_voters([1, 2, 3].map(id)))
+}
+
+/// A state machine that has applied nothing but the snapshot with which this log begins.
+pub(crate) fn state_before(log: &impl Storage) -> Applied {
+    let index = log.first_index().unwrap().previous();
+    let term = log.term(index).unwrap();
+    let members = log.initial_state().unwrap().conf_state;
+    Applied::from_parts_unchecked(LogId { term, index }, members)
+}
+
+/// Starts a node. Unless the settings name a state machine, it is [`state_before`] the log.
+pub(crate) fn try_open<S: Storage>(
+    settings: ConfigBuilder,
+    storage: S,
+) -> Result<RawNode<S>, StartError> {
+    RawNode::new(config_for(settings, &storage), storage)
+}
+
+pub(crate) fn config_for(settings: ConfigBuilder, storage: &impl Storage) -> Config {
+    let config = settings.clone().build().unwrap();
+    match config.applied() {
+        Some(_) => config,
+        None => settings.applied(state_before(storage)).build().unwrap(),
+    }
+}
+
 pub(crate) fn open(settings: ConfigBuilder, storage: MemStorage) -> Node {
-    RawNode::new(settings.build().unwrap(), storage).unwrap()
+    try_open(settings, storage).unwrap()
 }
 
 /// A follower without a leader, in the term of its last entry.
@@ -284,8 +313,7 @@ pub(crate) fn take_change(node: &mut Node) -> Box<Ready> {
 
 fn apply(node: &mut Node, entry: &Entry) {
     if let Payload::Change(change) = &entry.payload {
-        let conf_state = node.apply_conf_change(change).unwrap();
-        node.storage_mut().set_conf_state(conf_state);
+        node.apply_conf_change(change).unwrap();
     }
 }
 
@@ -364,11 +392,11 @@ pub(crate) fn stored_terms(node: &Node) -> Vec<u64> {
     terms.collect()
 }
 
-/// The last entry that a node has applied.
-pub(crate) fn applied(node: &Node) -> LogId {
+/// The last entry that a node has applied, with its members.
+pub(crate) fn applied(node: &Node) -> Applied {
     let index = node.last_applied();
     let term = node.storage().term(index).unwrap();
-    LogId { term, index }
+    Applied::from_parts_unchecked(LogId { term, index }, node.membership().to_conf_state())
 }
 
 /// A network of nodes with disks that answer at once. Messages arrive in order, except from and to

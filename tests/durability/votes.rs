@@ -280,7 +280,7 @@ fn e02_a_single_voter_sends_its_learner_nothing_before_its_vote_is_durable() {
     let mut storage = MemStorage::new();
     let mut members = ConfState::of_voters([id(1)]);
     members.learners.push(id(2));
-    storage.set_conf_state(members);
+    storage.set_first_members(members);
     let mut node = open(settings(1), storage.clone());
     let mut learner = open(settings(2), storage);
 

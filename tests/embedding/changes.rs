@@ -85,7 +85,7 @@ fn a_change_that_is_not_in_effect_blocks_further_changes_and_campaigns() {
 /// rejects is replaced by one of nothing.
 #[test]
 fn changes_without_an_effect_do_not_block_what_follows() {
-    let settings = Config::builder(id(1)).validate_conf_changes(false);
+    let settings = Config::builder(id(1)).checks_conf_changes(false);
     let mut node = open(settings, alone());
     node.campaign().unwrap();
     settle(&mut node);
@@ -236,7 +236,7 @@ fn an_impossible_change_does_not_keep_a_later_one_waiting() {
     let impossible = MembershipChange::leave_joint();
     let nothing = MembershipChange::of([MemberChange::Nothing]);
     for first_call in [&impossible, &nothing] {
-        let settings = Config::builder(id(1)).validate_conf_changes(false);
+        let settings = Config::builder(id(1)).checks_conf_changes(false);
         let mut node = open(settings, alone());
         node.campaign().unwrap();
         settle(&mut node);

@@ -73,7 +73,6 @@ impl Duties<MemStorage> for Recorder {
         if let Some(membership) = membership {
             let at = committed.last_id();
             self.memberships.push((at, membership.clone()));
-            disk.set_conf_state(membership.clone());
         }
         Ok(())
     }
@@ -322,10 +321,8 @@ fn the_snapshot_of_the_log_is_restored_at_the_start() {
         ..Recorder::default()
     };
     node.drive(&mut recorder).expect_err("the node is stopped");
-    let mut log = node.into_storage();
-    // The state machine stores the membership, so it has the old one.
-    log.set_conf_state(ConfState::of_voters([1, 2, 3].map(id)));
-    let mut node = open(settings(2).applied(LogId::new(1, 1)), log);
+    let log = node.into_storage();
+    let mut node = open(settings(2).applied(state_at(LogId::new(1, 1))), log);
     node.tick().unwrap();
     node.step(message(1, 2, 1, append((1, 5), &[1], 6)))
         .unwrap();
@@ -345,7 +342,7 @@ fn the_snapshot_of_the_log_is_restored_at_the_start() {
 #[test]
 fn drive_does_not_halt_for_a_snapshot_that_it_can_restore() {
     let log = MemStorage::with_snapshot(snapshot((1, 10), 3));
-    let mut node = open(settings(1).halt_if_behind_log(true), log);
+    let mut node = open(settings(1).applied(state_at(LogId::ZERO)), log);
     assert_eq!(driven(&mut node).calls, ["restore"]);
     assert!(node.ready().unwrap().is_none());
 }
@@ -407,7 +404,9 @@ fn a_log_that_was_compacted_as_allowed_can_be_opened() {
     for _ in 0..10 {
         node.drive(&mut duties).unwrap();
         let applied = duties.state.applied.last().unwrap().id;
-        let settings = Config::builder(id(1)).applied(applied);
+        let applied =
+            almadia::Applied::from_parts(applied, ConfState::of_voters([id(1)]), &duties.durable);
+        let settings = Config::builder(id(1)).applied(applied.unwrap());
         RawNode::new(settings.build().unwrap(), duties.durable.clone()).unwrap();
         node.propose("", "x").unwrap();
     }

@@ -36,6 +36,7 @@ fn a_ready_of_another_group_is_refused() {
     let mut twin = other.clone();
     twin.propose("", "x").unwrap();
     drop(take(&mut twin));
+    write(&mut twin, &ready);
     twin.advance(ready).unwrap();
 
     // A restarted node does not.
@@ -46,51 +47,6 @@ fn a_ready_of_another_group_is_refused() {
     restarted
         .advance(ready)
         .expect_err("it was made before the restart");
-}
-
-#[test]
-fn a_dropped_ready_is_reported() {
-    let (mut node, records) = observed(Config::builder(id(1)), MemStorage::with_voters([id(1)]));
-    node.campaign().unwrap();
-    settle(&mut node);
-    assert!(records.of("ReadySkipped").is_empty());
-
-    // Its writes are lost.
-    node.propose("", "x").unwrap();
-    drop(take(&mut node));
-    node.propose("", "y").unwrap();
-    let ready = take(&mut node);
-    let expected = format!("ReadySkipped {{ number: {} }}", ready.number);
-    node.advance(ready).unwrap();
-    assert_eq!(records.of("ReadySkipped"), [&*expected]);
-
-    // Entries to apply are lost.
-    drop(take(&mut node));
-    node.propose("", "z").unwrap();
-    let ready = take(&mut node);
-    node.persisted(ready.number).unwrap();
-    drop(ready);
-    let ready = take(&mut node);
-    assert!(!ready.committed_entries.is_empty());
-    node.advance(ready).unwrap();
-    assert_eq!(records.of("ReadySkipped").len(), 2);
-}
-
-/// The next `Ready` after a lost one may contain only messages.
-#[test]
-fn a_dropped_ready_is_reported_by_one_without_work() {
-    let (mut node, records) = observed(
-        crate::common::nodes::settings(2),
-        crate::common::nodes::disk(3, &[]),
-    );
-    node.step(message(1, 2, 1, append((0, 0), &[1], 0)))
-        .unwrap();
-    drop(take(&mut node));
-    node.step(message(1, 2, 1, heartbeat(0))).unwrap();
-    let ready = take(&mut node);
-    assert!(ready.entries.is_empty() && ready.hard_state.is_none());
-    node.advance(ready).unwrap();
-    assert_eq!(records.of("ReadySkipped").len(), 1);
 }
 
 /// A storage that is asked to confirm each acknowledged position.

@@ -120,7 +120,7 @@ fn ahead_of_its_write(unpersisted: u64, stored: &[u64]) -> Node {
 
 fn restart(node: &Node, unpersisted: u64) -> Result<Node, StartError> {
     let config = settings(1)
-        .applied(LogId::new(1, 2))
+        .applied(state_at(LogId::new(1, 2)))
         .max_apply_unpersisted_entries(unpersisted);
     RawNode::new(config.build().unwrap(), node.storage().clone())
 }

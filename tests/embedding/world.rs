@@ -107,6 +107,10 @@ impl Observer for Records {
 /// A node whose events are recorded.
 pub(crate) fn observed(settings: ConfigBuilder, storage: MemStorage) -> (Node, Arc<Records>) {
     let records = Arc::new(Records::default());
-    let node = RawNode::with_observer(settings.build().unwrap(), storage, records.clone());
+    let node = RawNode::with_observer(
+        nodes::config_for(settings, &storage),
+        storage,
+        records.clone(),
+    );
     (node.unwrap(), records)
 }

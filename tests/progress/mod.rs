@@ -27,7 +27,7 @@ fn members(voters: &[u64], learners: &[u64]) -> ConfState {
 
 fn log_with(members: ConfState) -> MemStorage {
     let mut log = MemStorage::new();
-    log.set_conf_state(members);
+    log.set_first_members(members);
     log
 }
 
@@ -78,7 +78,8 @@ impl Storage for Disk {
 #[derive(Default)]
 struct Machine {
     text: String,
-    applied: LogId,
+    /// `None` before the first start, and after the state was reset.
+    applied: Option<Applied>,
     sent: Vec<Message>,
     fails_to_restore: bool,
 }
@@ -95,25 +96,21 @@ impl Duties<Disk> for Machine {
             return Err(StorageError::other(std::io::Error::other("no power")));
         }
         self.text = String::from_utf8_lossy(&snapshot.data).into();
-        self.applied = snapshot.last_included;
+        self.applied = Some(snapshot.applied());
         Ok(())
     }
     fn apply(
         &mut self,
-        disk: &mut Disk,
+        _: &mut Disk,
         committed: &Committed<'_>,
-        membership: Option<&ConfState>,
+        _: Option<&ConfState>,
     ) -> Result<(), StorageError> {
         self.text.extend(
             committed
                 .commands()
                 .map(|it| String::from_utf8_lossy(it.data)),
         );
-        self.applied = committed.last_id();
-        if let Some(membership) = membership {
-            disk.log.set_conf_state(membership.clone());
-        }
-        Ok(())
+        self.applied.as_mut().unwrap().advance_all(committed)
     }
     fn answer_read(&mut self, _: ReadState) {}
     fn create_snapshot(&mut self, disk: &mut Disk, mut snapshot: Snapshot) {
@@ -166,10 +163,9 @@ impl Group {
 
     fn try_start(&mut self, n: u64, disk: Disk) -> Result<(), StartError> {
         let settings = Config::builder(id(n)).witness(self.witnesses.contains(&n));
-        let mut node = RawNode::new(
-            settings.applied(self.machine(n).applied).build().unwrap(),
-            disk,
-        )?;
+        let empty = Applied::empty(disk.initial_state()?.conf_state);
+        let applied = self.machine(n).applied.get_or_insert(empty).clone();
+        let mut node = RawNode::new(settings.applied(applied).build().unwrap(), disk)?;
         self.witnesses
             .iter()
             .for_each(|&it| node.set_witness(id(it), true));

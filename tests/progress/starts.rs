@@ -3,8 +3,8 @@
 
 use super::*;
 
-/// After `request_snapshot`, node 4 marks its state as empty, and starts with `LogId::ZERO`.
-/// Returns the states on both sides of a partition.
+/// After `request_snapshot`, node 4 marks its state as empty, and crashes. Returns the states on
+/// both sides of a partition.
 fn crash_after_request_snapshot(resets_membership: bool) -> [String; 2] {
     use MemberChange::{AddLearner, AddVoter, Remove};
     let all = [1, 2, 3, 4, 5];
@@ -23,15 +23,19 @@ fn crash_after_request_snapshot(resets_membership: bool) -> [String; 2] {
     );
     group.deliver(|it| it.to.get() > 3 || !tells_commit(it, change));
     group.node(4).request_snapshot().unwrap();
-    *group.machine(4) = Machine::default();
-    if resets_membership {
-        group
-            .node(4)
-            .storage_mut()
-            .log
-            .set_conf_state(members(&[1], &[2, 3, 4, 5]));
-    }
-    if group.restart(4).is_ok() {
+    let latest = take(group.machine(4)).applied.unwrap().conf_state().clone();
+    let log = &mut group.node(4).storage_mut().log;
+    let applied = match resets_membership {
+        true => Ok(Applied::empty(members(&[1], &[2, 3, 4, 5]))),
+        false => {
+            log.set_first_members(latest.clone());
+            Applied::from_parts(LogId::ZERO, latest, log)
+        }
+    };
+    assert_eq!(applied.is_ok(), resets_membership);
+    if let Ok(applied) = applied {
+        group.machine(4).applied = Some(applied);
+        group.restart(4).unwrap();
         group.work(4);
         let _ = group.commits(&[4, 5], "b");
     }
@@ -52,8 +56,8 @@ fn crash_after_request_snapshot(resets_membership: bool) -> [String; 2] {
 }
 
 #[test]
-fn two_histories_if_the_membership_outlasts_the_state_machine() {
-    assert_eq!(crash_after_request_snapshot(false), ["ac", "ab"]);
+fn a_membership_that_outlasts_its_state_machine_is_refused() {
+    assert_eq!(crash_after_request_snapshot(false), ["ac", "a"]);
 }
 
 #[test]
@@ -108,7 +112,6 @@ fn drive_takes_the_membership_of_the_snapshot_that_it_restores_at_a_start() {
     group.run(&[1, 2], 5);
     let log = &mut group.node(1).storage_mut().log;
     log.compact(change.index).unwrap();
-    log.set_conf_state(members(&[1], &[]));
     *group.machine(1) = Machine::default();
     group.restart(1).unwrap();
     group.run(&[1], 60);

@@ -83,7 +83,7 @@ fn stop_before_the_first_snapshot_is_restored(witnesses: &[u64]) -> u64 {
         .node(3)
         .storage_mut()
         .log
-        .set_conf_state(ConfState::default());
+        .set_first_members(ConfState::default());
     group.restart(3).unwrap();
     group.commits(&[1, 2, 3], "x").unwrap();
     group.change(1, MembershipChange::of([MemberChange::AddLearner(id(4))]));

@@ -348,7 +348,7 @@ fn start(tail_bytes: u64, ready_bytes: u64, applied: usize, storage: almadia::Me
     let settings = settings(1)
         .max_tail_bytes(tail_bytes)
         .max_committed_bytes_per_ready(ready_bytes)
-        .applied(applied);
+        .applied(state_at(applied));
     open(settings, storage)
 }
 

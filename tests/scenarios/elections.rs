@@ -84,7 +84,7 @@ fn b15_a_joint_election_takes_both_majorities() {
     let mut storage = disk(3, &[1]);
     let mut joint = almadia::ConfState::of_voters([1, 4, 5].map(id));
     joint.voters_outgoing = [1, 2, 3].map(id).to_vec();
-    storage.set_conf_state(joint);
+    storage.set_first_members(joint);
     let mut node = open(settings(1), storage);
     node.campaign().unwrap();
     settle(&mut node);
@@ -321,7 +321,7 @@ fn b18_timeout_now_is_for_followers_with_a_vote() {
     let mut storage = disk(3, &[1]);
     let mut conf_state = almadia::ConfState::of_voters([1, 3].map(id));
     conf_state.learners = vec![id(2)];
-    storage.set_conf_state(conf_state);
+    storage.set_first_members(conf_state);
     let mut learner = open(settings(2), storage);
     tell(&mut learner, 1, 1, Body::TimeoutNow);
     assert_eq!(learner.role(), RoleKind::Follower);

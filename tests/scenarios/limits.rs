@@ -251,9 +251,12 @@ fn b43_a_leader_applies_what_the_others_have() {
 fn e12_a_state_machine_ahead_of_its_log_starts_only_with_leave_to() {
     let storage = || disk(3, &[1, 1]);
     let applied = LogId::new(2, 5);
-    let refused = almadia::RawNode::new(settings(2).applied(applied).build().unwrap(), storage());
+    let refused = almadia::RawNode::new(
+        settings(2).applied(state_at(applied)).build().unwrap(),
+        storage(),
+    );
     assert!(matches!(refused, Err(StartError::AppliedBeyondLog { .. })));
-    let mut node = open(eager(2, 10).applied(applied), storage());
+    let mut node = open(eager(2, 10).applied(state_at(applied)), storage());
     assert_eq!(node.commit_index(), index(0));
     assert_eq!(node.last_applied(), index(5));
     tell(&mut node, 1, 2, append((0, 0), &[2, 2, 2, 2, 2], 5));
@@ -266,7 +269,7 @@ fn e12_a_state_machine_ahead_of_its_log_starts_only_with_leave_to() {
 /// snapshot is restored, and what follows is applied again.
 #[test]
 fn e12_a_snapshot_takes_a_state_machine_back_that_is_ahead_of_it() {
-    let settings = eager(2, 10).applied(LogId::new(2, 5));
+    let settings = eager(2, 10).applied(state_at(LogId::new(2, 5)));
     let mut node = open(settings, disk(3, &[1, 1]));
     let install = Body::InstallSnapshot(snapshot((2, 3), 3).into());
     node.step(message(1, 2, 2, install)).unwrap();

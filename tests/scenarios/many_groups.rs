@@ -74,7 +74,7 @@ fn a_leader_that_was_left_alone_sleeps_as_it_wakes() {
     let mut storage = disk(1, &[1]);
     let mut conf_state = almadia::ConfState::of_voters([id(1)]);
     conf_state.learners = vec![id(2)];
-    storage.set_conf_state(conf_state);
+    storage.set_first_members(conf_state);
     let mut slow = open(settings(1), storage);
     elect(&mut slow);
     slow.tick().unwrap();
@@ -161,7 +161,7 @@ impl Part {
         if let Self::Learner = self {
             let mut conf_state = almadia::ConfState::of_voters([2, 3].map(id));
             conf_state.learners = vec![id(1)];
-            storage.set_conf_state(conf_state);
+            storage.set_first_members(conf_state);
         }
         storage
     }

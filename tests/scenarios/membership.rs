@@ -104,7 +104,7 @@ fn b61_learners_do_not_count() {
     let mut storage = disk(3, &[1]);
     let mut conf_state = ConfState::of_voters([1, 2, 3].map(id));
     conf_state.learners = [4, 5].map(id).to_vec();
-    storage.set_conf_state(conf_state);
+    storage.set_first_members(conf_state);
     let mut node = open(settings(1), storage);
     elect(&mut node);
     for learner in [4, 5] {

@@ -91,7 +91,7 @@ fn a_read_asks_voters_alone() {
     let mut storage = disk(3, &[1]);
     let mut conf_state = ConfState::of_voters([id(1), id(2)]);
     conf_state.learners = vec![id(3)];
-    storage.set_conf_state(conf_state);
+    storage.set_first_members(conf_state);
     let mut node = open(settings(1), storage);
     elect(&mut node);
     tell(&mut node, 2, 2, accepted(2));
@@ -197,7 +197,7 @@ fn a_read_is_confirmed_by_voters_of_both_halves() {
     let mut joint = almadia::ConfState::of_voters([1, 4].map(id));
     joint.voters_outgoing = [1, 2, 3].map(id).to_vec();
     joint.learners = vec![id(5)];
-    storage.set_conf_state(joint);
+    storage.set_first_members(joint);
     let mut node = open(settings(1), storage);
     elect(&mut node);
     for peer in [2, 4] {

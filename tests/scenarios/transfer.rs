@@ -170,7 +170,7 @@ fn e40_a_transfer_to_a_learner_is_refused() {
     let mut storage = disk(3, &[1]);
     let mut conf_state = ConfState::of_voters([1, 2].map(id));
     conf_state.learners = vec![id(3)];
-    storage.set_conf_state(conf_state);
+    storage.set_first_members(conf_state);
     let mut node = open(settings(1), storage);
     assert_eq!(node.transfer_leader(id(2)), Err(TransferError::NoLeader));
     elect(&mut node);
@@ -479,7 +479,7 @@ fn a_successor_takes_over_when_it_has_become_a_voter() {
     let mut storage = disk(3, &[]);
     let mut conf_state = almadia::ConfState::of_voters([1, 2, 3].map(id));
     conf_state.learners = vec![id(4)];
-    storage.set_conf_state(conf_state);
+    storage.set_first_members(conf_state);
     let mut node = open(settings(4), storage);
     let change = MembershipChange::of([MemberChange::AddVoter(id(4))]);
     let promotion = almadia::Entry {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use almadia::{
-    ChangeError, Config, Entry, Event, LogId, LogIndex, Message, NodeId, Observer, Payload,
+    Applied, ChangeError, Config, Entry, Event, LogIndex, Message, NodeId, Observer, Payload,
     RawNode, Ready, Snapshot, SnapshotStatus, StepError,
 };
 use anyhow::{Context, Result, ensure};
@@ -41,8 +41,8 @@ pub enum Input {
 pub struct Node {
     raft: RawNode<Arc<Log>>,
     state: State,
-    /// The last entry that `state` contains.
-    applied: LogId,
+    /// The last entry that `state` contains, and the members after it.
+    applied: Applied,
     waiting: Waiting,
     transport: Transport,
     /// The addresses that peers have sent with their messages.
@@ -67,8 +67,7 @@ impl Node {
         // The stored snapshot can be one that the previous process has never restored.
         let snapshot = log.latest_snapshot()?;
         let config = Config::builder(node_id(identity.id)?)
-            .applied(snapshot.last_included)
-            .halt_if_behind_log(true)
+            .applied(snapshot.applied())
             .incarnation(log.starts)
             .build()?;
         let raft = RawNode::with_observer(config, log.clone(), Arc::new(Printer))?;
@@ -76,7 +75,7 @@ impl Node {
         Ok(Self {
             raft,
             state: State::decode(&*snapshot.data)?,
-            applied: snapshot.last_included,
+            applied: snapshot.applied(),
             snapshot_index: snapshot.last_included.index,
             snapshot_bytes: snapshot.data.len() as u64,
             log_bytes: 0,
@@ -113,7 +112,6 @@ impl Node {
             }
             self.finish_readies(durable)?;
             self.begin_readies()?;
-            self.waiting.answer_reads(&self.state, self.applied.index);
         }
     }
 
@@ -159,7 +157,7 @@ impl Node {
                 self.apply(entry)?;
             }
             for read in &ready.read_states {
-                self.waiting.confirm_read(read);
+                self.waiting.answer_read(read, &self.state);
             }
             self.snapshot_if_due(&ready);
             // This program requests no transfers, so `transfer_outcomes` is empty.
@@ -208,6 +206,7 @@ impl Node {
     }
 
     fn apply(&mut self, entry: &Entry) -> Result<()> {
+        self.applied.advance(entry)?;
         let mut reply = Reply::done(None);
         match &entry.payload {
             Payload::Data(data) if data.is_empty() => {} // The first entry of a new leader.
@@ -222,7 +221,6 @@ impl Node {
                 Err(error) => return Err(error.into()),
             },
         }
-        self.applied = entry.id;
         self.log_bytes += entry.size_bytes();
         self.waiting.entry_applied(entry.id, &reply);
         Ok(self.raft.applied(entry.index())?)
@@ -230,26 +228,22 @@ impl Node {
 
     fn restore(&mut self, snapshot: &Snapshot) -> Result<()> {
         self.state = State::decode(&*snapshot.data)?;
-        self.applied = snapshot.last_included;
+        self.applied = snapshot.applied();
         self.note_snapshot(snapshot);
-        self.waiting.snapshot_restored(self.applied);
+        self.waiting.snapshot_restored(self.applied.id());
         eprintln!("restored a snapshot of {} bytes", snapshot.data.len());
-        Ok(self.raft.applied(self.applied.index)?)
+        Ok(self.raft.applied(self.applied.index())?)
     }
 
     fn snapshot_if_due(&mut self, ready: &Ready) {
         // The node repeats its request until the snapshot is written.
-        let new_indexes = self.snapshot_index.next()..=self.applied.index;
+        let new_indexes = self.snapshot_index.next()..=self.applied.index();
         let is_wanted = ready
             .snapshot_wanted
             .is_some_and(|it| new_indexes.contains(&it));
         // The interval grows with the state, so that snapshots write about as much as the log.
         if is_wanted || self.log_bytes > self.snapshot_bytes.max(MIN_LOG_BYTES) {
-            let snapshot = Snapshot {
-                last_included: self.applied,
-                conf_state: self.raft.membership().to_conf_state(),
-                data: self.state.encode_to_vec().into(),
-            };
+            let snapshot = self.applied.snapshot(self.state.encode_to_vec());
             // The entries after the previous snapshot stay, for peers that are a little behind.
             self.write(ready.number, Write::Compact(self.snapshot_index));
             self.note_snapshot(&snapshot);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use almadia::{Bytes, LogId, LogIndex, ReadState};
+use almadia::{Bytes, LogId, ReadState};
 use tokio::sync::oneshot;
 
 use crate::rpc::{Outcome, Reply};
@@ -19,10 +19,8 @@ pub fn answer(caller: Caller, reply: Reply) {
 pub struct Waiting {
     /// Two proposals can have the same index, but never the same `LogId`.
     proposals: BTreeMap<LogId, Caller>,
-    /// The key and the caller of each read without an index, by its context.
-    unconfirmed: BTreeMap<Bytes, (String, Caller)>,
-    /// The reads that wait until their index is applied.
-    confirmed: Vec<(LogIndex, String, Caller)>,
+    /// The key and the caller of each read, by its context.
+    reads: BTreeMap<Bytes, (String, Caller)>,
     last_read: u64,
 }
 
@@ -58,29 +56,22 @@ impl Waiting {
     }
 
     pub fn add_read(&mut self, context: Bytes, key: String, caller: Caller) {
-        self.unconfirmed.insert(context, (key, caller));
+        self.reads.insert(context, (key, caller));
     }
 
-    pub fn confirm_read(&mut self, read: &ReadState) {
-        if let Some((key, caller)) = self.unconfirmed.remove(&read.context) {
-            match read.outcome {
-                Ok(index) => self.confirmed.push((index, key, caller)),
-                Err(dropped) => answer(caller, Reply::failed(Outcome::Retry, dropped)),
-            }
-        }
-    }
-
-    pub fn answer_reads(&mut self, state: &State, applied: LogIndex) {
-        for (_, key, caller) in self.confirmed.extract_if(.., |read| read.0 <= applied) {
-            answer(caller, Reply::done(state.values.get(&key).cloned()));
+    pub fn answer_read(&mut self, read: &ReadState, state: &State) {
+        if let Some((key, caller)) = self.reads.remove(&read.context) {
+            let reply = match read.outcome {
+                Ok(_) => Reply::done(state.values.get(&key).cloned()),
+                Err(dropped) => Reply::failed(Outcome::Retry, dropped),
+            };
+            answer(caller, reply);
         }
     }
 
     /// Forgets the callers that have left. A node that is cut off would keep them forever.
     pub fn forget_abandoned(&mut self) {
         self.proposals.retain(|_, caller| !caller.is_closed());
-        self.confirmed.retain(|(_, _, caller)| !caller.is_closed());
-        self.unconfirmed
-            .retain(|_, (_, caller)| !caller.is_closed());
+        self.reads.retain(|_, (_, caller)| !caller.is_closed());
     }
 }

@@ -40,7 +40,7 @@ impl Node {
     }
 
     fn propose(&mut self, operation: Operation) -> Result<LogId, Reply> {
-        if self.raft.last_log().index.since(self.applied.index) >= MAX_UNAPPLIED_ENTRIES {
+        if self.raft.last_log().index.since(self.applied.index()) >= MAX_UNAPPLIED_ENTRIES {
             return Err(Reply::failed(Retry, "the node is overloaded"));
         }
         // With its operation, a request is never empty, unlike the first entry of a leader.

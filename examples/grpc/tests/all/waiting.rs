@@ -1,6 +1,6 @@
 //! The replies in cases that a run with real processes reaches only by chance.
 
-use almadia::{LogId, LogIndex, ReadState};
+use almadia::{LogId, LogIndex, ReadDropped, ReadState};
 use grpc_store::rpc::{Outcome, Reply};
 use grpc_store::state::State;
 use grpc_store::waiting::Waiting;
@@ -43,16 +43,20 @@ fn a_proposal_that_a_snapshot_covers_is_unknown() {
 }
 
 #[test]
-fn a_read_waits_until_its_index_is_applied() {
-    let (mut waiting, (caller, mut reply)) = (Waiting::default(), channel());
-    let context = waiting.next_context();
-    waiting.add_read(context.clone(), "key".into(), caller);
-    waiting.confirm_read(&ReadState {
-        context,
-        outcome: Ok(LogIndex(7)),
-    });
-    for (applied, expected) in [(6, None), (7, Some(Outcome::Done))] {
-        waiting.answer_reads(&State::default(), LogIndex(applied));
-        assert_eq!(outcome(&mut reply), expected);
+fn a_dropped_read_can_be_retried() {
+    let results = [
+        (Ok(LogIndex(7)), Outcome::Done),
+        (Err(ReadDropped::TimedOut), Outcome::Retry),
+    ];
+    for (result, expected) in results {
+        let (mut waiting, (caller, mut reply)) = (Waiting::default(), channel());
+        let context = waiting.next_context();
+        waiting.add_read(context.clone(), "key".into(), caller);
+        let read = ReadState {
+            context,
+            outcome: result,
+        };
+        waiting.answer_read(&read, &State::default());
+        assert_eq!(outcome(&mut reply), Some(expected));
     }
 }

@@ -1,0 +1,122 @@
+//! A node that has discarded its state, and waits for a snapshot.
+
+use almadia::MemberChange::AddLearner;
+use almadia::{Body, MembershipChange, ProposeError, ReadError, RoleKind};
+
+use super::group::*;
+
+fn group_with_writes(uses_drive: bool) -> Group {
+    let mut group = Group::new(3);
+    group.at(2).uses_drive = uses_drive;
+    group.write_among(&ALL, "ab");
+    group
+}
+
+fn discard(node: &mut Node) {
+    node.machine = Machine::empty(3);
+    node.raw.request_snapshot().unwrap();
+}
+
+#[test]
+fn it_answers_no_read_before_the_restore() {
+    for uses_drive in [false, true] {
+        let mut group = group_with_writes(uses_drive);
+        group.at(2).raw.read_index("before the request").unwrap();
+        group.at(2).work();
+        let sent = group.at(2).machine.outbox.clone();
+        discard(group.at(2));
+        group.at(2).machine.outbox = sent;
+        let node = &mut group.at(2).raw;
+        assert_eq!(node.read_index(""), Err(ReadError::StateDiscarded));
+        assert_eq!(node.lease_read(""), Err(ReadError::StateDiscarded));
+        group.deliver(&ALL, |it| !is_snapshot(it));
+        assert!(group.at(2).machine.answers.is_empty());
+
+        group.run(&ALL, 5);
+        group.at(2).raw.read_index("after the restore").unwrap();
+        group.run(&ALL, 0);
+        assert_eq!(group.at(2).machine.answers, ["ab", "ab"]);
+    }
+}
+
+#[test]
+fn it_takes_back_a_read_that_was_already_due() {
+    let mut group = group_with_writes(false);
+    group.at(2).raw.read_index("").unwrap();
+    let answer = std::cell::RefCell::new(None);
+    group.deliver(&ALL, |it| {
+        let is_answer = matches!(it.body, Body::ReadIndexResponse(_));
+        !is_answer || answer.replace(Some(it.clone())).is_some()
+    });
+    group.at(2).raw.step(answer.take().unwrap()).unwrap();
+    discard(group.at(2));
+    group.run(&ALL, 5);
+    assert_eq!(group.at(2).machine.answers, ["ab"]);
+}
+
+#[test]
+fn it_gets_no_entries_and_survives_a_crash() {
+    for uses_drive in [false, true] {
+        let mut group = group_with_writes(uses_drive);
+        group.at(1).write("c");
+        group.deliver(&[1, 2], |it| it.to == id(2));
+        discard(group.at(2));
+        group.deliver(&ALL, |it| !is_snapshot(it));
+        group.at(1).raw.ping();
+        group.deliver(&ALL, |it| !is_snapshot(it));
+        let node = group.at(2);
+        assert_eq!(node.raw.commit_index(), node.raw.last_log().index);
+        assert_eq!((&*node.machine.text, &node.error), ("", &None));
+
+        let (log, machine) = (node.log(), node.machine.clone());
+        group.start(2, log, machine);
+        group.write_among(&ALL, "d");
+        assert_eq!(group.text(2), "abcd");
+    }
+}
+
+#[test]
+fn with_the_only_electable_log_it_leads_until_a_peer_has_caught_up() {
+    for uses_drive in [false, true] {
+        let mut group = group_with_writes(uses_drive);
+        group.write_among(&[1, 2], "c");
+        discard(group.at(2));
+        group.at(3).raw.forget_leader();
+        group.at(2).raw.campaign().unwrap();
+        // For longer than a transfer may take, only the heartbeats arrive.
+        for _ in 0..30 {
+            group.deliver(&[2, 3], |it| !matches!(it.body, Body::AppendEntries(_)));
+            group.at(2).raw.tick().unwrap();
+        }
+        let node = &mut group.at(2).raw;
+        assert_eq!(node.role(), RoleKind::Leader);
+        assert_eq!(node.propose("", "x"), Err(ProposeError::Transferring));
+        let change = MembershipChange::of([AddLearner(id(4))]);
+        assert!(node.propose_conf_change("", change).is_err());
+
+        group.write_among(&[2, 3], "d");
+        assert_eq!(group.at(3).raw.role(), RoleKind::Leader);
+        assert_eq!([2, 3].map(|it| group.text(it)), ["abcd", "abcd"]);
+    }
+}
+
+#[test]
+fn as_a_leader_it_neither_wants_nor_sends_a_snapshot() {
+    let mut group = group_with_writes(false);
+    group.write_among(&[1, 2], "c");
+    group.at(2).compact();
+    discard(group.at(2));
+    let log = group.at(2).raw.storage_mut();
+    let mut damaged = log.saved_snapshot().unwrap().clone();
+    damaged.data = "damaged".into();
+    log.save_snapshot(damaged).unwrap();
+    group.run(&[2, 3], 100);
+    assert_eq!(group.at(2).raw.role(), RoleKind::Leader);
+    assert_eq!(
+        (group.text(3).to_owned(), &group.at(2).error),
+        ("ab".into(), &None)
+    );
+
+    group.write_among(&ALL, "d");
+    assert_eq!(ALL.map(|it| group.text(it)), ["abcd"; 3]);
+}
