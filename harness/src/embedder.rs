@@ -160,7 +160,7 @@ impl Store for MemStorage {
 
     fn of_members(conf_state: ConfState) -> Self {
         let mut storage = Self::new();
-        storage.set_conf_state(conf_state);
+        storage.set_first_members(conf_state);
         storage
     }
 
@@ -181,7 +181,7 @@ impl Store for MemStorage {
     }
 
     fn set_conf_state(&mut self, conf_state: ConfState) {
-        self.set_conf_state(conf_state);
+        self.set_first_members(conf_state);
     }
 
     fn save_snapshot(&mut self, snapshot: Snapshot) -> Result<(), Self::Error> {

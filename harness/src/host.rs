@@ -436,14 +436,14 @@ impl<E: Embedder> Host<E> {
     /// durable state.
     fn storage(&mut self) -> Unreliable<E::Store> {
         self.machine = self.disk.machine.clone();
-        let mut storage = self.disk.durable.clone();
-        storage.set_conf_state(self.machine.conf_state().clone());
-        Unreliable::new(storage)
+        Unreliable::new(self.disk.durable.clone())
     }
 
     #[cfg(feature = "raft-rs")]
     fn start_raft_rs(&mut self, embedding: Embedding) -> Result<(), String> {
-        let storage = self.storage();
+        let mut storage = self.storage();
+        let conf_state = self.machine.conf_state().clone();
+        storage.inner_mut().set_conf_state(conf_state);
         let start = Start {
             id: self.id,
             settings: &self.settings,
@@ -461,7 +461,7 @@ impl<E: Embedder> Host<E> {
         let config = self
             .settings
             .builder(self.id)
-            .applied(self.machine.applied())
+            .applied(self.machine.position())
             .incarnation(u32::try_from(self.incarnation).unwrap_or(u32::MAX))
             .witness(self.is_witness)
             .membership_from_log(self.replays_members)

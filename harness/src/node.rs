@@ -267,7 +267,7 @@ impl<S: Store> Node<S> {
         let _ = (index, before);
         on!(
             self,
-            node => text(node.apply_conf_change(change)),
+            node => text(node.apply_conf_change(change)).map(|it| it.conf_state().clone()),
             node => node.apply_conf_change(change, index, before)
         )
     }

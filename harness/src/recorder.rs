@@ -93,7 +93,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use almadia::{
-    AcknowledgeError, Bytes, CampaignError, ChangeError, ConfState, Config, DriveError, Duties,
+    AcknowledgeError, Applied, Bytes, CampaignError, ChangeError, Config, DriveError, Duties,
     ElectionKind, Halted, LogId, LogIndex, MembershipChange, Message, NodeId, Observer,
     ProposeError, Purpose, RawNode, ReadError, Ready, RequestSnapshotError, SnapshotStatus,
     StartError, StepError, Storage, Term, TransferError, Window,
@@ -271,10 +271,7 @@ impl<S: Storage> Recorded<S> {
     /// # Errors
     ///
     /// See [`RawNode::apply_conf_change`].
-    pub fn apply_conf_change(
-        &mut self,
-        change: &MembershipChange,
-    ) -> Result<ConfState, ChangeError> {
+    pub fn apply_conf_change(&mut self, change: &MembershipChange) -> Result<Applied, ChangeError> {
         let change = change.clone();
         self.run(call::ApplyConfChange { change })
     }

@@ -12,7 +12,9 @@ mod reads;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use almadia::{Body, ConfState, Entry, HardState, LogIndex, Message, NodeId, RoleKind, Term};
+use almadia::{
+    Body, ConfState, Entry, HardState, LogId, LogIndex, Message, NodeId, RoleKind, Term,
+};
 
 use self::lines::{hard_state, list, members, payload, position, stored_log};
 use self::reads::Reads;
@@ -143,11 +145,11 @@ impl NodeTrace<'_> {
         self.lines.push(format!("{} {action}\n", self.id));
     }
 
-    pub(crate) fn started<S: Store>(&mut self, node: &Node<S>, disk: &S) {
+    pub(crate) fn started<S: Store>(&mut self, node: &Node<S>, disk: &S, applied: LogId) {
         let Some(config) = node.as_almadia().map(|it| it.config()) else {
             return;
         };
-        let (stored, applied) = (disk.hard_state(), config.applied());
+        let stored = disk.hard_state();
         if node.membership().members().is_empty() && stored.current_term == Term::ZERO {
             self.act("join");
         }

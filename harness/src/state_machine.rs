@@ -4,7 +4,7 @@
 //! Owns the last applied entry, the membership and a rolling hash, and the format of these values
 //! in a snapshot. Must not know nodes, disks or the network.
 
-use almadia::{Bytes, ConfState, Entry, LogId, LogIndex, Payload, Snapshot};
+use almadia::{Applied, Bytes, ConfState, Entry, LogId, LogIndex, Payload, Snapshot};
 
 use crate::digest::Digest;
 use crate::embedder::{Machine, Registers};
@@ -42,6 +42,12 @@ impl<M: Machine> StateMachine<M> {
     #[must_use]
     pub const fn applied(&self) -> LogId {
         self.applied
+    }
+
+    /// Returns the last applied entry together with the membership, for the next start.
+    #[must_use]
+    pub fn position(&self) -> Applied {
+        Applied::from_parts_unchecked(self.applied, self.conf_state.clone())
     }
 
     /// Returns the index of the last applied entry.

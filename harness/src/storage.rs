@@ -41,7 +41,7 @@
 //!         let mut memory = disk.lock().clone().unwrap_or_else(new);
 //!         // The state machine starts from the last snapshot, so the membership must be the one in it.
 //!         if let Some(snapshot) = memory.saved_snapshot().cloned() {
-//!             memory.set_conf_state(snapshot.conf_state);
+//!             memory.set_first_members(snapshot.conf_state);
 //!         }
 //!         Ok(MyStore { memory, disk: disk.clone() })
 //!     }

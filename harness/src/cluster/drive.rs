@@ -570,7 +570,7 @@ impl<E: Embedder> Cluster<E> {
         self.expect(at, "start", result);
         self.translate(at, |it, host| {
             if let Some(node) = &host.node {
-                it.started(node, &host.disk.durable);
+                it.started(node, &host.disk.durable, host.machine.applied());
             }
         });
         self.tell_start(at);

@@ -65,7 +65,7 @@ impl Tap {
 
 impl Observer for Tap {
     fn on_event(&self, _: NodeId, event: &Event<'_>) {
-        if let Event::ChangeOverdue { .. } | Event::ReadySkipped { .. } = event {
+        if let Event::ChangeOverdue { .. } = event {
             let mut report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
             report.get_or_insert_with(|| format!("{event:?}"));
             self.has_report.store(true, Ordering::Relaxed);

@@ -9,8 +9,8 @@ use std::fmt;
 use std::num::NonZeroU64;
 
 use almadia::{
-    AcknowledgeError, Bytes, CampaignError, ChangeError, ConfState, ElectionKind, Halted, LogId,
-    LogIndex, MembershipChange, Message, NodeId, ProposeError, Purpose, RawNode, ReadError, Ready,
+    AcknowledgeError, Bytes, CampaignError, ChangeError, ElectionKind, Halted, LogId, LogIndex,
+    MembershipChange, Message, NodeId, ProposeError, Purpose, RawNode, ReadError, Ready,
     RequestSnapshotError, SnapshotStatus, StepError, Storage, Term, TransferError, Window,
 };
 
@@ -122,7 +122,7 @@ calls! {
     4 ProposeConfChange { context: Bytes, change: MembershipChange }
         => propose_conf_change(context, change) -> Result<LogId, ProposeError>;
     5 ApplyConfChange { change: MembershipChange }
-        => apply_conf_change(&change) -> Result<ConfState, ChangeError>;
+        => apply_conf_change(&change) -> Result<almadia::Applied, ChangeError>;
     6 Campaign {} => campaign() -> Result<(), CampaignError>;
     7 ReadIndex { context: Bytes } => read_index(context) -> Result<(), ReadError>;
     8 LeaseRead { context: Bytes } => lease_read(context) -> Result<(), ReadError>;

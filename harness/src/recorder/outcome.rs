@@ -165,6 +165,15 @@ impl<E: Error + Hash + From<Halted>> Output for Result<LogId, E> {
     }
 }
 
+impl<E: Error + Hash + From<Halted>> Output for Result<almadia::Applied, E> {
+    fn outcome(&self) -> Outcome {
+        match self {
+            Ok(applied) => Outcome::InForce(applied.conf_state().clone()),
+            Err(error) => Outcome::refused(error),
+        }
+    }
+}
+
 impl<E: Error + Hash + From<Halted>> Output for Result<ConfState, E> {
     fn outcome(&self) -> Outcome {
         match self {

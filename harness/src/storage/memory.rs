@@ -42,11 +42,11 @@ impl Subject for MemSubject {
     fn open(&self, place: &Self::Place, members: &ConfState) -> Result<MemStore, StoreError> {
         let mut memory = place.lock().clone().unwrap_or_else(|| {
             let mut memory = MemStorage::new();
-            memory.set_conf_state(members.clone());
+            memory.set_first_members(members.clone());
             memory
         });
         if let Some(snapshot) = memory.saved_snapshot().cloned() {
-            memory.set_conf_state(snapshot.conf_state);
+            memory.set_first_members(snapshot.conf_state);
         }
         Ok(MemStore {
             memory,

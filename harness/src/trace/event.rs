@@ -322,14 +322,8 @@ impl What {
             Event::ChangeOverdue { index } => note(format!(
                 "apply_conf_change was not called for the applied entry {index}"
             )),
-            Event::ReadySkipped { number } => note(format!(
-                "Ready {number} was returned, but an earlier Ready was not"
-            )),
             Event::SnapshotNotReported { peer } => note(format!(
                 "report_snapshot was not called for the snapshot to node {peer}"
-            )),
-            Event::StateMachineBehindLog { applied, compacted } => note(format!(
-                "has applied entry {applied}, but its log begins after entry {compacted}"
             )),
             _ => note(format!("{event:?}")),
         }

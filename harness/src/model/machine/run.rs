@@ -40,7 +40,7 @@ impl Machine {
     /// Creates a machine that was never started.
     pub(in crate::model) fn new(preset: &Preset, id: NodeId) -> Self {
         let mut disk = MemStorage::new();
-        disk.set_conf_state(preset.conf_state.clone());
+        disk.set_first_members(preset.conf_state.clone());
         Self {
             id,
             is_witness: preset.is_witness(id),
@@ -458,7 +458,11 @@ impl Run<'_> {
             Payload::Data(_) => None,
             Payload::Change(change) => {
                 let result = self.call(|node| node.apply_conf_change(change))?;
-                Some(self.expect("apply_conf_change", result)?)
+                Some(
+                    self.expect("apply_conf_change", result)?
+                        .conf_state()
+                        .clone(),
+                )
             }
         };
         self.machine.state_machine.apply(entry, conf_state);
@@ -493,10 +497,9 @@ impl Run<'_> {
         let Life::Down(disk) = &self.machine.life else {
             return Ok(());
         };
-        let mut disk = MemStorage::clone(disk);
-        disk.set_conf_state(self.machine.state_machine.conf_state().clone());
+        let disk = MemStorage::clone(disk);
         let mut builder = (self.preset.configure)(Config::builder(self.machine.id))
-            .applied(self.machine.state_machine.applied());
+            .applied(self.machine.state_machine.position());
         if let Some(incarnation) = &mut self.machine.incarnation {
             builder = builder.incarnation(*incarnation);
             *incarnation += 1;

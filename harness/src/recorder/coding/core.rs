@@ -141,6 +141,18 @@ coded_enum!(Body {
     13 TransferLeader { transferee },
 });
 
+impl Coded for almadia::Applied {
+    fn encode(&self, out: &mut Writer) {
+        self.id().encode(out);
+        self.conf_state().encode(out);
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let id = Coded::decode(from)?;
+        Ok(Self::from_parts_unchecked(id, Coded::decode(from)?))
+    }
+}
+
 impl Coded for Entries {
     fn encode(&self, out: &mut Writer) {
         encode_list(self, out);
@@ -243,6 +255,7 @@ macro_rules! coded_config {
                 self.id().encode(out);
                 self.incarnation().encode(out);
                 $(self.$field().encode(out);)*
+                self.applied().cloned().encode(out);
             }
 
             fn decode(from: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -253,6 +266,9 @@ macro_rules! coded_config {
                 $(if from.has_setting(stringify!($field)) {
                     builder = builder.$field(Coded::decode(from)?);
                 })*
+                if let Some(applied) = Coded::decode(from)? {
+                    builder = builder.applied(applied);
+                }
                 builder.build().map_err(|_| Malformed("the settings are invalid"))
             }
         }
@@ -268,7 +284,7 @@ coded_config!(
     lease_reads,
     lease_margin_ticks,
     max_pending_reads,
-    validate_conf_changes,
+    checks_conf_changes,
     priority,
     max_message_bytes,
     max_inflight_messages,
@@ -278,7 +294,6 @@ coded_config!(
     max_apply_unpersisted_entries,
     skip_commit_broadcast,
     max_tail_bytes,
-    applied,
     seed,
     witness,
     membership_from_log,
@@ -286,5 +301,5 @@ coded_config!(
     lead_until_replaced,
     sync_commit_of_changes,
     empty_repeated_probes,
-    halt_if_behind_log,
+    reads_wait_for_apply,
 );

@@ -10,8 +10,8 @@ mod input;
 use std::collections::VecDeque;
 
 use almadia::{
-    Bytes, ConfState, Config, LogId, LogIndex, MemStorage, NodeId, RawNode, RoleKind, Snapshot,
-    Term,
+    Applied, Bytes, ConfState, Config, LogId, LogIndex, MemStorage, NodeId, RawNode, RoleKind,
+    Snapshot, Term,
 };
 
 use super::clock::{Clock, ELECTION_TICKS};
@@ -61,7 +61,7 @@ impl Node {
             }
             Some(_) => MemStorage::with_snapshot(state.clone()),
         };
-        let config = config(id, settings, state.last_included)?;
+        let config = config(id, settings, state.applied())?;
         let raft = RawNode::new(config, storage).map_err(|error| error.to_string())?;
         let mut node = Self {
             is_async: settings.async_storage_writes,
@@ -185,7 +185,7 @@ fn now(raft: &RawNode<MemStorage>) -> Seen {
     }
 }
 
-fn config(id: NodeId, settings: &Settings, applied: LogId) -> Result<Config, String> {
+fn config(id: NodeId, settings: &Settings, applied: Applied) -> Result<Config, String> {
     if settings.lease_based && !settings.check_quorum {
         let words = "CheckQuorum must be enabled when ReadOnlyOption is ReadOnlyLeaseBased";
         return Err(words.to_owned());
@@ -203,7 +203,8 @@ fn config(id: NodeId, settings: &Settings, applied: LogId) -> Result<Config, Str
         .pre_vote(settings.pre_vote)
         .check_quorum(settings.check_quorum)
         .lease_reads(settings.lease_based)
-        .validate_conf_changes(!settings.disable_conf_change_validation)
+        .reads_wait_for_apply(false)
+        .checks_conf_changes(!settings.disable_conf_change_validation)
         .max_message_bytes(u64::MAX)
         .max_inflight_messages(settings.inflight.unwrap_or(usize::MAX))
         .max_inflight_bytes(u64::MAX)

@@ -90,7 +90,9 @@ impl Node {
             }
             let conf_state = match &entry.payload {
                 Payload::Data(_) => Ok(self.state.conf_state.clone()),
-                Payload::Change(change) => self.call(|raft| raft.apply_conf_change(change)),
+                Payload::Change(change) => self
+                    .call(|raft| raft.apply_conf_change(change))
+                    .map(|it| it.conf_state().clone()),
             };
             let data = match &entry.payload {
                 Payload::Data(data) => data,
