@@ -376,6 +376,10 @@ impl<S: Storage> Raft<S> {
                 }
             },
             Next::TakeOver => self.take_over(),
+            // The node has learned of the loss during its pre-vote, and must not vote for itself.
+            Next::StandForElection if self.core.lacks_lost_entries() => {
+                self.change_role(Next::StepDown)
+            }
             Next::StandForElection => self.become_candidate(false),
             Next::Lead => self.become_leader(),
         }
@@ -460,7 +464,7 @@ impl<S: Storage> Raft<S> {
         if self.core.log.is_installing_snapshot() {
             return Err(CampaignError::InstallingSnapshot);
         }
-        if self.core.log.last() < self.core.lost_through {
+        if self.core.lacks_lost_entries() {
             return Err(CampaignError::LostEntries);
         }
         if self.core.current_term >= Term::MAX || self.core.log.last_index() >= LogIndex::MAX {

@@ -248,6 +248,7 @@ impl<S: Storage> RawNode<S> {
     ) -> Result<LogId, ProposeError> {
         let data = data.into();
         if data.is_empty() {
+            self.raft.core.check_running()?;
             return Err(ProposeError::EmptyCommand);
         }
         let mut payload = Payload::Data(data);

@@ -7,6 +7,7 @@
 
 use std::cell::Cell;
 
+use crate::common::nodes::state_at;
 use crate::common::nodes::{accepted, entry, granted, id, message, settings};
 use allocation_counter::{AllocationInfo, measure};
 use almadia::{

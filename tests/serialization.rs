@@ -39,6 +39,15 @@ fn ids_and_positions_are_numbers() {
 }
 
 #[test]
+fn a_position_is_stored_with_its_members() {
+    let members = ConfState::of_voters([id(1)]);
+    let text = serde_json::to_string(&members).expect("JSON");
+    let applied = almadia::Applied::from_parts_unchecked(LogId::new(3, 17), members);
+    let json = format!(r#"{{"id":{{"term":3,"index":17}},"conf_state":{text}}}"#);
+    assert_form(&applied, &json);
+}
+
+#[test]
 fn node_id_zero_is_rejected() {
     let error = serde_json::from_str::<NodeId>("0").expect_err("zero is not an id");
     assert!(error.to_string().contains("must not be 0"), "{error}");

@@ -94,6 +94,10 @@ impl<S: Storage> Core<S> {
         self.lost_through = self.lost_through.max(through);
     }
 
+    pub(super) fn lacks_lost_entries(&self) -> bool {
+        self.log.last() < self.lost_through
+    }
+
     fn vote_response(&self, granted: bool) -> Result<VoteResponse, StorageError> {
         if granted {
             return Ok(VoteResponse::Granted);

@@ -284,9 +284,12 @@ impl Run {
         // that was to be restored from a snapshot which is written already begins with that.
         let last = storage.last_index().expect("memory does not fail");
         let index = self.network.node(node).last_applied().min(last);
+        let members = self.network.node(node).membership().to_conf_state();
         let applied = match storage.term(index) {
-            Ok(term) if durable => LogId { term, index },
-            Ok(_) | Err(_) => LogId::ZERO,
+            Ok(term) if durable && index.0 > 0 => {
+                almadia::Applied::from_parts_unchecked(LogId { term, index }, members)
+            }
+            Ok(_) | Err(_) => faults::state_before(&storage),
         };
         self.network.restart_applied(node, storage, applied);
     }
@@ -295,13 +298,14 @@ impl Run {
     fn lie(&mut self, number: u64, lie: &Lie) {
         let node = self.network.node(number);
         let message = message(lie, node);
-        let before = node.clone();
+        let mut before = node.clone();
         let (mut general, result) = (node.clone(), node.step(message.clone()));
         assert_eq!(result, general.step_in_full(message));
         assert_eq!(&general, node, "the fast path has the same result");
         assert_eq!(node.halted(), None, "no peer stops a node");
         if let Err(error) = result {
             assert!(!matches!(error, StepError::Halted(_)));
+            faults::note_loss(&mut before, &error);
             assert_eq!(&before, node, "a refused message changes nothing: {error}");
         }
     }

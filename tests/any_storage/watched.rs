@@ -15,6 +15,9 @@ pub(crate) type Node = RawNode<Lying>;
 /// Why a node did not do what it was asked for.
 pub(crate) trait Refusal: std::error::Error {
     fn halted(&self) -> Option<&Halted>;
+
+    /// Makes the change that this refusal may cause.
+    fn note(&self, _: &mut Node) {}
 }
 
 impl Refusal for Halted {
@@ -40,9 +43,22 @@ refusals!(
     ProposeError,
     ReadError,
     RequestSnapshotError,
-    StepError,
     TransferError
 );
+
+impl Refusal for StepError {
+    fn halted(&self) -> Option<&Halted> {
+        if let Self::Halted(halted) = self {
+            Some(halted)
+        } else {
+            None
+        }
+    }
+
+    fn note(&self, node: &mut Node) {
+        crate::common::faults::note_loss(node, self);
+    }
+}
 
 /// Where a node has stopped, and why.
 #[derive(Debug, PartialEq, Eq)]
@@ -100,7 +116,7 @@ impl Watched {
         &mut self,
         call: impl FnOnce(&mut Node) -> Result<T, E>,
     ) -> Option<T> {
-        let before = self.node.clone();
+        let mut before = self.node.clone();
         let result = call(&mut self.node);
         let error = match result {
             Ok(value) => {
@@ -117,6 +133,7 @@ impl Watched {
         );
         let stopped_now = self.stop.is_none() && self.node.halted().is_some();
         if !stopped_now {
+            error.note(&mut before);
             assert_eq!(before, self.node, "a refusal changes nothing: {error}");
         }
         self.check();

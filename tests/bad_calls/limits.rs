@@ -1,6 +1,7 @@
 //! Limits, settings and values at their ends.
 
 use super::*;
+use crate::common::nodes::state_at;
 
 // --- Limits at their ends ---
 

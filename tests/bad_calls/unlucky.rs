@@ -2,6 +2,7 @@
 //! restart that has applied more than it knows to be committed.
 
 use super::*;
+use crate::common::nodes::state_at;
 
 // --- A Ready at the wrong time, or in the wrong hands ---
 

@@ -229,7 +229,7 @@ impl Group {
 
     /// Restarts a member whose state machine is only in memory.
     fn crash_and_replay(&mut self, n: u64) {
-        self.member(n).state = (LogId::ZERO, self.first_members.clone());
+        self.member(n).state = Applied::empty(self.first_members.clone());
         self.crash(n);
     }
 

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use almadia::{
-    AppendEntries, Body, Bytes, ConfState, Config, Entries, Entry, HardState, Heartbeat, LogId,
-    LogIndex, MemStorage, Message, NodeId, Payload, RawNode, Ready, RoleKind, Snapshot, StepError,
-    Storage, Term, VoteResponse,
+    AppendEntries, Applied, Body, Bytes, ConfState, Config, Entries, Entry, HardState, Heartbeat,
+    LogId, LogIndex, MemStorage, Message, NodeId, Payload, RawNode, Ready, RoleKind, Snapshot,
+    StepError, Storage, Term, VoteResponse,
 };
 
 pub(crate) type Node = RawNode<MemStorage>;
@@ -110,9 +110,30 @@ pub(crate) fn storage(terms: &[u64], current_term: u64, commit: u64) -> MemStora
     storage
 }
 
+/// A state machine that has applied nothing but the snapshot with which this log begins.
+pub(crate) fn state_before(log: &impl Storage) -> Applied {
+    let index = log.first_index().unwrap().previous();
+    let term = log.term(index).unwrap();
+    let members = log.initial_state().unwrap().conf_state;
+    Applied::from_parts_unchecked(LogId { term, index }, members)
+}
+
+/// Makes the only change that a rejected message may cause.
+pub(crate) fn note_loss<S: Storage>(node: &mut RawNode<S>, error: &StepError) {
+    if let StepError::CommitBeyondLog {
+        leader_commit,
+        reply,
+        ..
+    } = error
+    {
+        node.note_lost_entries(LogId::new(reply.term.0, leader_commit.0));
+    }
+}
+
 pub(crate) fn open(number: u64, storage: MemStorage, pre_vote: bool) -> Node {
     let config = Config::builder(id(number)).pre_vote(pre_vote);
-    super::nodes::try_open(config, storage).expect("the storage is sound")
+    let config = config.applied(state_before(&storage)).build();
+    RawNode::new(config.expect("the settings are sound"), storage).expect("the storage is sound")
 }
 
 /// Does everything the node asks for, at once. Returns what it sends.
@@ -206,7 +227,8 @@ pub(crate) fn every_role() -> [Node; 4] {
 /// The message is refused with this error, and the node is exactly as it was.
 #[track_caller]
 pub(crate) fn assert_refused(node: &mut Node, message: Message, error: &StepError) {
-    let before = node.clone();
+    let mut before = node.clone();
+    note_loss(&mut before, error);
     let described = format!("{}: {message:?}", node.role());
     assert_eq!(node.step(message).as_ref(), Err(error), "{described}");
     assert_eq!(before, *node, "{described}");
@@ -259,8 +281,9 @@ impl Network {
         let Some(node) = self.nodes.get_mut(&to) else {
             return;
         };
-        let before = node.clone();
+        let mut before = node.clone();
         if let Err(error) = node.step(message) {
+            note_loss(&mut before, &error);
             assert_eq!(node.halted(), None, "no peer stops a node");
             assert_eq!(before, *node, "a refused message changes nothing: {error}");
             self.refusals.push((to, error.clone()));
@@ -298,7 +321,7 @@ impl Network {
 
     /// Crashes the node and starts it from this storage.
     pub(crate) fn restart(&mut self, number: u64, storage: MemStorage) {
-        let applied = super::nodes::state_before(&storage);
+        let applied = state_before(&storage);
         self.restart_applied(number, storage, applied);
     }
 

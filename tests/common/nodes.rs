@@ -16,6 +16,8 @@ use almadia::{
 };
 use almadia::{Applied, Bytes, ConfState, StartError};
 
+pub(crate) use super::faults::state_before;
+
 pub(crate) type Node = RawNode<MemStorage>;
 
 pub(crate) fn id(number: u64) -> NodeId {
@@ -53,14 +55,6 @@ pub(crate) fn hard_state(term: u64, vote: Option<u64>, commit: u64) -> HardState
 /// A state machine that has applied this entry in a group of the voters 1 to 3.
 pub(crate) fn state_at(last: LogId) -> Applied {
     Applied::from_parts_unchecked(last, ConfState::of_voters([1, 2, 3].map(id)))
-}
-
-/// A state machine that has applied nothing but the snapshot with which this log begins.
-pub(crate) fn state_before(log: &impl Storage) -> Applied {
-    let index = log.first_index().unwrap().previous();
-    let term = log.term(index).unwrap();
-    let members = log.initial_state().unwrap().conf_state;
-    Applied::from_parts_unchecked(LogId { term, index }, members)
 }
 
 /// Starts a node. Unless the settings name a state machine, it is [`state_before`] the log.

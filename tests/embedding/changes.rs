@@ -209,7 +209,7 @@ fn a_restored_snapshot_ends_the_wait_for_earlier_changes() {
 #[test]
 fn a_late_call_does_not_undo_a_snapshot() {
     let members = restored_before_the_call().apply_conf_change(&demotion());
-    assert_eq!(members.unwrap().voters, [1, 2, 3].map(id));
+    assert_eq!(members.unwrap().conf_state().voters, [1, 2, 3].map(id));
 }
 
 #[test]
@@ -222,7 +222,14 @@ fn the_next_change_takes_effect_with_and_without_the_late_call() {
             if calls_late {
                 node.apply_conf_change(&demotion()).unwrap();
             }
-            assert_eq!(node.apply_conf_change(&next).unwrap().voters.len(), voters);
+            assert_eq!(
+                node.apply_conf_change(&next)
+                    .unwrap()
+                    .conf_state()
+                    .voters
+                    .len(),
+                voters
+            );
             assert_eq!(node.last_applied(), index(6));
         }
     }

@@ -13,7 +13,7 @@ use almadia::{
 use crate::common::nodes::{
     Node, append, disk, id, index, leader, message, open, settings, settle,
 };
-use crate::common::nodes::{snapshot, take};
+use crate::common::nodes::{snapshot, state_at, take};
 
 /// Records what it is asked to do, and does it.
 #[derive(Default)]
@@ -59,7 +59,7 @@ impl Duties<MemStorage> for Recorder {
 
     fn apply(
         &mut self,
-        disk: &mut MemStorage,
+        _: &mut MemStorage,
         committed: &Committed<'_>,
         membership: Option<&ConfState>,
     ) -> Result<(), StorageError> {

@@ -194,6 +194,21 @@ fn a_node_that_knows_of_its_lost_entries_elects_no_leader_without_them() {
 }
 
 #[test]
+fn a_pre_vote_ends_when_the_node_learns_of_its_lost_entries() {
+    use crate::common::nodes::{heartbeat, message};
+    let mut group = Group::new(3);
+    group.write_among(&[1, 2], "a");
+    let log = group.at(3).log();
+    group.start(2, log, Machine::empty(3));
+    group.at(3).raw.forget_leader();
+    let node = &mut group.at(2).raw;
+    node.campaign().unwrap();
+    assert!(node.step(message(1, 2, 1, heartbeat(2))).is_err());
+    group.run(&[2, 3], 0);
+    assert_eq!(group.at(2).raw.role(), RoleKind::Follower);
+}
+
+#[test]
 fn a_seed_that_contains_the_id_gives_different_timeouts() {
     let seeds: [fn(u64) -> u64; 4] = [|_| 0, |id| id, |id| 77 ^ id, |id| 77 << 32 | id];
     for seed in seeds {

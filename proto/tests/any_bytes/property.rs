@@ -9,7 +9,9 @@
 use std::collections::VecDeque;
 
 use crate::common::draw::{at_most, one_of, until_the_end};
-use almadia::{Bytes, Config, Entry, MemStorage, Message, NodeId, RawNode, StepError, Storage};
+use almadia::{
+    Applied, Bytes, Config, Entry, MemStorage, Message, NodeId, RawNode, StepError, Storage,
+};
 use almadia_proto::{Decode, Encode, Encoder};
 use arbitrary::{Arbitrary, Result, Unstructured};
 
@@ -135,7 +137,15 @@ fn id(at: usize) -> NodeId {
 }
 
 fn open(at: usize, storage: MemStorage, pre_vote: bool) -> Node {
-    let config = Config::builder(id(at)).pre_vote(pre_vote).build();
+    // The state machine is in memory.
+    let members = storage.initial_state().expect("it can be read").conf_state;
+    let snapshot = storage.saved_snapshot();
+    let applied = snapshot.map_or_else(|| Applied::empty(members), almadia::Snapshot::applied);
+    assert_eq!(Applied::decode(applied.encode()).as_ref(), Ok(&applied));
+    let config = Config::builder(id(at))
+        .pre_vote(pre_vote)
+        .applied(applied)
+        .build();
     RawNode::new(config.expect("the settings are sound"), storage).expect("the storage is sound")
 }
 
@@ -210,11 +220,14 @@ impl Network {
             return;
         };
         assert_eq!(Message::decode(message.encode()).as_ref(), Ok(&message));
-        let before = self.nodes[at].clone();
+        let (mut before, term) = (self.nodes[at].clone(), message.term);
         let result = self.nodes[at].step(message);
         assert_eq!(self.nodes[at].halted(), None, "no peer stops a node");
         if let Err(error) = result {
             assert!(!matches!(error, StepError::Halted(_)));
+            if let StepError::CommitBeyondLog { leader_commit, .. } = error {
+                before.note_lost_entries(almadia::LogId::new(term.0, leader_commit.0));
+            }
             assert_eq!(
                 before, self.nodes[at],
                 "what is refused changes nothing: {error}"

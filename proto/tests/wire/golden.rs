@@ -45,6 +45,16 @@ macro_rules! same_to_peers {
 }
 
 #[test]
+fn the_position_of_a_state_machine_is_the_metadata_of_a_snapshot() {
+    let members = ConfState::of_voters([node(1)]);
+    let applied = almadia::Applied::from_parts_unchecked(LogId::new(2, 7), members);
+    let bytes = applied.encode();
+    assert_eq!(*bytes, [0x0a, 2, 0x08, 1, 0x10, 7, 0x18, 2]);
+    assert_eq!(applied.snapshot("").encode().slice(2..), bytes);
+    assert_eq!(Decode::decode(bytes), Ok(applied));
+}
+
+#[test]
 fn hard_states_and_conf_states() {
     let hard_state = HardState {
         current_term: Term(2),
