@@ -2,7 +2,8 @@
 //!
 //! Those of commit 2f2ccf8 have five groups, those of 9f77f3f have services in placed groups, those
 //! of c0cd8d3b have key ranges on the disk, and those of 220a3bf7 have transactions and the bounds
-//! of keys. A running cluster of the first two commits is upgraded one host at a time.
+//! of keys. Those of 09dc7a3e have a retirement and single releases of results. A running cluster of
+//! the first two commits is upgraded one host at a time.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -23,7 +24,7 @@ const SUM: u64 = 4500;
 const ADDED: u64 = 1 + 2 + 3 + 4 + 5;
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// A released program.
+/// A program that opens the directories of a release.
 #[derive(Clone, Copy)]
 struct Program<'a> {
     path: &'a str,
@@ -48,7 +49,7 @@ const SERVICES: Program = Program {
     greeting: None,
 };
 
-/// A process of a released program. It is killed when it is dropped.
+/// A process of a program. It is killed when it is dropped.
 struct Host(Dialogue);
 
 impl Host {
@@ -131,16 +132,17 @@ fn unpack(name: &str) -> TempDir {
     directory
 }
 
-/// Lets a program with all its hosts check an archive. Returns its verdict.
+/// Lets a program with all its hosts check an archive. Returns its verdict. `ports` has the first
+/// port of each cluster.
 ///
-/// The programs are released, and do not repeat a fenced call when the leader has changed. That is
-/// frequent on a busy machine, with any release. So the check then begins again.
-fn check(archive: &str, program: &str, port: u16) -> String {
+/// The programs do not retry a fenced call when the leader has changed. That is frequent on a busy
+/// machine. So the check then begins again.
+fn check(archive: &str, program: &str, ports: &[u16]) -> String {
     let mut errors = String::new();
     for _ in 0..5 {
         let directory = unpack(archive);
         let log = directory.path().join("errors.log");
-        wait_for_ports(port);
+        ports.iter().copied().for_each(wait_for_ports);
         let mut command = Command::new(program);
         command.arg("check").arg(directory.path());
         let program = Dialogue::start(command.stderr(File::create(&log).unwrap())).unwrap();
@@ -158,15 +160,22 @@ fn check(archive: &str, program: &str, port: u16) -> String {
 #[test]
 fn released_ranges_and_their_backup_keep_all_fenced_writes() {
     let program = env!("CARGO_BIN_EXE_ranges-format-1");
-    let line = check("ranges-format-1", program, 22700);
+    let line = check("ranges-format-1", program, &[22700]);
     assert!(line.contains("have all fenced writes"), "{line}");
 }
 
 #[test]
 fn released_transactions_and_their_backup_keep_all_writes_and_keys() {
     let program = env!("CARGO_BIN_EXE_transactions-format-1");
-    let line = check("transactions-format-1", program, 22800);
+    let line = check("transactions-format-1", program, &[22800]);
     assert!(line.contains("have all transactions and keys"), "{line}");
+}
+
+#[test]
+fn released_retirements_and_their_backups_keep_all_values_and_keys() {
+    let program = env!("CARGO_BIN_EXE_retirements-format-1");
+    let line = check("retirements-format-1", program, &[22900, 22910]);
+    assert!(line.contains("have all values and keys"), "{line}");
 }
 
 #[test]
@@ -240,7 +249,7 @@ fn under_load<'a>(
     })
 }
 
-/// `docs/compatibility.md` shows how to build the released program.
+/// `docs/testing.md` shows how to build the released program.
 #[test]
 #[ignore = "needs the path of this program, built with commit 2f2ccf8, in RELEASED_PROGRAM"]
 fn a_released_cluster_is_upgraded_under_load() {
