@@ -106,10 +106,11 @@ the first release of the core. Tests that are not run are listed with a reason.
   --only TEXT   runs only the tests of packages whose name contains TEXT, such as host or 2f2ccf8
 
 upgrade
-Builds the released versions of almadia-host below target/upgrade. Upgrades a cluster of each under
-load, with placed groups, moves, backups and a rollback, and checks that each write is applied once.
+Builds almadia-host of 0.1.4 (commit 09dc7a3e) below target/upgrade. Upgrades a cluster of it one host
+at a time under load, with placed groups, moves, backups and a rollback, and checks that each write is
+applied once. Needs the Git history.
 
-  --only COMMIT   only 39292e2f, c0cd8d3b or 220a3bf7
+  --only COMMIT   start from 220a3bf7, c0cd8d3b or 39292e2f instead
 ";
 
 const COMMANDS: [&str; 10] = [

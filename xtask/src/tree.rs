@@ -1,9 +1,11 @@
-//! Copies the files that git knows, so that a command can patch them.
+//! Copies the files that git knows, so that a command can patch or build them.
 
 use std::error::Error;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
+
+use crate::step;
 
 /// Copies the workspace. Removes the files of an earlier copy, so that a deleted test cannot catch
 /// a bug.
@@ -46,4 +48,25 @@ pub(crate) fn copy_for_test(name: &str) -> Result<std::path::PathBuf, Box<dyn Er
     let tree = root.join("target/patches").join(name);
     copy(&root, &tree)?;
     Ok(tree)
+}
+
+/// Replaces a folder by the files of a commit.
+pub(crate) fn unpack(root: &Path, commit: &str, folder: &Path) -> Result<(), Box<dyn Error>> {
+    if folder.exists() {
+        fs::remove_dir_all(folder)?;
+    }
+    fs::create_dir_all(folder)?;
+    let mut archive = Command::new("git")
+        .args(["archive", "--format=tar", commit])
+        .current_dir(root)
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let files = archive.stdout.take().ok_or("git archive has no output")?;
+    let mut unpack = Command::new("tar");
+    unpack.args(["-xmf", "-", "-C"]).arg(folder).stdin(files);
+    step::quietly(&mut unpack)?;
+    if !archive.wait()?.success() {
+        return Err(format!("git archive {commit} failed").into());
+    }
+    Ok(())
 }

@@ -1,8 +1,8 @@
 //! `cargo xtask upgrade`: checks that a running cluster of a released `almadia-host` can upgrade to
 //! this one, and roll back.
 //!
-//! The command builds `released/host/src/bin/journal.rs` with each release and with the current
-//! host. `upgrade/cluster.rs` runs the hosts and their client.
+//! The command builds the program `journal` with the release and with the current host.
+//! `upgrade/cluster.rs` runs the hosts and their client.
 
 mod cluster;
 
@@ -15,50 +15,81 @@ use serde_json::json;
 
 use self::cluster::{Cluster, HOSTS};
 use crate::workspace::Workspace;
-use crate::{program, released};
+use crate::{program, tree};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Each release, and whether `compatible_with` accepts it.
-const RELEASES: [(&str, bool); 3] = [("39292e2f", false), ("c0cd8d3b", true), ("220a3bf7", true)];
+/// The source of the current program.
+const PROGRAM: &str = "released/host/src/bin/journal.rs";
+/// The commit and the path of a source that compiles with all releases. So the current program can
+/// follow a change of the API.
+const OLD_PROGRAM: (&str, &str) = ("09dc7a3e", "released/host/src/bin/journal.rs");
+
+/// How long a cluster can roll back to a release.
+#[derive(Clone, Copy, PartialEq)]
+enum Rollback {
+    /// At any time, because the release reads all current formats.
+    Always,
+    /// While `compatible_with` names the release.
+    WithSetting,
+    /// While a member runs the release.
+    WhileMixed,
+}
+
+/// The first release is the default. Only its rolling upgrade is promised.
+const RELEASES: [(&str, Rollback); 4] = [
+    ("09dc7a3e", Rollback::Always),
+    ("220a3bf7", Rollback::WithSetting),
+    ("c0cd8d3b", Rollback::WithSetting),
+    ("39292e2f", Rollback::WhileMixed),
+];
 
 pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
-    if !RELEASES.iter().any(|it| it.0.contains(only)) {
+    let Some((release, rollback)) = RELEASES.into_iter().find(|it| it.0.starts_with(only)) else {
         return Err(format!("choose one of {:?}", RELEASES.map(|it| it.0)).into());
-    }
+    };
     let root = &root.canonicalize()?;
     let folder = Workspace::read(root)?.target.join("upgrade");
-    let new = build(root, &folder, "current", root)?;
-    for (release, has_setting) in RELEASES.into_iter().filter(|it| it.0.contains(only)) {
-        let (sources, data) = (folder.join(release), folder.join("data"));
-        if !sources.exists() {
-            released::unpack(root, release, &folder.join("incomplete"))?;
-            fs::rename(folder.join("incomplete"), &sources)?;
-        }
-        let old = build(root, &folder, release, &sources)?;
-        let writes = Cluster::run(&data, &old, |it| {
-            upgrade(it, [&old, &new], has_setting.then_some(release))
-        })
-        .map_err(|error| {
-            format!(
-                "the upgrade from {release} has failed: {error}. The directories are in {}",
-                data.display()
-            )
-        })?;
-        println!("the upgrade from {release} passed, with {writes} writes");
-    }
+    let old_program = sources(root, &folder, OLD_PROGRAM.0)?.join(OLD_PROGRAM.1);
+    let old_sources = sources(root, &folder, release)?;
+    let new = build(root, &folder, "current", root, &root.join(PROGRAM))?;
+    let old = build(root, &folder, release, &old_sources, &old_program)?;
+    let data = folder.join("data");
+    let writes = Cluster::run(&data, &old, |it| {
+        upgrade(it, [&old, &new], release, rollback)
+    })
+    .map_err(|error| {
+        format!(
+            "the upgrade from {release} has failed: {error}. The directories are in {}",
+            data.display()
+        )
+    })?;
+    println!("the upgrade from {release} passed, with {writes} writes");
     Ok(())
 }
 
+/// Returns a folder with the files of a commit. Keeps an existing one, so that cargo does not build
+/// it again.
+fn sources(root: &Path, folder: &Path, commit: &str) -> Outcome<PathBuf> {
+    let (sources, incomplete) = (folder.join(commit), folder.join("incomplete"));
+    if !sources.exists() {
+        tree::unpack(root, commit, &incomplete)?;
+        fs::rename(incomplete, &sources)?;
+    }
+    Ok(sources)
+}
+
 /// Builds the program with the host in `sources`.
-fn build(root: &Path, folder: &Path, release: &str, sources: &Path) -> Outcome<PathBuf> {
+fn build(
+    root: &Path,
+    folder: &Path,
+    release: &str,
+    sources: &Path,
+    program: &Path,
+) -> Outcome<PathBuf> {
     let name = format!("journal-{release}");
     let package = folder.join(&name);
-    let [program, host] = [
-        root.join("released/host/src/bin/journal.rs"),
-        sources.join("crates/host"),
-    ]
-    .map(|it| json!(it));
+    let (program, host) = (json!(program), json!(sources.join("crates/host")));
     let manifest = format!(
         r#"workspace = {{}}
 package = {{ name = "{name}", edition = "2024" }}
@@ -85,11 +116,17 @@ tokio = {{ version = "1", features = ["macros", "rt"] }}
     )
 }
 
-fn upgrade(cluster: &Cluster, [old, new]: [&Path; 2], setting: Option<&str>) -> Outcome<()> {
+fn upgrade(
+    cluster: &Cluster,
+    [old, new]: [&Path; 2],
+    release: &str,
+    rollback: Rollback,
+) -> Outcome<()> {
+    let setting = (rollback == Rollback::WithSetting).then_some(release);
     let last = HOSTS - 1;
     let move_replica = |at| cluster.ask(at, "move").map(drop);
-    if setting.is_none() {
-        // The members must not change while these releases run.
+    if rollback == Rollback::WhileMixed {
+        // The members must not change while this release runs.
         cluster.ask_until(0, "rests", |it| it == true)?;
         cluster.ask(0, "pause")?;
     }
@@ -97,14 +134,16 @@ fn upgrade(cluster: &Cluster, [old, new]: [&Path; 2], setting: Option<&str>) -> 
     cluster.replace(0..last, new, setting)?;
     cluster.check_backup(0, last)?;
     cluster.check_backup(last, 0)?;
-    if setting.is_some() {
+    if rollback != Rollback::WhileMixed {
         move_replica(last)?;
-        println!("the last one follows, with `compatible_with`");
+        println!("the last one follows");
         cluster.replace(last..HOSTS, new, setting)?;
         move_replica(0)?;
     }
     let saved = cluster.back_up(0)?;
-    cluster.ask_until(0, "status", |it| it["has_ended_upgrade"] == false)?;
+    // Without new formats, the old release has already finalized the upgrade.
+    let is_finalized = rollback == Rollback::Always;
+    cluster.ask_until(0, "status", |it| it["has_ended_upgrade"] == is_finalized)?;
 
     println!("all hosts go back");
     cluster.replace(0..HOSTS, old, None)?;
@@ -118,6 +157,9 @@ fn upgrade(cluster: &Cluster, [old, new]: [&Path; 2], setting: Option<&str>) -> 
     }
     move_replica(0)?;
     cluster.check_backup(0, last)?;
+    if rollback == Rollback::Always {
+        return Ok(());
+    }
 
     println!("one host tries to go back too late");
     cluster.start(last, old, None)?;

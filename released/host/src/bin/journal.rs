@@ -1,4 +1,5 @@
-//! The host of `cargo xtask upgrade`. It uses only the API of commit 39292e2f.
+//! The host of `cargo xtask upgrade`. The old hosts run the version of this file in commit
+//! 09dc7a3e, so both must have the same commands, states and input lines.
 //!
 //! The argument is a `Config` in JSON. Each input line is answered with one line: a `Result` in JSON.
 
