@@ -19,9 +19,6 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
-        with:
-          # The checks build the released commits.
-          fetch-depth: 0
       - run: sudo apt-get update && sudo apt-get install --yes xz-utils protobuf-compiler librocksdb-dev libclang-dev
       # Each new version of clippy has new lints. `.ci/run` adds the targets for other platforms.
       - run: rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
@@ -57,8 +54,6 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0
       - run: brew install xz protobuf
       - run: cargo test --workspace --locked
 

@@ -180,7 +180,6 @@ fn a_snapshot_that_later_commands_change_is_found() {
 #[test]
 fn typed_services_keep_their_promises() {
     let mut totals = Totals::default();
-    // The released test has the same seeds.
     for seed in (0..20).chain((29..100).step_by(10)) {
         println!("seed {seed}");
         totals.add(check_services(seed));

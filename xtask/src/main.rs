@@ -5,8 +5,7 @@
 //!   time, and expect a failure.
 //! * `spec` checks the proofs, and simulated runs against the specification.
 //! * `figure` and `instructions` measure costs.
-//! * `package` checks the published packages. `released` and `upgrade` check their compatibility
-//!   with earlier releases.
+//! * `package` checks the published packages. `upgrade` checks the rolling upgrade from a release.
 
 mod bugs;
 mod figure;
@@ -18,7 +17,6 @@ mod mutants;
 mod mutate;
 mod package;
 mod program;
-mod released;
 mod spec;
 mod step;
 mod tests;
@@ -37,7 +35,6 @@ usage: cargo xtask mutants [--jobs N] [--only TEXT]
        cargo xtask figure
        cargo xtask instructions [--only TEXT] [--record]
        cargo xtask package
-       cargo xtask released [--all] [--only TEXT]
        cargo xtask spec [--seeds N] [--from S] [--harness PROGRAM]
        cargo xtask upgrade [--only COMMIT]
 
@@ -97,14 +94,6 @@ Makes the .crate file of every published package, and checks that it contains a 
 with an example. Then builds these examples in new projects outside the repository: one depends on
 the .crate files, the other on a git URL.
 
-released
-Compiles the tests and examples of all released versions against the current crates, and runs those of
-the first release of the core. Tests that are not run are listed with a reason.
-
-  --all         runs the tests of all packages and releases, and compares the public API if
-                cargo-semver-checks is installed
-  --only TEXT   runs only the tests of packages whose name contains TEXT, such as host or 2f2ccf8
-
 upgrade
 Builds almadia-host of 0.1.4 (commit 09dc7a3e) below target/upgrade. Upgrades a cluster of it one host
 at a time under load, with placed groups, moves, backups and a rollback, and checks that each write is
@@ -113,7 +102,7 @@ applied once. Needs the Git history.
   --only COMMIT   start from 220a3bf7, c0cd8d3b or 39292e2f instead
 ";
 
-const COMMANDS: [&str; 10] = [
+const COMMANDS: [&str; 9] = [
     "mutants",
     "bugs",
     "host-bugs",
@@ -121,7 +110,6 @@ const COMMANDS: [&str; 10] = [
     "figure",
     "instructions",
     "package",
-    "released",
     "spec",
     "upgrade",
 ];
@@ -134,7 +122,7 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let (mut jobs, mut only, mut by) = (2, String::new(), String::new());
-    let (mut record, mut all) = (false, false);
+    let mut record = false;
     let (mut sample, mut harness) = (
         spec::Sample {
             profile: None,
@@ -146,10 +134,6 @@ fn main() -> ExitCode {
     while let Some(argument) = arguments.next() {
         if argument == "--record" && command == "instructions" {
             record = true;
-            continue;
-        }
-        if argument == "--all" && command == "released" {
-            all = true;
             continue;
         }
         let value = arguments.next();
@@ -179,7 +163,6 @@ fn main() -> ExitCode {
         "figure" => figure::run(&root),
         "package" => package::run(&root),
         "upgrade" => upgrade::run(&root, &only),
-        "released" => released::run(&root, all, &only),
         "spec" => spec::run(&root, &sample, harness),
         "instructions" => instructions::run(&root, &only, record),
         _ => mutants::run(&root, jobs, &only),

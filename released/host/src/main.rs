@@ -1,4 +1,4 @@
-//! One host of three with many groups, controlled through standard input. It uses only the API of commit 2f2ccf8.
+//! One host of three with many groups, controlled through standard input.
 //!
 //! Arguments: directory, host number (1 to 3), base port, number of groups. Each input line is answered with one line:
 //! `write` adds the group's position (1, 2, ...) to every group, and `read` prints the sum of all groups.

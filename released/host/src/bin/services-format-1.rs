@@ -84,7 +84,7 @@ fn load<F: Future>(callers: u64, seconds: u64, work: impl Fn(u64) -> F) -> Strin
         }
         times
     };
-    let mut times = block_on(join_all((0..callers).map(|it| caller(it)))).concat();
+    let mut times = block_on(join_all((0..callers).map(caller))).concat();
     times.sort_by(f64::total_cmp);
     format!(
         "{} {:.2} {:.1}",
@@ -129,7 +129,7 @@ fn main() {
             "leads" => host.is_leader().to_string(),
             "term" => format!("{:?}", host.status().term),
             "fill" => (0..count / 10_000)
-                .map(|it| host.call_blocking(notes(it * 10_000, 10_000, 100)).unwrap())
+                .inspect(|it| _ = host.call_blocking(notes(it * 10_000, 10_000, 100)).unwrap())
                 .count()
                 .to_string(),
             "size" => host.read_blocking(|it| it.notes.len()).unwrap().to_string(),
@@ -179,7 +179,7 @@ fn main() {
             }),
             "read" => each(count, async |it| book(it).await.query(()).await.unwrap()),
             "spread" => {
-                let books = block_on(join_all((0..count).map(|it| book(it))));
+                let books = block_on(join_all((0..count).map(&book)));
                 load(256, 5, async |it| {
                     books[(it * 7919 % count) as usize]
                         .call(Command::Add(0))
