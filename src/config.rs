@@ -4,6 +4,8 @@
 //! Owns [`Config`], its defaults and its validation. Every `Config` is valid, so code that reads a
 //! `Config` does not check it again. Does not depend on the code of the protocol.
 
+use alloc::boxed::Box;
+
 use getset::CopyGetters;
 use thiserror::Error;
 
@@ -196,7 +198,7 @@ pub struct Config {
     /// memory.
     pub(crate) max_tail_bytes: u64,
     #[getset(skip)]
-    pub(crate) applied: Option<Applied>,
+    pub(crate) applied: Option<Box<Applied>>,
     /// The seed of all random choices. Default: 0.
     ///
     /// The node combines the seed with its id, so all nodes of a group can have the same seed. The
@@ -227,7 +229,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// The position and the membership of the state machine when the node starts. Default: none,
+    /// Returns the position and the membership of the state machine at the start. Default: none,
     /// which is enough for a log without entries.
     ///
     /// The node returns only later entries, and counts the log as committed up to this position. A
@@ -239,8 +241,8 @@ impl Config {
     /// snapshot of the log. [`RawNode::ready`](crate::RawNode::ready) stops the node instead, so
     /// restore that snapshot before the start.
     #[must_use]
-    pub const fn applied(&self) -> Option<&Applied> {
-        self.applied.as_ref()
+    pub fn applied(&self) -> Option<&Applied> {
+        self.applied.as_deref()
     }
 
     #[doc(hidden)]
@@ -520,7 +522,7 @@ impl ConfigBuilder {
     /// A node whose log has entries does not start without this value. If the state machine begins
     /// empty again, pass [`Applied::empty`]. [`Config::applied`] has the details.
     pub fn applied(mut self, applied: Applied) -> Self {
-        self.config.applied = Some(applied);
+        self.config.applied = Some(Box::new(applied));
         self
     }
 

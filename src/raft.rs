@@ -464,11 +464,11 @@ impl<S: Storage> Raft<S> {
         if self.core.log.is_installing_snapshot() {
             return Err(CampaignError::InstallingSnapshot);
         }
-        if self.core.lacks_lost_entries() {
-            return Err(CampaignError::LostEntries);
-        }
         if self.core.current_term >= Term::MAX || self.core.log.last_index() >= LogIndex::MAX {
             return Err(CampaignError::NothingLeft);
+        }
+        if self.core.lacks_lost_entries() {
+            return Err(CampaignError::LostEntries);
         }
         let halted = |error: StorageError| CampaignError::Halted(Halted { error });
         if self.core.log.has_unapplied_change().map_err(halted)? {

@@ -86,14 +86,13 @@ fn follower(settings: ConfigBuilder, voters: u64, terms: &[u64]) -> Node {
     let config = settings
         .max_inflight_messages(1 << 20)
         .max_inflight_bytes(1 << 40)
-        .max_uncommitted_bytes(1 << 40)
-        .build();
+        .max_uncommitted_bytes(1 << 40);
     let storage = Counted {
         log: nodes::disk(voters, terms),
         calls: Cell::new(0),
         entries: Cell::new(0),
     };
-    RawNode::new(config.unwrap(), storage).unwrap()
+    RawNode::new(nodes::config_for(config, &storage.log), storage).unwrap()
 }
 
 /// Does what the node asks for, and returns its messages.

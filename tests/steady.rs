@@ -58,6 +58,11 @@ impl Storage for WriteOnly {
     fn snapshot(&self, _: LogIndex, _: NodeId) -> Result<Snapshot, StorageError> {
         self.read()
     }
+
+    /// The default would look up the first writes, which this storage does not keep.
+    fn acknowledged(&self, _: &almadia::Acknowledged) -> Result<(), StorageError> {
+        Ok(())
+    }
 }
 
 type Node = RawNode<WriteOnly>;

@@ -69,7 +69,7 @@ impl<S: Storage> Core<S> {
         has_snapshot: bool,
     ) -> Result<(), StorageError> {
         // A later write may already have replaced the stored log with a snapshot.
-        let is_sampled = (has_snapshot || has_entries && self.durability.take_sample())
+        let is_sampled = (has_snapshot || has_entries && self.samples.take())
             && self.log.is_not_replaced_after(self.durability.log());
         let (current_term, voted_for) = self.durability.vote();
         let durable = self.durability.log();
@@ -152,8 +152,9 @@ impl<S: Storage> Raft<S> {
     /// Notes that the state machine contains everything up to `index`.
     pub(crate) fn applied(&mut self, index: LogIndex) -> Result<(), AcknowledgeError> {
         self.core.check_running()?;
+        let is_news = self.core.log.is_applying();
         let result = self.note_applied(index);
-        if result.is_ok() {
+        if is_news && result.is_ok() {
             self.core.log.note_separate_report();
         }
         self.finish_acknowledgement(result)

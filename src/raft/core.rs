@@ -10,7 +10,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::adaptive_timeout::AdaptiveTimeout;
-use super::durability::{Durability, Vote};
+use super::durability::{Durability, Samples, Vote};
 use super::past_members::PastMembers;
 use super::pending_changes::{CampaignRetry, PendingChanges};
 use super::read_index::Reads;
@@ -83,6 +83,7 @@ pub(crate) struct Core<S> {
     pub(crate) current_term: Term,
     pub(crate) voted_for: Option<NodeId>,
     pub(crate) durability: Durability,
+    pub(super) samples: Samples,
     /// The last hard state that the embedder has received to persist.
     pub(crate) handed_out: HardState,
     pub(crate) next_ready: NextReady,
@@ -105,8 +106,8 @@ pub(crate) struct Core<S> {
     pub(crate) transfers: Transfers,
     pub(crate) snapshot_request: SnapshotRequest,
     /// A log that is at least as up-to-date as this position has the committed entries that this
-    /// node has lost. Zero unless the node knows of such a loss.
-    pub(super) lost_through: LogId,
+    /// node has lost. Boxed, because a loss is rare.
+    pub(super) lost_through: Option<Box<LogId>>,
     pub(crate) halted: Option<Box<Halted>>,
     /// Whether `drive` is running. If this is still `true` when the embedder calls the node again,
     /// a method of the embedder's `Duties` has panicked.
@@ -126,7 +127,7 @@ impl<S: Storage> Core<S> {
             return Err(StorageError::Contract("the hard state's term is out of range").into());
         }
         let applied = config.applied.take();
-        let position = applied.as_ref().map_or(LogId::ZERO, Applied::id);
+        let position = applied.as_deref().map_or(LogId::ZERO, Applied::id);
         let may_apply_unpersisted = config.max_apply_unpersisted_entries > 0;
         let log = Log::open(
             storage,
@@ -136,7 +137,7 @@ impl<S: Storage> Core<S> {
             config.witness,
         )?;
         let stored = &initial.conf_state;
-        let membership = first_membership(&config, applied.as_ref(), stored, &hard_state, &log)?;
+        let membership = first_membership(&config, applied.as_deref(), stored, &hard_state, &log)?;
         // A node without a membership joins the group through a snapshot, which contains the
         // membership.
         let snapshot_request = if membership.is_empty() && !config.membership_from_log {
@@ -146,7 +147,6 @@ impl<S: Storage> Core<S> {
         };
         let vote = (hard_state.current_term, hard_state.voted_for);
         let durability = Durability::at_start(log.last_index(), vote, handed_out.commit_index);
-        let reads = Reads::new(config.id, config.incarnation);
         let mut core = Self {
             config,
             past_members: PastMembers::since(log.last_applied()),
@@ -160,6 +160,7 @@ impl<S: Storage> Core<S> {
             current_term: hard_state.current_term,
             voted_for: hard_state.voted_for,
             durability,
+            samples: Samples::AT_START,
             handed_out,
             next_ready: NextReady::default(),
             origin: Origin::new(),
@@ -168,10 +169,10 @@ impl<S: Storage> Core<S> {
             failed_rounds: 0,
             adaptive_timeout: AdaptiveTimeout::default(),
             priorities_count_until: 0,
-            reads,
+            reads: Reads::default(),
             transfers: Transfers::default(),
             snapshot_request,
-            lost_through: LogId::ZERO,
+            lost_through: None,
             halted: None,
             is_driving: false,
             observer,

@@ -42,12 +42,22 @@ pub(crate) struct Write {
 
 /// The number of writes with entries that the storage still looks for. Comparisons of nodes ignore
 /// it, because it makes no difference with a correct run loop.
-#[derive(Clone, Debug, Eq)]
-struct Samples(u8);
+#[derive(Clone, Copy, Debug, Eq)]
+pub(super) struct Samples(u8);
 
 impl Samples {
     /// A loop that reports its writes too early can be lucky a few times, but not this often.
-    const AT_START: Self = Self(32);
+    pub(super) const AT_START: Self = Self(32);
+
+    /// Returns whether the storage is to look for the entries that were just reported as durable.
+    #[inline]
+    pub(super) const fn take(&mut self) -> bool {
+        let is_left = self.0 > 0;
+        if is_left {
+            self.0 -= 1;
+        }
+        is_left
+    }
 }
 
 impl PartialEq for Samples {
@@ -71,7 +81,6 @@ pub(crate) struct Durability {
     commit_index: LogIndex,
     /// The index of the last membership change that has waited for a write.
     awaited_change: LogIndex,
-    samples: Samples,
 }
 
 impl Durability {
@@ -85,18 +94,7 @@ impl Durability {
             vote,
             commit_index,
             awaited_change: LogIndex::ZERO,
-            samples: Samples::AT_START,
         }
-    }
-
-    /// Returns whether the storage is to look for the entries that were just reported as durable.
-    #[inline]
-    pub(crate) const fn take_sample(&mut self) -> bool {
-        let is_left = self.samples.0 > 0;
-        if is_left {
-            self.samples.0 -= 1;
-        }
-        is_left
     }
 
     /// Returns the index up to which the log is durable.

@@ -33,19 +33,11 @@ use crate::types::{LogId, LogIndex, NodeId};
 // --- The node that requests a read ---
 
 /// The reads that were requested on this node, in any role.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Reads {
     /// The reads without a result, oldest first. All reads have the same timeout, so the oldest
     /// read times out first.
     waiting: VecDeque<OwnRead>,
-    /// The value of `Config::incarnation`, which is different at each start of the node. The node
-    /// identifies each forwarded read by a token, because the contexts of the callers need not be
-    /// unique. Each token contains the incarnation. So the node never uses a token from before a
-    /// restart again.
-    incarnation: u32,
-    /// The id of this node. A leader that runs raft-rs requires different tokens from different
-    /// nodes. For short tokens, `almadia-proto` ensures this.
-    node: NodeId,
     /// The number of reads that the node has accepted since its start.
     accepted: u64,
 }
@@ -58,46 +50,37 @@ struct OwnRead {
     ticks_left: u32,
 }
 
-impl Reads {
-    pub(crate) fn new(node: NodeId, incarnation: Option<u32>) -> Self {
-        Self {
-            node,
-            waiting: VecDeque::new(),
-            incarnation: incarnation.unwrap_or(0),
-            accepted: 0,
+/// Returns the token with which the read with this number is forwarded to the leader.
+///
+/// The contexts of the callers need not be unique. Each token contains `Config::incarnation`, so
+/// the node never uses a token from before a restart again. A leader that runs raft-rs also requires
+/// different tokens from different nodes. For short tokens, `almadia-proto` ensures this.
+fn token_of(config: &Config, number: u64) -> Token {
+    let incarnation = config.incarnation.unwrap_or(0);
+    match u32::try_from(number) {
+        Ok(number) => Token::Number(u64::from(incarnation) << u32::BITS | u64::from(number)),
+        // After about four billion reads, the number needs more space.
+        Err(_) => {
+            let node = config.id.get().to_be_bytes();
+            let token = [&node[..], &incarnation.to_be_bytes(), &number.to_be_bytes()].concat();
+            Token::Bytes(token.into())
         }
     }
+}
 
+impl Reads {
     pub(super) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Returns the token with which this read is forwarded to the leader.
-    fn token(&self, number: u64) -> Token {
-        match u32::try_from(number) {
-            Ok(number) => {
-                Token::Number(u64::from(self.incarnation) << u32::BITS | u64::from(number))
-            }
-            // After about four billion reads, the number needs more space.
-            Err(_) => {
-                let (node, incarnation) = (
-                    self.node.get().to_be_bytes(),
-                    self.incarnation.to_be_bytes(),
-                );
-                let token = [&node[..], &incarnation, &number.to_be_bytes()].concat();
-                Token::Bytes(token.into())
-            }
-        }
-    }
-
     /// Removes the read with this token, and returns its context.
-    fn take(&mut self, token: &Token) -> Option<Bytes> {
+    fn take(&mut self, config: &Config, token: &Token) -> Option<Bytes> {
         let number = match token {
             Token::None => return None,
             Token::Number(token) => token & u64::from(u32::MAX),
             Token::Bytes(token) => u64::from_be_bytes(*token.last_chunk()?),
         };
-        if self.token(number) != *token {
+        if token_of(config, number) != *token {
             return None;
         }
         let position = self
@@ -186,7 +169,7 @@ impl<S: Storage> Core<S> {
     /// for the answer to this read.
     pub(super) fn forward_read(&mut self, leader: NodeId, number: u64) {
         if self.config.incarnation.is_some() {
-            let token = self.reads.token(number);
+            let token = token_of(&self.config, number);
             self.send_without_term(leader, || Body::ReadIndex(token));
         }
     }
@@ -222,7 +205,7 @@ impl<S: Storage> Core<S> {
         if self.config.incarnation.is_none() {
             return Ok(());
         }
-        if let Some(context) = self.reads.take(&response.token) {
+        if let Some(context) = self.reads.take(&self.config, &response.token) {
             self.end_read(context, Ok(read_index));
         }
         Ok(())
@@ -530,7 +513,11 @@ mod tests {
     #[test]
     fn each_token_finds_its_own_read() {
         let node = NodeId::from(core::num::NonZeroU64::MIN);
-        let mut reads = Reads::new(node, Some(7));
+        let config = |start| Config {
+            incarnation: start,
+            ..Config::new(node)
+        };
+        let (now, mut reads) = (config(Some(7)), Reads::default());
         let numbers = [1, u64::from(u32::MAX), 1 << u32::BITS, (1 << u32::BITS) + 1];
         reads.waiting = numbers
             .map(|number| OwnRead {
@@ -540,20 +527,20 @@ mod tests {
             })
             .into();
         for start in [None, Some(6), Some(8)] {
-            let before = Reads::new(node, start);
+            let before = config(start);
             assert!(
                 numbers
                     .iter()
-                    .all(|&it| reads.take(&before.token(it)).is_none())
+                    .all(|&it| reads.take(&now, &token_of(&before, it)).is_none())
             );
         }
         for number in numbers {
-            let token = reads.token(number);
+            let token = token_of(&now, number);
             assert_eq!(
-                reads.take(&token).as_deref(),
+                reads.take(&now, &token).as_deref(),
                 Some(&number.to_le_bytes()[..])
             );
-            assert_eq!(reads.take(&token), None);
+            assert_eq!(reads.take(&now, &token), None);
         }
     }
 }

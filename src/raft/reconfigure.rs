@@ -48,7 +48,7 @@ impl<S: Storage> Raft<S> {
         let core = &mut self.core;
         let (id, membership) = match core.unapplied.take_call(change, &core.membership)? {
             // The change would undo later ones that the snapshot contains too (Deviation D9).
-            Call::Superseded(snapshot) => return Ok(snapshot),
+            Call::Superseded(latest) => return Ok(latest),
             Call::Next(id, membership) => (id, membership),
         };
         let applied = Applied::from_parts_unchecked(id, membership.to_conf_state());

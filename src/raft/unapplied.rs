@@ -36,7 +36,7 @@ struct Waiting {
     changes: VecDeque<(LogId, Arc<MembershipChange>)>,
     /// The changes that still waited for their call when a snapshot was restored. The snapshot
     /// contains them, so their calls must have no effect. The embedder can also omit these calls.
-    /// Each has the position and the membership of its snapshot.
+    /// Each has the result for its call: the last position with a new membership.
     superseded: Vec<(Arc<MembershipChange>, Applied)>,
     /// The highest index that the embedder has reported as applied while a change was waiting. If
     /// no change waits, a report takes effect immediately and is not noted here.
@@ -72,7 +72,7 @@ enum Discarded {
 pub(super) enum Call {
     /// The first waiting change, and the membership after it.
     Next(LogId, Membership),
-    /// A change that this restored snapshot contains.
+    /// A change that a restored snapshot contains, and the result for its call.
     Superseded(Applied),
 }
 
@@ -350,6 +350,9 @@ impl Waiting {
             // Calls come in the order of the log, so no late one follows that for a later change.
             if self.superseded.iter().all(|(it, _)| **it != *called) {
                 self.superseded.clear();
+            }
+            for (_, result) in &mut self.superseded {
+                *result = Applied::from_parts_unchecked(id, changed.to_conf_state());
             }
             self.changes.drain(..position);
             return Ok(Some(Call::Next(id, changed)));

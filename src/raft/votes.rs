@@ -3,6 +3,7 @@
 //! Owns the rule for votes (Raft 5.4.1, Thesis 9.6), and the requests of a candidate.
 //! `candidate.rs` counts the answers.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::core::Core;
@@ -84,18 +85,22 @@ impl<S: Storage> Core<S> {
             && self.priority_ticks_left() > 0
             && !has_live_leader;
         let is_barred = is_outranked || self.lease_ticks_left() > 0;
-        request.last_log >= own_last.max(self.lost_through)
+        request.last_log >= own_last.max(self.lost_through())
             && (request.leadership_transfer || !is_barred)
     }
 
     /// Notes that this node has lost committed entries, which every log that reaches `through`
     /// contains. Its vote for a shorter log could elect a leader without them (Deviation D5).
     pub(crate) fn note_lost_entries(&mut self, through: LogId) {
-        self.lost_through = self.lost_through.max(through);
+        self.lost_through = Some(Box::new(self.lost_through().max(through)));
+    }
+
+    fn lost_through(&self) -> LogId {
+        self.lost_through.as_deref().copied().unwrap_or_default()
     }
 
     pub(super) fn lacks_lost_entries(&self) -> bool {
-        self.log.last() < self.lost_through
+        self.log.last() < self.lost_through()
     }
 
     fn vote_response(&self, granted: bool) -> Result<VoteResponse, StorageError> {

@@ -326,7 +326,9 @@ fn apply_conf_change_out_of_nowhere() {
                     transition,
                     ..MembershipChange::default()
                 };
-                node.apply_conf_change(&change).expect("possible");
+                let refusal = node.apply_conf_change(&change);
+                assert_eq!(refusal, Err(ChangeError::NotNext));
+                node.force_unsafe_conf_change(&change).expect("possible");
                 settle(&mut node);
                 for _ in 0..60 {
                     node.tick().expect("the storage is sound");

@@ -2,14 +2,16 @@
 //! restart that has applied more than it knows to be committed.
 
 use super::*;
-use crate::common::nodes::state_at;
+use crate::common::nodes::{self, state_at};
 
 // --- A Ready at the wrong time, or in the wrong hands ---
 
 /// Proposes one command, and hands out the `Ready` that writes it.
 fn writing(node: &mut Node) -> Box<Ready> {
     node.propose("", "x").expect("it leads");
-    node.ready().expect("it runs").expect("an entry")
+    let ready = node.ready().expect("it runs").expect("an entry");
+    nodes::write(node, &ready);
+    ready
 }
 
 /// A `Ready` of another instance of the same node stands for what this one has not handed out.
@@ -38,6 +40,7 @@ fn a_ready_of_another_life_is_refused_as_a_whole() {
 #[test]
 fn the_first_of_two_readies_can_be_advanced() {
     let mut node = settled_leader();
+    node.allow_more_committed();
     let mut readies = vec![writing(&mut node), writing(&mut node)];
     node.persisted(readies[1].number).expect("its own");
     for last in [5, 6] {
@@ -131,6 +134,7 @@ fn a_leader_that_removed_itself_while_the_disk_works() {
         LogIndex(6),
         "one of two voters has entry 7"
     );
+    nodes::write(&mut node, &second);
     node.persisted(second.number).expect("its own");
     node.applied(LogIndex(5)).expect("handed out");
     let sent = settle(&mut node);

@@ -11,6 +11,7 @@ use crate::common::faults::{
     Disk, append, entries, entry, heartbeat, id, install, message, settle, snapshot, storage,
     voters,
 };
+use crate::common::nodes::{state_before, try_open};
 use almadia::{
     AcknowledgeError, AppendEntriesResponse, Body, CampaignError, ChangeError, ConfState, Config,
     Entries, EntriesRequest, Halted, HardState, InitialState, LogId, LogIndex, MemStorage,
@@ -115,7 +116,8 @@ fn fatal_errors() -> [StorageError; 3] {
 }
 
 fn start(storage: Faulty) -> Result<Node, StartError> {
-    RawNode::new(Config::new(id(1)), storage)
+    let config = Config::builder(id(1)).applied(state_before(&storage.inner));
+    RawNode::new(config.build().expect("the settings are sound"), storage)
 }
 
 fn start_error(storage: Faulty) -> StartError {
@@ -283,9 +285,8 @@ fn campaign_when_a_term_cannot_be_read() {
         (Ok(Term(u64::MAX)), impossible),
     ] {
         for pre_vote in [true, false] {
-            let config = Config::builder(id(1)).pre_vote(pre_vote).build();
-            let mut node =
-                RawNode::new(config.expect("the settings are sound"), sound()).expect("sound");
+            let config = Config::builder(id(1)).pre_vote(pre_vote);
+            let mut node = try_open(config, sound()).expect("sound");
             settle(&mut node);
             node.storage_mut().term = Some(answer.clone());
             let halted = Halted {

@@ -138,7 +138,7 @@ fn the_search_for_changes_continues_after_each_fetch() {
             wanted: Cell::default(),
             fetched: LogIndex::ZERO,
         };
-        let mut node = RawNode::new(settings(1).build().unwrap(), storage).unwrap();
+        let mut node = crate::common::nodes::try_open(settings(1), storage).unwrap();
         for _ in 0..5 {
             assert_eq!(node.campaign(), Err(CampaignError::UnappliedChange));
             node.storage_mut().fetched = node.storage().wanted.get();
@@ -160,7 +160,7 @@ fn a_granted_vote_cancels_the_campaign_that_waits_for_a_fetch() {
         wanted: Cell::default(),
         fetched: LogIndex::ZERO,
     };
-    let mut node = RawNode::new(settings(1).build().unwrap(), storage).unwrap();
+    let mut node = crate::common::nodes::try_open(settings(1), storage).unwrap();
     assert_eq!(node.campaign(), Err(CampaignError::UnappliedChange));
     node.step(message(2, 1, 2, request_vote((1, 5)))).unwrap();
     for _ in 0..5 {

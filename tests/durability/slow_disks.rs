@@ -6,6 +6,10 @@ use almadia::{Body, Config, ConfigBuilder, ElectionKind, Message, Ready, RoleKin
 
 use crate::common::nodes::*;
 
+/// The inverse of the factor with which a node spreads its seed. With it, a seed gives the same
+/// random timeouts as in the runs from which the limits of these tests come.
+const UNDO_SEED_FACTOR: u64 = 0xf1de_83e1_9937_733d;
+
 /// What a run loop does during an fsync.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Loop {
@@ -68,6 +72,7 @@ struct Group {
 
 impl Group {
     fn new(disks: &[u32], run_loop: Loop, pre_vote: bool, max_timeout: u32, seed: u64) -> Self {
+        let seed = seed.wrapping_mul(UNDO_SEED_FACTOR);
         let config = |n| Config::builder(id(n)).pre_vote(pre_vote).seed(seed);
         let machine = |(&sync_ticks, n)| Machine {
             node: open(

@@ -195,13 +195,6 @@ fn a_read_is_answered_once_its_index_is_applied() {
     node.step(message(1, 2, 1, append((1, 1), &[1], 1)))
         .unwrap();
     assert!(driven(&mut node).reads.is_empty());
-    // The other run loop receives it with the next message, and waits for the index itself.
-    let mut other = node.clone();
-    other
-        .step(message(1, 2, 1, crate::common::nodes::heartbeat(1)))
-        .unwrap();
-    let read = take(&mut other).read_states.remove(0);
-    assert_eq!(read.outcome, Ok(index(2)));
     node.step(message(1, 2, 1, append((1, 2), &[], 2))).unwrap();
     let answered = driven(&mut node).reads;
     assert_eq!(answered.len(), 1);

@@ -28,8 +28,9 @@ fn no_entry_is_applied_after_a_dropped_one() {
         assert_eq!(node.machine.text, "");
 
         let mut node = Node::start(1, node.log(), node.machine).unwrap();
+        node.raw.campaign().unwrap();
         node.work();
-        assert_eq!(node.machine.text, "a");
+        assert_eq!(node.machine.text, if uses_drive { "a" } else { "ab" });
     }
 }
 
@@ -91,6 +92,19 @@ fn an_entry_that_the_storage_lacks_is_not_committed() {
         assert_faulty_loop(result, "the storage lacks it");
         assert!(node.commit_index() < entry.index);
     }
+}
+
+/// The steady state needs no read of the storage.
+#[test]
+fn only_the_first_writes_are_looked_up() {
+    let mut node = follower(2, 3, &[1]);
+    for last in 1..=32 {
+        nodes::tell(&mut node, 1, 1, append((1, last), &[1], 0));
+    }
+    node.step(message(1, 2, 1, append((1, 33), &[1], 0)))
+        .unwrap();
+    let ready = nodes::take(&mut node);
+    assert_eq!(node.advance(ready), Ok(()));
 }
 
 /// Snapshots are rare, so the first writes of a node do not show this mistake.

@@ -120,6 +120,7 @@ fn figure_2_append_entries_4_append_what_is_new() {
         .map(|entry| entry.id)
         .collect();
     assert_eq!(written, [LogId::new(2, 3), LogId::new(2, 4)]);
+    write(&mut node, &ready);
     node.advance(ready).unwrap();
     assert_eq!(node.last_log(), LogId::new(2, 4));
 }

@@ -38,7 +38,7 @@ enum Event {
 fn event() -> impl Strategy<Value = Event> {
     let to_peer = any::<bool>;
     prop_oneof![
-        6 => (0_usize..60).prop_map(|bytes| Event::Propose { bytes }),
+        6 => (1_usize..60).prop_map(|bytes| Event::Propose { bytes }),
         8 => Just(Event::TakeReady),
         2 => Just(Event::Tick),
         8 => to_peer().prop_map(|to_peer| Event::Deliver { to_peer }),

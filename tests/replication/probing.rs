@@ -304,8 +304,9 @@ fn b33_a_heartbeat_beyond_the_log_is_an_error_with_an_answer() {
     network.node(1).tick().unwrap();
     let output = settle(network.node(1));
     let heartbeat = output.to(2)[0].clone();
-    let before = network.node(2).clone();
+    let mut before = network.node(2).clone();
     let error = network.node(2).step(heartbeat).unwrap_err();
+    crate::common::faults::note_loss(&mut before, &error);
     assert!(matches!(error, StepError::CommitBeyondLog { .. }));
     assert_eq!(network.node(2), &before);
 

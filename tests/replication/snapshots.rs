@@ -269,7 +269,7 @@ impl Storage for Slow {
 fn e60_a_snapshot_that_is_not_there_yet() {
     let stored = MemStorage::with_snapshot(snapshot((1, 3), 3));
     let is_made = false;
-    let config = settings(1).build().unwrap();
+    let config = config_for(settings(1), &stored);
     let mut node = RawNode::new(config, Slow { stored, is_made }).unwrap();
     let sent_after = |node: &mut RawNode<Slow>, body: Option<Body>| {
         if let Some(body) = body {

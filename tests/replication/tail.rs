@@ -53,7 +53,7 @@ fn open(settings: ConfigBuilder, stored: MemStorage) -> RawNode<Noting> {
         stored,
         ..Noting::default()
     };
-    RawNode::new(settings.build().unwrap(), storage).unwrap()
+    RawNode::new(config_for(settings, &storage.stored), storage).unwrap()
 }
 
 /// Does what the node asks for; returns the indexes that were applied.

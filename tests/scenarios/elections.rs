@@ -475,10 +475,10 @@ fn a_candidate_that_loses_its_vote_gives_up() {
         let mut node = open(settings(1).pre_vote(pre_vote), disk(3, &[1]));
         node.campaign().unwrap();
         let role = node.role();
-        node.apply_conf_change(&change(almadia::MemberChange::AddVoter(id(4))))
+        node.force_unsafe_conf_change(&change(almadia::MemberChange::AddVoter(id(4))))
             .unwrap();
         assert_eq!(node.role(), role);
-        node.apply_conf_change(&change(almadia::MemberChange::AddLearner(id(1))))
+        node.force_unsafe_conf_change(&change(almadia::MemberChange::AddLearner(id(1))))
             .unwrap();
         assert_eq!(node.role(), RoleKind::Follower);
     }

@@ -181,7 +181,7 @@ impl Listener {
 
 fn observed() -> (Node, Arc<Listener>) {
     let listener = Arc::new(Listener::default());
-    let config = settings(1).build().unwrap();
+    let config = config_for(settings(1), &disk(3, &[1]));
     let node = RawNode::with_observer(config, disk(3, &[1]), listener.clone()).unwrap();
     (node, listener)
 }
@@ -261,7 +261,7 @@ fn events_are_lines_of_a_logger() {
 
     let lines = Arc::new(Mutex::new(Vec::new()));
     let logger = slog::Logger::root(Lines(lines.clone()).fuse(), slog::o!());
-    let config = settings(1).build().unwrap();
+    let config = config_for(settings(1), &disk(3, &[1]));
     let mut node = RawNode::with_logger(config, disk(3, &[1]), &logger).unwrap();
     elect(&mut node);
     node.step(message(2, 3, 3, heartbeat(0))).unwrap_err();

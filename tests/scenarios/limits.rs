@@ -30,13 +30,13 @@ fn e64_the_uncommitted_bytes_are_counted_exactly() {
         of_bytes(&mut node, 60).unwrap();
         assert_eq!(of_bytes(&mut node, 41), FULL, "round {round}");
         of_bytes(&mut node, 40).unwrap();
-        assert_eq!(of_bytes(&mut node, 24), FULL);
+        assert_eq!(of_bytes(&mut node, 25), FULL);
         settle(&mut node);
         let last = node.last_log().index.0;
         tell(&mut node, 2, 1, accepted(last));
     }
     of_bytes(&mut node, 1_000).expect("one alone always fits");
-    assert_eq!(of_bytes(&mut node, 24), FULL);
+    assert_eq!(of_bytes(&mut node, 25), FULL);
 }
 
 /// E64: what is committed makes room, and nothing else.
@@ -70,7 +70,7 @@ fn e64_changes_and_own_entries_do_not_leak() {
     assert!(!node.membership().is_joint());
     of_bytes(&mut node, 60).unwrap();
     of_bytes(&mut node, 40).unwrap();
-    assert_eq!(of_bytes(&mut node, 24), FULL);
+    assert_eq!(of_bytes(&mut node, 25), FULL);
 }
 
 /// E65: a leader counts what earlier terms have left in its log, so leaders that come and go do
@@ -91,7 +91,7 @@ fn e65_the_uncommitted_bytes_of_earlier_terms_count() {
         }
         elect(&mut node);
         // What was left in the log, and the entry that opened this term does not count.
-        assert_eq!(of_bytes(&mut node, 24), FULL);
+        assert_eq!(of_bytes(&mut node, 25), FULL);
         let last = node.last_log().index.0;
         let term = node.current_term().0;
         settle(&mut node);
@@ -220,6 +220,7 @@ fn b43_entries_persisted_or_not_share_one_limit() {
     let ready = take(&mut node);
     assert_eq!(ready.committed_entries.len(), 2, "each in a run of its own");
     assert_eq!(ready.applies_to(), Some(index(2)));
+    write(&mut node, &ready);
     node.advance(ready).unwrap();
     assert_eq!(take(&mut node).applies_to(), Some(index(3)));
 }

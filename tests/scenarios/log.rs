@@ -214,7 +214,7 @@ fn e66_the_nodes_own_entries_pass_every_limit() {
     );
     propose(&mut node, "the only one");
     assert_eq!(
-        node.propose("", ""),
+        node.propose("", "x"),
         Err(almadia::ProposeError::TooManyUncommitted)
     );
     let empty = Payload::Data(almadia::Bytes::new());

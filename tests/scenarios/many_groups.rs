@@ -79,7 +79,7 @@ fn a_leader_that_was_left_alone_sleeps_as_it_wakes() {
     elect(&mut slow);
     slow.tick().unwrap();
     let gone = almadia::MembershipChange::of([almadia::MemberChange::Remove(id(2))]);
-    slow.apply_conf_change(&gone).unwrap();
+    slow.force_unsafe_conf_change(&gone).unwrap();
     let mut fast = slow.clone();
     slow.tick().unwrap();
     fast.tick_many(1).unwrap();
@@ -118,7 +118,7 @@ fn the_longest_timeouts_are_kept_to_the_tick() {
     let learner = almadia::MembershipChange::of([almadia::MemberChange::AddLearner(id(2))]);
     node.propose_conf_change("", learner.clone()).unwrap();
     settle(&mut node);
-    node.apply_conf_change(&learner).unwrap();
+    node.force_unsafe_conf_change(&learner).unwrap();
     settle(&mut node);
     // A heartbeat has just been due, which nobody was there to hear.
     assert_eq!(node.ticks_until_action(), 2, "the quorum is looked for");

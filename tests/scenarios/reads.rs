@@ -224,7 +224,7 @@ fn e76_a_shrinking_membership_releases_reads() {
     asked(&mut node, "x");
     node.step(message(2, 1, 2, accepted(3))).unwrap();
     let ready = take(&mut node);
-    node.apply_conf_change(&change).unwrap();
+    node.force_unsafe_conf_change(&change).unwrap();
     node.advance(ready).unwrap();
     assert_eq!(settle_reads(&mut node).1, [answered("x", 2)]);
 }
@@ -297,7 +297,7 @@ fn an_answer_to_a_read_of_an_earlier_life_is_not_taken() {
     };
     let restarted = |incarnation| {
         let mut node = open(settings(2).incarnation(incarnation), disk(3, &[1, 2]));
-        node.step(message(1, 2, 2, heartbeat(0))).unwrap();
+        node.step(message(1, 2, 2, heartbeat(1))).unwrap();
         node.read_index("new").unwrap();
         settle_reads(&mut node);
         node

@@ -24,6 +24,15 @@ fn asking() -> (Node, Output) {
     (node, output)
 }
 
+/// Like `asking`, but the node still gets entries to apply, as in `almadia-raft`.
+fn asking_with_a_state() -> Node {
+    let mut node = follower(2, 3, &[]);
+    tell(&mut node, 1, 1, append((0, 0), &[1, 1, 1], 2));
+    node.request_snapshot_keeping_state().unwrap();
+    settle(&mut node);
+    node
+}
+
 #[test]
 fn a_follower_asks_for_a_snapshot_of_its_whole_log_until_it_comes() {
     let (mut node, output) = asking();
@@ -106,7 +115,7 @@ fn a_request_is_repeated_where_it_was_not_heard() {
 /// applied.
 #[test]
 fn a_snapshot_takes_no_state_machine_back_that_is_just_there() {
-    let (mut node, _) = asking();
+    let mut node = asking_with_a_state();
     tell(&mut node, 1, 1, append((1, 3), &[], 3));
     assert_eq!(node.last_applied(), index(3));
     let install = Body::InstallSnapshot(snapshot((1, 3), 3).into());
@@ -139,7 +148,7 @@ fn a_snapshot_and_a_hard_state_are_handed_out_once() {
 /// snapshot ends in the same place and is not on the disk.
 #[test]
 fn what_was_handed_out_before_a_requested_snapshot_is_applied() {
-    let (mut node, _) = asking();
+    let mut node = asking_with_a_state();
     node.step(message(1, 2, 1, append((1, 3), &[], 3))).unwrap();
     let applying = take(&mut node);
     assert_eq!(applying.applies_to(), Some(index(3)));

@@ -82,12 +82,12 @@ fn a_second_successor_needs_a_cancellation() {
 fn a_leader_without_a_vote_does_not_stay() {
     let removal = MembershipChange::of([MemberChange::Remove(id(1))]);
     let mut network = handed_over_in_vain();
-    network.node(1).apply_conf_change(&removal).unwrap();
+    network.node(1).force_unsafe_conf_change(&removal).unwrap();
     assert_eq!(network.node(1).role(), RoleKind::Follower);
 
     let mut node = leader(1, 3, &[1]);
     node.transfer_leader(id(3)).unwrap();
-    node.apply_conf_change(&removal).unwrap();
+    node.force_unsafe_conf_change(&removal).unwrap();
     assert!(node.cancel_transfer());
     assert_eq!(node.propose("", "x"), Err(ProposeError::Removed));
 }
@@ -97,7 +97,7 @@ fn a_joint_configuration_is_left_after_a_cancelled_transfer() {
     let mut network = handed_over_in_vain();
     let mut change = MembershipChange::of([MemberChange::AddLearner(id(4))]);
     change.transition = Transition::Implicit;
-    network.node(1).apply_conf_change(&change).unwrap();
+    network.node(1).force_unsafe_conf_change(&change).unwrap();
     let node = network.node(1);
     assert!(!node.has_pending_conf_change());
     node.cancel_transfer();

@@ -406,7 +406,7 @@ fn e39_a_transferee_that_loses_its_vote_ends_the_transfer() {
         persist(&mut node, &ready);
         node.step(message(2, 1, 2, accepted(3))).unwrap();
         let ready = take(&mut node);
-        node.apply_conf_change(&change).unwrap();
+        node.force_unsafe_conf_change(&change).unwrap();
         node.advance(ready).unwrap();
         let failed = outcome(3, Err(TransferFailure::NotAVoter));
         assert_eq!(outcomes(&mut node), [failed]);

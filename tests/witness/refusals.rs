@@ -99,7 +99,7 @@ fn a_removed_leader_hands_over_to_a_data_node_only() {
     elect(&mut leader);
     tell(&mut leader, 3, 1, accepted(1));
     leader
-        .apply_conf_change(&MembershipChange::of([MemberChange::Remove(id(1))]))
+        .force_unsafe_conf_change(&MembershipChange::of([MemberChange::Remove(id(1))]))
         .unwrap();
     let output = settle(&mut leader);
     assert!(!output.messages.iter().any(|it| it.body == Body::TimeoutNow));

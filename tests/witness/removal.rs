@@ -137,7 +137,7 @@ fn a_leader_looks_again_for_its_removal_when_its_storage_was_slow() {
         disk: disk(3, &[1]),
         is_slow: true,
     };
-    let mut node = RawNode::new(settings(1).build().unwrap(), storage).unwrap();
+    let mut node = crate::common::nodes::try_open(settings(1), storage).unwrap();
     node.set_witness(id(3), true);
     node.campaign().unwrap();
     hear_and_wait(&mut node, message(2, 1, 1, heartbeat_response(0)), 0);

@@ -113,7 +113,7 @@ fn no_proposal_looks_like_an_entry_without_its_payload() {
     } = stored(&witness)[1].clone();
     let mut leader = leader(1, 3, &[]);
     let refusal = leader.propose(context.clone(), "");
-    assert_eq!(refusal, Err(ProposeError::ReservedContext));
+    assert_eq!(refusal, Err(ProposeError::EmptyCommand));
     let forwarded = Body::Propose(vec![Proposal {
         payload,
         context: context.clone(),
