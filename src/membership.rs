@@ -4,6 +4,8 @@
 //! stored and sent. Also computes the membership after a change. Knows nothing of logs, terms or
 //! roles. `raft/reconfigure.rs` decides when a change may be proposed and when it takes effect.
 
+mod checked;
+
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::fmt;
@@ -483,46 +485,6 @@ impl fmt::Display for Membership {
     }
 }
 
-impl TryFrom<&ConfState> for Membership {
-    type Error = MembershipError;
-
-    fn try_from(state: &ConfState) -> Result<Self, MembershipError> {
-        let leaving = Leaving {
-            outgoing: distinct(&state.voters_outgoing)?,
-            learners_next: distinct(&state.learners_next)?,
-            auto_leave: state.auto_leave,
-        };
-        let incoming = distinct(&state.voters)?;
-        let learners = distinct(&state.learners)?;
-        let has_others = !learners.is_empty() || !leaving.outgoing.is_empty();
-        if incoming.is_empty() && has_others {
-            return Err(MembershipError::NoVoters);
-        }
-        for &id in &leaving.learners_next {
-            if has(&incoming, id) {
-                return Err(MembershipError::Conflict(id));
-            }
-            if !has(&leaving.outgoing, id) {
-                return Err(MembershipError::NotOutgoing(id));
-            }
-        }
-        let is_joint = !leaving.outgoing.is_empty();
-        if leaving.auto_leave && !is_joint {
-            return Err(MembershipError::NothingToLeave);
-        }
-        let membership = Self {
-            incoming,
-            learners,
-            leaving: is_joint.then(|| Box::new(leaving)),
-        };
-        let mut learners = membership.learners.iter();
-        match learners.find(|&&id| membership.is_voter(id)) {
-            Some(&both) => Err(MembershipError::Conflict(both)),
-            None => Ok(membership),
-        }
-    }
-}
-
 fn change_members(state: &mut ConfState, changes: &[MemberChange]) -> Result<(), MembershipError> {
     for &change in changes {
         change_member(state, change);
@@ -557,17 +519,6 @@ fn sorted(ids: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     ids.sort_unstable();
     ids.dedup();
     ids
-}
-
-fn distinct(ids: &[NodeId]) -> Result<Vec<NodeId>, MembershipError> {
-    let mut distinct = Vec::with_capacity(ids.len());
-    for &id in ids {
-        if has(&distinct, id) {
-            return Err(MembershipError::Conflict(id));
-        }
-        insert(&mut distinct, id);
-    }
-    Ok(distinct)
 }
 
 /// Up to this number of ids, a comparison with each id is faster than a binary search.

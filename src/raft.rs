@@ -106,6 +106,7 @@ enum Next {
 }
 
 impl<S: Storage> Raft<S> {
+    #[inline(always)]
     pub(crate) fn open(
         config: Config,
         storage: S,

@@ -68,10 +68,18 @@ impl<S: Storage> RawNode<S> {
     /// Returns an error if the storage cannot be read, if its data is incomplete or inconsistent,
     /// or if the log has entries and [`Config::applied`] is not set. See [`StartError`] for the remedies.
     pub fn new(config: Config, storage: S) -> Result<Self, StartError> {
-        Ok(Self {
-            raft: Raft::open(config, storage, ObserverHandle::default())?,
+        Self::open(config, storage, ObserverHandle::default())
+    }
+
+    // The node is large. It is built first and changed last, so that it is copied only once.
+    #[inline(always)]
+    fn open(config: Config, storage: S, observer: ObserverHandle) -> Result<Self, StartError> {
+        let mut node = Self {
+            raft: Raft::open(config, storage, observer)?,
             quiet: Quiet::NONE,
-        })
+        };
+        node.raft.core.start_clock();
+        Ok(node)
     }
 
     /// Starts a node like [`new`](Self::new), with an observer that receives its events.
@@ -84,10 +92,7 @@ impl<S: Storage> RawNode<S> {
         storage: S,
         observer: Arc<dyn Observer>,
     ) -> Result<Self, StartError> {
-        Ok(Self {
-            raft: Raft::open(config, storage, ObserverHandle::by(observer))?,
-            quiet: Quiet::NONE,
-        })
+        Self::open(config, storage, ObserverHandle::by(observer))
     }
 
     /// Starts a node like [`new`](Self::new), with a logger that receives its events. (Feature
@@ -246,12 +251,7 @@ impl<S: Storage> RawNode<S> {
         context: impl Into<Bytes>,
         data: impl Into<Bytes>,
     ) -> Result<LogId, ProposeError> {
-        let data = data.into();
-        if data.is_empty() {
-            self.raft.core.check_running()?;
-            return Err(ProposeError::EmptyCommand);
-        }
-        let mut payload = Payload::Data(data);
+        let mut payload = Payload::Data(data.into());
         self.active().propose(&mut payload, &mut context.into())
     }
 

@@ -90,7 +90,7 @@ fn quorum_and_membership_know_nothing_else() {
     for (name, text) in sources() {
         let allowed: &[&str] = match name.as_str() {
             "quorum.rs" => &["types"],
-            "membership.rs" => &["types", "quorum"],
+            "membership.rs" | "membership/checked.rs" => &["types", "quorum"],
             _ => continue,
         };
         for line in code(&text).filter(|line| line.contains("crate::")) {

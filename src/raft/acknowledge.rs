@@ -63,6 +63,7 @@ impl<S: Storage> Core<S> {
     }
 
     /// Reports the durable state to the storage, which can compare this state with its own data.
+    #[inline(always)]
     pub(super) fn confirm_durable(
         &mut self,
         has_entries: bool,

@@ -1,6 +1,6 @@
 //! Requests that only `almadia-raft` makes, because programs for raft-rs rely on them.
 //!
-//! Owns reads that end with the leadership, memberships that the caller computes, and commits
+//! Owns empty proposals, reads that end with the leadership, memberships that the caller computes, and commits
 //! without a quorum. The last two are outside the proof.
 
 use alloc::vec::Vec;
@@ -9,14 +9,28 @@ use core::mem::take;
 use bytes::Bytes;
 
 use super::{Raft, Role};
-use crate::error::ReadError;
+use crate::entry::Payload;
+use crate::error::{ProposeError, ReadError};
 use crate::membership::Membership;
-use crate::message::Token;
+use crate::message::{Proposal, Token};
 use crate::ready::ReadState;
 use crate::storage::Storage;
-use crate::types::{LogIndex, NodeId};
+use crate::types::{LogId, LogIndex, NodeId};
 
 impl<S: Storage> Raft<S> {
+    /// Appends an empty command in the way of a forwarded one, which raft-rs allows.
+    #[cold]
+    pub(crate) fn propose_empty(&mut self, context: Bytes) -> Result<LogId, ProposeError> {
+        self.core.check_running()?;
+        let leader = self.leader();
+        let Role::Leader(role) = &mut self.role else {
+            return Err(ProposeError::NotLeader { leader });
+        };
+        let payload = Payload::Data(Bytes::new());
+        role.propose_all(&mut self.core, Vec::from([Proposal { payload, context }]))?;
+        Ok(self.core.log.last())
+    }
+
     pub(crate) fn read_index_for(&mut self, from: NodeId, token: Bytes) -> Result<(), ReadError> {
         self.core.check_running()?;
         let leader = self.leader();

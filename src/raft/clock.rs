@@ -345,8 +345,13 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Notes that this node has heard from a leader. Also called when the node starts, because the
-    /// node may have answered a leader just before it stopped.
+    /// Starts the first election timeout. The node may have answered a leader just before it stopped.
+    pub(crate) fn start_clock(&mut self) {
+        self.heard_from_leader();
+        self.restart_election_clock();
+    }
+
+    /// Notes that this node has heard from a leader.
     pub(crate) const fn heard_from_leader(&mut self) {
         self.priorities_count_until = self.priority_ticks();
         self.election_elapsed = 0;

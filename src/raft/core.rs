@@ -116,6 +116,8 @@ pub(crate) struct Core<S> {
 }
 
 impl<S: Storage> Core<S> {
+    /// Reads the state of a node. The caller must then [start its clock](Self::start_clock).
+    #[inline(always)]
     pub(crate) fn open(
         mut config: Config,
         storage: S,
@@ -136,8 +138,8 @@ impl<S: Storage> Core<S> {
             may_apply_unpersisted,
             config.witness,
         )?;
-        let stored = &initial.conf_state;
-        let membership = first_membership(&config, applied.as_deref(), stored, &hard_state, &log)?;
+        let (stored, range) = (initial.conf_state, (log.last_applied(), log.last_index()));
+        let membership = first_membership(&config, applied.as_deref(), stored, &hard_state, range)?;
         // A node without a membership joins the group through a snapshot, which contains the
         // membership.
         let snapshot_request = if membership.is_empty() && !config.membership_from_log {
@@ -147,7 +149,12 @@ impl<S: Storage> Core<S> {
         };
         let vote = (hard_state.current_term, hard_state.voted_for);
         let durability = Durability::at_start(log.last_index(), vote, handed_out.commit_index);
-        let mut core = Self {
+        let mut unapplied = Unapplied::default();
+        if log.last_applied() > position.index {
+            unapplied.await_snapshot_of_log();
+        }
+        let (current_term, voted_for) = vote;
+        Ok(Self {
             config,
             past_members: PastMembers::since(log.last_applied()),
             log,
@@ -156,9 +163,9 @@ impl<S: Storage> Core<S> {
             change_search: None,
             retry: CampaignRetry::AfterFetch,
             attributes: None,
-            unapplied: Unapplied::default(),
-            current_term: hard_state.current_term,
-            voted_for: hard_state.voted_for,
+            unapplied,
+            current_term,
+            voted_for,
             durability,
             samples: Samples::AT_START,
             handed_out,
@@ -176,13 +183,7 @@ impl<S: Storage> Core<S> {
             halted: None,
             is_driving: false,
             observer,
-        };
-        core.heard_from_leader();
-        core.restart_election_clock();
-        if core.log.last_applied() > position.index {
-            core.unapplied.await_snapshot_of_log();
-        }
-        Ok(core)
+        })
     }
 
     pub(crate) const fn id(&self) -> NodeId {

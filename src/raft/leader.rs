@@ -434,8 +434,8 @@ impl Leader {
         payload: &mut Payload,
         context: &mut Bytes,
     ) -> Result<LogId, ProposeError> {
-        if is_marker(payload, context) {
-            return Err(ProposeError::ReservedContext);
+        if matches!(payload, Payload::Data(data) if data.is_empty()) {
+            return Err(ProposeError::EmptyCommand);
         }
         let bytes = Entry::size_bytes_of(payload, context);
         self.check_proposals(core, iter::once((&*payload, bytes)))?;

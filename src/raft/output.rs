@@ -233,7 +233,9 @@ impl<S: Storage> Raft<S> {
         let mut ready = self.core.next_ready.take(self.core.origin);
         ready.number = self.core.durability.next_number();
         ready.is_ahead = self.core.durability.is_writing() || self.core.log.is_applying();
-        ready.applies_after = self.core.log.applying();
+        if ready.is_ahead {
+            ready.applies_after = self.core.log.applying();
+        }
         if has_work {
             if let Err(error) = self.take_work(&mut ready) {
                 return self.finish(Err(error));

@@ -7,33 +7,33 @@
 use crate::applied::Applied;
 use crate::config::Config;
 use crate::error::StartError;
-use crate::log::Log;
 use crate::membership::{ConfState, Membership};
-use crate::storage::Storage;
-use crate::types::{HardState, LogId, Term};
+use crate::types::{HardState, LogId, LogIndex, Term};
 
 /// Returns the membership of a starting node. `stored` is the one that the storage has returned.
-pub(super) fn first_membership<S: Storage>(
+/// The node can return the entries after `begins_after`, up to `last_index`.
+#[inline]
+pub(super) fn first_membership(
     config: &Config,
     applied: Option<&Applied>,
-    stored: &ConfState,
+    stored: ConfState,
     hard_state: &HardState,
-    log: &Log<S>,
+    (begins_after, last_index): (LogIndex, LogIndex),
 ) -> Result<Membership, StartError> {
     let Some(applied) = applied else {
         // A snapshot without later entries replaces any state, unless that is ahead of the log.
         let may_be_ahead =
             config.max_apply_unpersisted_entries > 0 && hard_state.current_term > Term::ZERO;
-        if log.last_index() > log.last_applied() || may_be_ahead {
+        if last_index > begins_after || may_be_ahead {
             return Err(StartError::AppliedMissing);
         }
-        return Ok(Membership::try_from(stored)?);
+        return Ok(Membership::of_owned(stored)?);
     };
     let own = Membership::try_from(applied.conf_state())?;
-    let is_behind_log = applied.index() < log.last_applied();
-    let is_unused = applied.id() == LogId::ZERO && log.last() == LogId::ZERO;
-    if (is_behind_log || is_unused) && *stored != ConfState::default() {
-        let stored = Membership::try_from(stored)?;
+    let is_behind_log = applied.index() < begins_after;
+    let is_unused = applied.id() == LogId::ZERO && last_index == LogIndex::ZERO;
+    if (is_behind_log || is_unused) && stored != ConfState::default() {
+        let stored = Membership::of_owned(stored)?;
         if is_unused && stored != own {
             let applied = applied.id();
             return Err(StartError::MembersDiffer { applied });

@@ -97,6 +97,9 @@ impl<S: Storage> RawNode<S> {
     /// Returns the reason if the proposal was rejected.
     #[inline]
     pub fn propose_any(&mut self, mut context: Bytes, data: Bytes) -> Result<LogId, ProposeError> {
+        if data.is_empty() {
+            return self.active().propose_empty(context);
+        }
         self.active()
             .propose(&mut Payload::Data(data), &mut context)
     }
