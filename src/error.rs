@@ -6,6 +6,7 @@
 //! crate causes no error, but a failed assertion (see `raft/invariants.rs`).
 //!
 //! Every error except [`Halted`] and [`StepError::CommitBeyondLog`] leaves the node unchanged.
+//! Add a new variant at the end of its enum, because recordings contain the hashes of errors.
 
 mod step;
 
@@ -55,23 +56,6 @@ pub enum StartError {
     /// The stored membership is inconsistent. The value is the reason.
     #[error("the stored membership is inconsistent: {0}; correct it, or {REPLACE_NODE}")]
     Membership(#[from] MembershipError),
-    /// The log has been used, but [`Config::applied`](crate::Config::applied) is not set. The node
-    /// cannot know which entries the state machine contains.
-    #[error(
-        "the log has been used, so the start needs Config::applied; pass the value that was stored with \
-         the state machine, or Applied::empty with the first members if the state machine is empty"
-    )]
-    AppliedMissing,
-    /// The log contradicts the membership of an [`Applied`](crate::Applied). With the wrong
-    /// members, the node could become a second leader.
-    #[error(
-        "the log shows other members after entry {applied} than the state machine; pass the members that \
-         belong to this entry, or start with an empty state machine and the first members of this node"
-    )]
-    MembersDiffer {
-        /// The position of the state machine.
-        applied: LogId,
-    },
     /// The stored commit index is outside the log. Either the log has lost its end, or the hard
     /// state belongs to another log.
     #[error(
@@ -146,6 +130,23 @@ pub enum StartError {
          from its group and add a witness with an empty disk and a new id"
     )]
     LogOfDataNode,
+    /// The log has been used, but [`Config::applied`](crate::Config::applied) is not set. The node
+    /// cannot know which entries the state machine contains.
+    #[error(
+        "the log has been used, so the start needs Config::applied; pass the value that was stored with \
+         the state machine, or Applied::empty with the first members if the state machine is empty"
+    )]
+    AppliedMissing,
+    /// The log contradicts the membership of an [`Applied`](crate::Applied). With the wrong
+    /// members, the node could become a second leader.
+    #[error(
+        "the log shows other members after entry {applied} than the state machine; pass the members that \
+         belong to this entry, or start with an empty state machine and the first members of this node"
+    )]
+    MembersDiffer {
+        /// The position of the state machine.
+        applied: LogId,
+    },
 }
 
 /// The part of an error message that names the current leader, or reports that no leader is known.
@@ -196,10 +197,6 @@ pub enum ProposeError {
     /// The log index has reached its maximum.
     #[error("the log index has reached its maximum; start a new group with the data of this group")]
     NoIndexLeft,
-    /// The command has no bytes. It would look like the empty entry of a new leader, which state
-    /// machines skip. Protobuf encodes a message in this way if all its fields have their defaults.
-    #[error("the command is empty, so no state machine would apply it; add at least one byte")]
-    EmptyCommand,
     /// A forwarded proposal has no data, and its context has a reserved value. This value marks
     /// entries whose payload was removed for a witness.
     #[error("this context marks entries without data; use another context, or add data")]
@@ -208,6 +205,10 @@ pub enum ProposeError {
     /// leader.
     #[error("all remaining voters would be witnesses; keep a voter that stores data")]
     OnlyWitnesses,
+    /// The command has no bytes. It would look like the empty entry of a new leader, which state
+    /// machines skip. Protobuf encodes a message in this way if all its fields have their defaults.
+    #[error("the command is empty, so no state machine would apply it; add at least one byte")]
+    EmptyCommand,
 }
 
 /// The reason why the node does not campaign.
@@ -230,9 +231,6 @@ pub enum CampaignError {
     /// voters. Entries that the storage cannot return now count as such a change.
     #[error("this node has not applied a committed membership change yet")]
     UnappliedChange,
-    /// The node has lost committed entries: see [`StepError::CommitBeyondLog`].
-    #[error("this node has lost committed entries, and waits until a leader has sent them again")]
-    LostEntries,
     /// A leader may still have a valid lease, so this node must not start an election yet. Occurs
     /// only with [`Config::lease_reads`](crate::Config::lease_reads).
     #[error("the lease of a leader may be valid for {ticks} more ticks")]
@@ -252,6 +250,9 @@ pub enum CampaignError {
     /// another one.
     #[error("an election cannot be forced with lease_reads; use campaign or transfer_leader")]
     ForcedWithLeases,
+    /// The node has lost committed entries: see [`StepError::CommitBeyondLog`].
+    #[error("this node has lost committed entries, and waits until a leader has sent them again")]
+    LostEntries,
 }
 
 /// The reason why the node has not started a leader transfer.

@@ -340,7 +340,7 @@ impl Ready {
         }
     }
 
-    const fn empty(origin: Origin) -> Self {
+    pub(crate) const fn empty(origin: Origin) -> Self {
         Self {
             number: 0,
             messages: Vec::new(),

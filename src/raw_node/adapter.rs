@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::RawNode;
 use crate::entry::{Entry, Payload, Snapshot};
-use crate::error::{Halted, ProposeError, ReadError, RequestSnapshotError};
+use crate::error::{AcknowledgeError, Halted, ProposeError, ReadError, RequestSnapshotError};
 use crate::membership::Membership;
 use crate::progress::ProgressState;
 use crate::raft::{Role, SnapshotRequest};
@@ -109,6 +109,22 @@ impl<S: Storage> RawNode<S> {
     /// Returns the reason if no snapshot was requested.
     pub fn request_snapshot_keeping_state(&mut self) -> Result<(), RequestSnapshotError> {
         self.active().request_snapshot()
+    }
+
+    /// Like [`advance`](Self::advance), for a replay that lacks the `Ready`. It does not check that
+    /// the earlier ones were returned.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of `advance`.
+    pub fn advance_by_number(
+        &mut self,
+        number: u64,
+        applies_to: Option<LogIndex>,
+    ) -> Result<(), AcknowledgeError> {
+        let mut ready = Box::new(Ready::empty(self.raft.core.origin));
+        (ready.number, ready.applies_to) = (number, applies_to);
+        self.advance(ready)
     }
 
     /// Reports that the log has lost committed entries. The node does not campaign until its log is
