@@ -39,7 +39,7 @@ fn the_log_never_begins_after_its_stored_commit_index() {
         conf_state: ConfState::of_voters([1, 2, 3].into_iter().filter_map(NodeId::new)),
         data: Bytes::new(),
     };
-    let config = Config::builder(NodeId::new(1).unwrap()).applied(position.last_included);
+    let config = Config::builder(NodeId::new(1).unwrap()).applied(position.applied());
     let storage = GroupStorage::new(log.group(GROUP), position.conf_state.clone());
     let origin = Origin {
         replica: 1,

@@ -54,7 +54,8 @@ fn follower(stored_commit: u64) -> (Group<SimDisk>, Log<SimDisk>, Plan) {
     log.write(&batch).unwrap();
 
     let me = NodeId::new(2).unwrap();
-    let config = Config::builder(me).incarnation(1).applied(LogId::new(1, 5));
+    let applied = almadia::Applied::from_parts_unchecked(LogId::new(1, 5), plan.conf_state());
+    let config = Config::builder(me).incarnation(1).applied(applied);
     let storage = GroupStorage::new(log.group(GROUP), plan.conf_state());
     let origin = Origin {
         replica: 2,

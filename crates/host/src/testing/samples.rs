@@ -68,7 +68,7 @@ const HOST_ID: &str = " type ReplicaId(1)";
 
 static LINES: LazyLock<String> = LazyLock::new(|| {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/samples");
-    let files = ["c0cd8d3b.txt", "220a3bf7.txt", "added.txt"]
+    let files = ["c0cd8d3b.txt", "220a3bf7.txt", "09dc7a3e.txt", "added.txt"]
         .map(|it| fs::read_to_string(folder.join(it)).unwrap());
     RENAMED
         .iter()

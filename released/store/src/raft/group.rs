@@ -98,6 +98,7 @@ impl Group {
         log: RegionLog,
     ) -> Result<Self, GroupError> {
         let applied = region.as_ref().map_or(LogId::ZERO, Region::applied);
+        let members = log.initial_state().map_err(StartError::from)?.conf_state;
         let config = Config::builder(settings.id)
             .heartbeat_interval_ticks(5)
             .election_timeout_ticks(50)
@@ -106,10 +107,7 @@ impl Group {
             // Each node that is started for the region must tell answers to its reads from those of the
             // ones before, in this process too.
             .incarnation((settings.incarnation << 10) | (generation & 1023) as u32)
-            .applied(Applied::from_parts_unchecked(
-                applied,
-                log.membership.clone(),
-            ))
+            .applied(Applied::from_parts_unchecked(applied, members))
             .seed(settings.seed ^ id.0)
             .build()?;
         Ok(Self {

@@ -160,10 +160,7 @@ fn leader_and_follower() -> [Group; 2] {
 fn a_leader_is_occupied_until_it_has_applied_the_entries_of_other_hosts() {
     let mut groups = leader_and_follower();
     assert!(!groups[0].is_occupied());
-    groups[0]
-        .node
-        .propose_any(Bytes::new(), Bytes::new())
-        .unwrap();
+    groups[0].node.propose_any("".into(), "".into()).unwrap();
     pass(&mut groups, 0);
     assert!(!groups[0].is_busy() && groups[0].is_occupied());
     settle(&mut groups);
@@ -173,10 +170,7 @@ fn a_leader_is_occupied_until_it_has_applied_the_entries_of_other_hosts() {
 #[test]
 fn a_lull_commits_only_the_log_of_its_leader() {
     let mut groups = leader_and_follower();
-    groups[0]
-        .node
-        .propose_any(Bytes::new(), Bytes::new())
-        .unwrap();
+    groups[0].node.propose_any("".into(), "".into()).unwrap();
     settle(&mut groups);
     let (leader, sleep_point) = (groups[0].node.id(), groups[0].sleep_point().unwrap());
     let (follower, term, last) = (
@@ -218,10 +212,7 @@ fn the_output_of_a_follower_whose_disk_hangs_stops_growing() {
     assert!(groups[0].node.set_window(follower, Some(window)));
     let mut unwritten = Vec::new();
     for _ in 0..2000 {
-        groups[0]
-            .node
-            .propose_any(Bytes::new(), Bytes::new())
-            .unwrap();
+        groups[0].node.propose_any("".into(), "".into()).unwrap();
         groups[0].node.ping();
         pass(&mut groups, 0);
         groups[1].tick(1, &hosts).unwrap();
