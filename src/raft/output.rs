@@ -72,7 +72,7 @@ impl<S: Storage> Core<S> {
     /// A membership change waits for a write (Thesis 4.1, Deviation D12).
     #[inline(always)]
     fn may_apply(&self) -> LogIndex {
-        if self.awaits_membership() || self.unapplied.awaits_new_state() {
+        if self.awaits_membership() || self.unapplied.lacks_state() {
             return LogIndex::ZERO;
         }
         if self.durability.withholds_change(&self.config) || self.awaits_term() {
