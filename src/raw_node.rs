@@ -311,11 +311,15 @@ impl<S: Storage> RawNode<S> {
     ///
     /// The node sends the request as soon as its log contains an entry from the leader's term. It
     /// repeats the request until it has received a snapshot that covers its whole log. Until then,
-    /// its log does not grow, and it returns no entries to apply.
+    /// its log does not grow.
     ///
-    /// Until you report the restore, the node answers no read, and neither requests nor sends a
-    /// snapshot of its own. It may have the only electable log, so it can still become the leader.
-    /// It then accepts no proposals, and hands over as soon as another voter has its whole log.
+    /// Until you report the restore, the node returns no entries and no reads, and neither requests
+    /// nor sends a snapshot of its own. It may have the only electable log, so it can still become
+    /// the leader. It then accepts no proposals, and hands over to a voter that has its whole log.
+    ///
+    /// If no snapshot arrives within several election timeouts, start the node again with the empty
+    /// state. Without a state, it can neither apply a membership change nor help a voter that needs
+    /// a snapshot. So the group can remain without a leader that commits.
     ///
     /// # Errors
     ///

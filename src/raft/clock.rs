@@ -271,7 +271,7 @@ impl<S: Storage> Core<S> {
             .saturating_add(self.config.campaign_delay_ticks);
     }
 
-    fn draw(&self, round: u64) -> u64 {
+    pub(super) fn draw(&self, round: u64) -> u64 {
         // Without this factor, a seed that contains the id would cancel it out.
         let seed = self.config.seed.wrapping_mul(SEED_FACTOR);
         [self.config.id.get(), self.current_term.0, round]

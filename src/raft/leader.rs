@@ -146,7 +146,7 @@ impl Leader {
                 return Ok(Next::StepDown);
             }
         }
-        if self.tick_transfer(core) == Next::StepDown {
+        if self.tick_transfer(core)? == Next::StepDown {
             return Ok(Next::StepDown);
         }
         let is_due = self.ticks_since_heartbeat(core) == 0;

@@ -32,6 +32,8 @@ pub(super) struct Transfer {
     elapsed: u32,
     /// Whether the leader has sent TimeoutNow to the target.
     is_handed_over: bool,
+    /// Whether an earlier search for a successor in this term has timed out.
+    is_repeated: bool,
 }
 
 impl Transfer {
@@ -40,6 +42,7 @@ impl Transfer {
             target,
             elapsed: 0,
             is_handed_over: false,
+            is_repeated: false,
         })
     }
 }
@@ -49,7 +52,7 @@ impl Transfer {
 pub(super) enum Target {
     /// The voter that was requested as the next leader.
     Node(NodeId),
-    /// The first voter that has the whole log. The leader looks for such a voter when it has lost
+    /// A voter that has the whole log. The leader looks for such a voter when it has lost
     /// its own vote or its state.
     MostCaughtUp,
 }
@@ -273,16 +276,28 @@ impl Leader {
         if self.is_handed_over() {
             return Ok(if stays { Next::Stay } else { Next::StepDown });
         }
+        // A successor may not reach a quorum. If this node then wins again and hands over at once,
+        // the other voters never get its log. So it first tries to commit its own entry.
+        let is_first_search = self.transfer.as_ref().is_some_and(|it| !it.is_repeated);
+        if core.unapplied.awaits_new_state() && is_first_search && !self.has_committed_in_term(core)
+        {
+            return Ok(Next::Stay);
+        }
         let last_index = core.log.last_index();
-        let successor = self
+        let mut successors = self
             .peers
             .iter()
             .filter(|(_, progress)| progress.match_index == last_index)
             .map(|&(peer, _)| peer)
-            .find(|&peer| match target {
+            .filter(|&peer| match target {
                 Target::Node(transferee) => peer == transferee,
                 Target::MostCaughtUp => core.membership.is_voter(peer) && !core.is_witness(peer),
             });
+        let successor = match core.unapplied.awaits_new_state() {
+            // This node can lead again, and must then not repeat a choice that has failed.
+            true => successors.max_by_key(|peer| core.draw(peer.get())),
+            false => successors.next(),
+        };
         let Some(successor) = successor else {
             return Ok(Next::Stay);
         };
@@ -303,13 +318,16 @@ impl Leader {
 
     /// Ends a transfer that has not succeeded within an election timeout (Thesis 3.10). If the
     /// leader has also lost its own vote, it steps down without a successor.
-    pub(super) fn tick_transfer<S: Storage>(&mut self, core: &mut Core<S>) -> Next {
+    pub(super) fn tick_transfer<S: Storage>(
+        &mut self,
+        core: &mut Core<S>,
+    ) -> Result<Next, StorageError> {
         let Some(transfer) = &mut self.transfer else {
-            return Next::Stay;
+            return Ok(Next::Stay);
         };
         transfer.elapsed += 1;
         if transfer.elapsed < core.config.election_timeout_ticks {
-            return Next::Stay;
+            return Ok(Next::Stay);
         }
         let target = transfer.target;
         self.transfer = None;
@@ -318,14 +336,16 @@ impl Leader {
             core.end_transfer(transferee, timed_out);
         }
         if !core.membership.is_voter(core.id()) {
-            return Next::StepDown;
+            return Ok(Next::StepDown);
         }
         // A leader without a state may have the only electable log, so it looks again.
         if core.unapplied.awaits_new_state() {
-            self.adapt_transfer(core);
+            let search = self.transfer.insert(Transfer::to(Target::MostCaughtUp));
+            search.is_repeated = true;
+            return self.hand_over_if_ready(core);
         }
         self.leave_joint_if_due(core);
-        Next::Stay
+        Ok(Next::Stay)
     }
 
     /// Returns the number of ticks until the leader gives up the transfer, if there is one.
