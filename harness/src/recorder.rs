@@ -81,6 +81,7 @@ mod coding;
 mod drive;
 mod earlier;
 mod format;
+mod lenient;
 mod outcome;
 mod replay;
 mod ring;
@@ -93,10 +94,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use almadia::{
-    AcknowledgeError, Applied, Bytes, CampaignError, ChangeError, Config, DriveError, Duties,
-    ElectionKind, Halted, LogId, LogIndex, MembershipChange, Message, NodeId, Observer,
-    ProposeError, Purpose, RawNode, ReadError, Ready, RequestSnapshotError, SnapshotStatus,
-    StartError, StepError, Storage, Term, TransferError, Window,
+    AcknowledgeError, Applied, Bytes, CampaignError, ChangeError, ConfState, Config, DriveError,
+    Duties, ElectionKind, Halted, LogId, LogIndex, MembershipChange, Message, NodeId, Observer,
+    ProposeError, Purpose, RawNode, ReadError, Ready, ReadyPool, RequestSnapshotError,
+    SnapshotStatus, StartError, StepError, Storage, Term, TransferError, Window,
 };
 
 use self::call::Call;
@@ -276,6 +277,19 @@ impl<S: Storage> Recorded<S> {
         self.run(call::ApplyConfChange { change })
     }
 
+    /// See [`RawNode::force_unsafe_conf_change`].
+    ///
+    /// # Errors
+    ///
+    /// See [`RawNode::force_unsafe_conf_change`].
+    pub fn force_unsafe_conf_change(
+        &mut self,
+        change: &MembershipChange,
+    ) -> Result<ConfState, ChangeError> {
+        let change = change.clone();
+        self.run(call::ForceUnsafeConfChange { change })
+    }
+
     /// See [`RawNode::campaign`].
     ///
     /// # Errors
@@ -378,6 +392,20 @@ impl<S: Storage> Recorded<S> {
     /// See [`RawNode::request_snapshot`].
     pub fn request_snapshot(&mut self) -> Result<(), RequestSnapshotError> {
         self.run(call::RequestSnapshot {})
+    }
+
+    /// Requests a snapshot as `almadia-raft` does.
+    pub(crate) fn request_snapshot_keeping_state(&mut self) -> Result<(), RequestSnapshotError> {
+        self.run(call::RequestSnapshotKeepingState {})
+    }
+
+    /// Only moves memory, so the call is not recorded.
+    pub(crate) fn borrow_buffers(&mut self, pool: &mut ReadyPool) {
+        self.node.borrow_buffers(pool);
+    }
+
+    pub(crate) fn return_buffers(&mut self, pool: &mut ReadyPool) {
+        self.node.return_buffers(pool);
     }
 
     /// See [`RawNode::on_entries_fetched`].

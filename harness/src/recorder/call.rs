@@ -9,8 +9,8 @@ use std::fmt;
 use std::num::NonZeroU64;
 
 use almadia::{
-    AcknowledgeError, Bytes, CampaignError, ChangeError, ElectionKind, Halted, LogId, LogIndex,
-    MembershipChange, Message, NodeId, ProposeError, Purpose, RawNode, ReadError, Ready,
+    AcknowledgeError, Bytes, CampaignError, ChangeError, ConfState, ElectionKind, Halted, LogId,
+    LogIndex, MembershipChange, Message, NodeId, ProposeError, Purpose, RawNode, ReadError, Ready,
     RequestSnapshotError, SnapshotStatus, StepError, Storage, Term, TransferError, Window,
 };
 
@@ -155,6 +155,10 @@ calls! {
     33 Probe { peer: NodeId, next_index: LogIndex } => probe(peer, next_index) -> ();
     34 AllowMoreCommitted {} => allow_more_committed() -> ();
     35 SetBudget { peer: NodeId, bytes: Option<u64> } => set_budget(peer, bytes) -> bool;
+    36 ForceUnsafeConfChange { change: MembershipChange }
+        => force_unsafe_conf_change(&change) -> Result<ConfState, ChangeError>;
+    37 RequestSnapshotKeepingState {}
+        => request_snapshot_keeping_state() -> Result<(), RequestSnapshotError>;
 }
 
 const DRIVE_TAG: u8 = 26;

@@ -15,6 +15,8 @@ use almadia::Bytes;
 use integer_encoding::VarInt;
 use thiserror::Error;
 
+pub(super) use self::core::decode_settings;
+
 /// The reason why bytes are not a valid value.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("{0}")]
@@ -62,7 +64,7 @@ impl<'a> Reader<'a> {
             "membership_from_log" => 4,
             "campaign_delay_ticks" | "lead_until_replaced" => 5,
             "sync_commit_of_changes" | "empty_repeated_probes" => 7,
-            "halt_if_behind_log" => 8,
+            "reads_wait_for_apply" => 9,
             _ => 1,
         };
         self.1 >= added_in

@@ -13,6 +13,7 @@ use almadia::{Body, Halted, HardState, LogWrite, Message, RawNode, Ready, RoleKi
 
 use super::call::{Input, Visitor};
 use super::drive::{Duty, Tally};
+use super::lenient;
 use super::outcome::{Outcome, Output, ReadyOutline, outline};
 
 /// The last format whose nodes followed the earlier rules.
@@ -27,7 +28,7 @@ pub(super) struct EarlierRules {
 
 impl EarlierRules {
     /// Makes a recorded call, and passes the translated result to the visitor.
-    pub(super) fn call<S: Storage, V: Visitor<S>>(
+    pub(super) fn call<S: Storage + Clone, V: Visitor<S>>(
         &mut self,
         mut input: Input,
         expected: Option<&Outcome>,
@@ -48,7 +49,7 @@ impl EarlierRules {
         } else if let Input::Advance(call) = &mut input {
             call.number = self.replayed_number(call.number);
         }
-        input.call(node, visitor)
+        lenient::call(input, expected, node, visitor)
     }
 
     fn replayed_number(&self, recorded: u64) -> u64 {

@@ -19,7 +19,8 @@ use almadia::Config;
 use thiserror::Error;
 
 use super::call::Input;
-use super::coding::{Coded, Malformed, Reader, Writer, coded_enum, coded_struct};
+use super::coding::{Coded, Malformed, Reader, Writer, coded_enum, decode_settings};
+use super::lenient::LenientSettings;
 use super::outcome::Outcome;
 use super::witness::Answer;
 
@@ -37,9 +38,10 @@ const MAGIC: [u8; 8] = *b"almadiaR";
 /// | 6 | other rules and fields of the node: see `earlier.rs` |
 /// | 7 | the settings `sync_commit_of_changes` and `empty_repeated_probes`, the call `set_budget`, and more requests for commit indexes |
 /// | 8 | the setting `halt_if_behind_log` |
-pub(super) const VERSION: u32 = 8;
+/// | 9 | `Applied` in the settings and in results, `reads_wait_for_apply` in place of `halt_if_behind_log`, the call `force_unsafe_conf_change`, `StorageError::RunLoop`, and stricter rules: see `lenient.rs` |
+pub(super) const VERSION: u32 = 9;
 /// The first format whose nodes follow the current rules.
-pub(super) const CURRENT_RULES_SINCE: u32 = 7;
+pub(super) const CURRENT_RULES_SINCE: u32 = 9;
 
 /// Returns the header of a recording.
 pub(super) fn header() -> [u8; 12] {
@@ -65,13 +67,28 @@ pub(super) struct Start {
     /// Whether the option `StoredEntries::Named` is set. With this option, the recording omits the
     /// content of entries that a replay creates again.
     pub(super) names_entries: bool,
+    /// The settings of a format up to 8. They lack the membership, which only the storage had.
+    pub(super) lenient: Option<Box<LenientSettings>>,
 }
 
-coded_struct!(Start {
-    release,
-    config,
-    names_entries
-});
+impl Coded for Start {
+    fn encode(&self, out: &mut Writer) {
+        self.release.encode(out);
+        self.config.encode(out);
+        self.names_entries.encode(out);
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let release = Coded::decode(from)?;
+        let (config, lenient) = decode_settings(from)?;
+        Ok(Self {
+            release,
+            config,
+            names_entries: Coded::decode(from)?,
+            lenient: lenient.map(Box::new),
+        })
+    }
+}
 
 /// The reason why a recording has no more steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,8 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 
 use almadia::{
-    AppendEntries, Body, ConfState, Entries, Halted, LogId, Message, Payload, Ready, Snapshot,
+    AppendEntries, Applied, Body, ConfState, Entries, Halted, LogId, Message, Payload, Ready,
+    Snapshot,
 };
 
 use super::coding::{coded_enum, coded_struct};
@@ -36,6 +37,8 @@ pub enum Outcome {
         /// A hash of the error. It distinguishes errors with the same message.
         digest: u64,
     },
+    /// The call applied a membership change, and returned this value.
+    Applied(Applied),
 }
 
 /// A summary of a [`Ready`]: its counts and a hash.
@@ -72,6 +75,7 @@ coded_enum!(Outcome {
     4 Idle,
     5 Ready(outline),
     6 Refused { error, digest },
+    7 Applied(applied),
 });
 
 impl Outcome {
@@ -99,6 +103,14 @@ impl fmt::Display for Outcome {
             Self::Answered(answer) => write!(f, "{answer}"),
             Self::Placed(id) => write!(f, "placed at {id}"),
             Self::InForce(conf_state) => write!(f, "membership: {conf_state:?}"),
+            Self::Applied(applied) => {
+                write!(
+                    f,
+                    "membership at {}: {:?}",
+                    applied.id(),
+                    applied.conf_state()
+                )
+            }
             Self::Idle => f.write_str("no ready"),
             Self::Ready(outline) => write!(f, "{outline}"),
             Self::Refused { error, digest } => write!(f, "error: {error} (digest {digest:016x})"),
@@ -165,10 +177,10 @@ impl<E: Error + Hash + From<Halted>> Output for Result<LogId, E> {
     }
 }
 
-impl<E: Error + Hash + From<Halted>> Output for Result<almadia::Applied, E> {
+impl<E: Error + Hash + From<Halted>> Output for Result<Applied, E> {
     fn outcome(&self) -> Outcome {
         match self {
-            Ok(applied) => Outcome::InForce(applied.conf_state().clone()),
+            Ok(applied) => Outcome::Applied(applied.clone()),
             Err(error) => Outcome::refused(error),
         }
     }

@@ -6,16 +6,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 
-use almadia::{
-    AcknowledgeError, Entries, Entry, LogId, LogIndex, MemStorage, RawNode, Ready, Storage,
-};
+use almadia::{AcknowledgeError, Entries, Entry, LogId, MemStorage, RawNode, Ready, Storage};
 use thiserror::Error;
 
-use super::call::{Advance, Visitor};
+use super::call::{Advance, Input, Visitor};
 use super::coding::Malformed;
 use super::drive;
 use super::earlier::{self, EarlierRules};
 use super::format::{Action, End, Recording, RecordingError, Step};
+use super::lenient;
 use super::outcome::{Outcome, Output};
 use super::witness::{Answer, Asked, KnownEntries, Question, Reply, Script, Witness};
 use crate::digest::Digest;
@@ -24,6 +23,8 @@ use crate::scenario::panic_text;
 /// A recording that is replayed step by step.
 pub struct Replay<S = MemStorage> {
     recording: Recording,
+    /// The steps that were read to find out how a lenient node has started.
+    ahead: VecDeque<Result<Step, RecordingError>>,
     release: Option<String>,
     node: Option<RawNode<Witness<S>>>,
     script: Script,
@@ -181,6 +182,7 @@ impl<S: Storage + Clone> Replay<S> {
         });
         Self {
             recording,
+            ahead: VecDeque::new(),
             release: None,
             node,
             script,
@@ -217,8 +219,8 @@ impl<S: Storage + Clone> Replay<S> {
     /// Returns the reason why the recording has no more steps. Returns `None` while there are
     /// further steps.
     #[must_use]
-    pub const fn end(&self) -> Option<End> {
-        self.recording.end()
+    pub fn end(&self) -> Option<End> {
+        self.recording.end().filter(|_| self.ahead.is_empty())
     }
 
     /// Returns whether the rules of the node have changed since the recording. For the command
@@ -237,7 +239,7 @@ impl<S: Storage + Clone> Replay<S> {
     /// If the step cannot be read.
     #[doc(hidden)]
     pub fn read_step(&mut self) -> Result<Option<(u64, String)>, RecordingError> {
-        Ok(self.recording.next_step()?.map(|step| {
+        Ok(self.take_step()?.map(|step| {
             let text = match step.outcome {
                 Some(outcome) => format!("{} => {outcome}", step.action),
                 None => format!("{} has no recorded result", step.action),
@@ -253,7 +255,7 @@ impl<S: Storage + Clone> Replay<S> {
     /// If the step cannot be read, or if its result differs from the recording. Do not continue
     /// after a difference, because the later results have no meaning.
     pub fn next_step(&mut self) -> Result<Option<Replayed>, ReplayError> {
-        let Some(mut step) = self.recording.next_step()? else {
+        let Some(mut step) = self.take_step()? else {
             return Ok(None);
         };
         let action = step.action.clone();
@@ -291,6 +293,40 @@ impl<S: Storage + Clone> Replay<S> {
         }
     }
 
+    const fn is_lenient(&self) -> bool {
+        self.recording.version <= lenient::LAST_VERSION
+    }
+
+    /// Returns the next step of the recording, with complete settings if it is a start.
+    fn take_step(&mut self) -> Result<Option<Step>, RecordingError> {
+        let mut step = match self.ahead.pop_front() {
+            Some(step) => Some(step?),
+            None => self.recording.next_step()?,
+        };
+        if let Some(step) = &mut step {
+            let uses_ready = lenient::depends_on_loop(step) && self.is_ready_next();
+            lenient::complete_start(step, uses_ready);
+        }
+        Ok(step)
+    }
+
+    /// Reads ahead, and returns whether the run loop calls `ready` before `drive` and before the
+    /// next start.
+    fn is_ready_next(&mut self) -> bool {
+        while let Some(step) = self.recording.next_step().transpose() {
+            let answer = match step.as_ref().map(|it| &it.action) {
+                Ok(Action::Input(Input::TakeReady(_))) => Some(true),
+                Ok(Action::Input(Input::Drive) | Action::Start(_)) | Err(_) => Some(false),
+                Ok(Action::Input(_)) => None,
+            };
+            self.ahead.push_back(step);
+            if let Some(answer) = answer {
+                return answer;
+            }
+        }
+        false
+    }
+
     /// Replays this step, and compares the result with the recording.
     fn make(&mut self, step: Step, replayed: &mut Replayed) -> Result<(), Trouble> {
         let Step {
@@ -324,7 +360,8 @@ impl<S: Storage + Clone> Replay<S> {
             if let Some(asked) = asked {
                 return Err(asked.into());
             }
-            if !got.agrees_with(&expected) {
+            let is_translated = self.is_lenient() && lenient::is_same_halt(&got, &expected);
+            if !got.agrees_with(&expected) && !is_translated {
                 return Err(DivergenceKind::Outcome {
                     expected,
                     got,
@@ -358,6 +395,7 @@ impl<S: Storage + Clone> Replay<S> {
     }
 
     fn act(&mut self, action: Action, expected: Option<&Outcome>) -> Result<Came, Trouble> {
+        let is_lenient = self.is_lenient();
         match action {
             Action::Start(start) => {
                 self.readies.clear();
@@ -367,7 +405,10 @@ impl<S: Storage + Clone> Replay<S> {
                 self.agreed = None;
                 self.release = Some(start.release);
                 let storage = Witness::of_script(self.script.clone());
-                let result = RawNode::new(start.config, storage);
+                let result = match is_lenient {
+                    true => lenient::start(start.config, storage),
+                    false => RawNode::new(start.config, storage),
+                };
                 let outcome = match &result {
                     Ok(_) => Outcome::Done,
                     Err(error) => Outcome::refused(error),
@@ -390,10 +431,12 @@ impl<S: Storage + Clone> Replay<S> {
                     expected,
                     is_told: self.is_told,
                     has_earlier_rules: self.earlier.is_some(),
+                    is_lenient,
                     script: &self.script,
                 };
                 Ok(match &mut self.earlier {
                     Some(earlier) => earlier.call(input, expected, node, eye),
+                    None if is_lenient => lenient::call(input, expected, node, eye),
                     None => input.call(node, eye),
                 })
             }
@@ -466,13 +509,15 @@ struct Eye<'a> {
     expected: Option<&'a Outcome>,
     is_told: bool,
     has_earlier_rules: bool,
+    is_lenient: bool,
     script: &'a Script,
 }
 
 impl Eye<'_> {
     /// Has the same effect as `advance`, but does not need the `Ready`. The replay does not always
     /// have the `Ready`. The node may have returned it before the recording began, or the recorded
-    /// call may have received the `Ready` of another node.
+    /// call may have received the `Ready` of another node. A lenient node did not check the order of
+    /// its `Ready`s, and neither does this method.
     fn advance_without<S: Storage + Clone>(
         &self,
         node: &mut RawNode<Witness<S>>,
@@ -489,15 +534,7 @@ impl Eye<'_> {
                 return Err(refusal);
             }
         }
-        // If one part of the call is invalid, no part may be acknowledged.
-        let mut twin = node.clone();
-        *twin.storage_mut() = Witness::of_script(Script::default());
-        let check = |index: LogIndex| twin.applied(index);
-        if let Some(Err(error @ AcknowledgeError::NotHandedOut { .. })) = applies_to.map(check) {
-            return Err(error);
-        }
-        node.persisted(number)?;
-        applies_to.map_or(Ok(()), |index| node.applied(index))
+        node.advance_by_number(number, applies_to)
     }
 }
 
@@ -527,8 +564,8 @@ impl<S: Storage + Clone> Visitor<Witness<S>> for Eye<'_> {
     fn advance(self, node: &mut RawNode<Witness<S>>, advance: Advance) -> Came {
         let ready = self.readies.remove(&advance.number);
         let result = match ready.filter(|ready| ready.applies_to() == advance.applies_to) {
-            Some(ready) => node.advance(ready),
-            None => self.advance_without(node, advance),
+            Some(ready) if !self.is_lenient => node.advance(ready),
+            Some(_) | None => self.advance_without(node, advance),
         };
         Visitor::<Witness<S>>::see(self, result)
     }

@@ -209,6 +209,7 @@ impl<S> Tape<S> {
             release: env!("CARGO_PKG_VERSION").into(),
             config: config.clone(),
             names_entries: reel.options.stored_entries == StoredEntries::Named,
+            lenient: None,
         };
         reel.begin(|block| format::put_start(block, &start));
     }

@@ -54,7 +54,7 @@ impl Duties<MemStorage> for Done {
 
     fn apply(
         &mut self,
-        disk: &mut MemStorage,
+        _: &mut MemStorage,
         committed: &Committed<'_>,
         membership: Option<&ConfState>,
     ) -> Result<(), StorageError> {
@@ -63,7 +63,6 @@ impl Duties<MemStorage> for Done {
         if let Some(membership) = membership {
             let at = committed.last_id();
             self.memberships.push((at, membership.clone()));
-            disk.set_conf_state(membership.clone());
         }
         Ok(())
     }
@@ -338,16 +337,13 @@ fn a_snapshot_that_is_restored_at_the_start_is_replayed() {
     };
     disk.install_snapshot(snapshot.clone())
         .expect("a newer snapshot");
-    // It is stored with the state machine, which is still the old one.
-    disk.set_conf_state(ConfState::of_voters([1, 2, 3].map(id)));
     disk.set_hard_state(HardState {
         current_term: Term(1),
         commit_index: LogIndex(5),
         voted_for: None,
     });
     let memory = Memory::default();
-    let mut node =
-        Recorded::new(Config::new(id(1)), disk, memory.tape(exact())).expect("a valid log");
+    let mut node = Recorded::new(empty_state(), disk, memory.tape(exact())).expect("a valid log");
     let mut done = Done::default();
     node.drive(&mut done).expect("memory does not fail");
     assert_eq!(done.restored, [snapshot]);

@@ -256,7 +256,7 @@ fn a_call_is_in_the_file_before_it_is_made() {
         flush: Flush::EachCall,
         ..exact()
     };
-    let node = Recorded::new(Config::new(id(1)), disk, memory.tape(options));
+    let node = Recorded::new(empty_state(), disk, memory.tape(options));
     let mut node = node.expect("a start");
     node.tick().expect("memory does not fail");
     let ready = node.ready().expect("memory does not fail");
@@ -283,7 +283,7 @@ fn a_panic_leaves_the_call_that_it_came_from() {
     let tape = memory.tape(exact());
     let disk = witnessing(&memory, true);
     let result = catch_unwind(AssertUnwindSafe(|| {
-        let node = Recorded::new(Config::new(id(1)), disk, tape);
+        let node = Recorded::new(empty_state(), disk, tape);
         let mut node = node.expect("a start");
         node.tick().expect("memory does not fail");
         drop(node.ready());
@@ -304,7 +304,7 @@ fn a_panic_leaves_the_call_that_it_came_from() {
 fn a_call_that_returns_now_is_a_difference() {
     let memory = Memory::default();
     let disk = witnessing(&memory, true);
-    let node = Recorded::new(Config::new(id(1)), disk, memory.tape(exact()));
+    let node = Recorded::new(empty_state(), disk, memory.tape(exact()));
     let mut node = node.expect("a start");
     assert!(catch_unwind(AssertUnwindSafe(|| drop(node.ready()))).is_err());
     node.tick().expect("the node does not know");

@@ -21,7 +21,9 @@ fn a_recording_of_format_1_is_replayed() {
     }
     let node = outcome.node.expect("it has started");
     assert!(!node.config().witness());
-    assert_eq!(node.config().seed(), super::SEED);
+    // The node multiplies its seed by this factor.
+    let seed = node.config().seed().wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    assert_eq!(seed, super::SEED);
 }
 
 /// Replays the recording of a node of which every call was made.
@@ -62,13 +64,46 @@ fn a_recording_of_format_6_is_replayed() {
 
 /// Commit 220a3bf7 has written it, in a random run.
 #[test]
-fn a_recording_of_format_7_is_replayed_with_the_current_rules() {
+fn a_recording_of_format_7_is_replayed() {
     check_recording(7);
-    let recording = &include_bytes!("format-7.recording")[..];
+}
+
+/// Commit 09dc7a3e has written it, in a random run.
+#[test]
+fn a_recording_of_format_8_is_replayed() {
+    check_recording(8);
+}
+
+/// Commit 09dc7a3e has written it. In several starts, its program makes the calls that a node now
+/// refuses, and gets errors from each enum that has grown since.
+#[test]
+fn the_calls_of_a_lenient_node_keep_their_effects() {
+    let recording = include_bytes!("format-8-lenient.recording").to_vec();
+    let outcome = replay(recording).expect("a known format");
+    assert_eq!(outcome.divergence, None);
+    assert_eq!(outcome.end, Some(End::Closed));
+    let text: String = outcome.steps.iter().map(ToString::to_string).collect();
+    for error in [
+        "CommitBeyondLog",
+        "ReservedContext",
+        "ForcedWithLeases",
+        "CommitOutOfRange",
+        "Membership(",
+        "the log begins after Config::applied",
+    ] {
+        assert!(text.contains(error), "{error}");
+    }
+}
+
+/// It has the calls of `make_every_call`, and no hashes of the node.
+#[test]
+fn a_recording_of_format_9_is_replayed_with_the_current_rules() {
+    check_recording(9);
+    let recording = &include_bytes!("format-9.recording")[..];
     let mut replay: Replay = Replay::new(Recording::open(recording).expect("a known format"));
     assert!(!replay.has_earlier_rules());
     replay.next_step().expect("the node starts");
-    assert!(!replay.node().unwrap().config().halt_if_behind_log());
+    assert!(replay.node().unwrap().config().reads_wait_for_apply());
 }
 
 /// Commit 39292e2f has written it. The node wins an election and applies a membership change with

@@ -58,12 +58,13 @@ impl Storage for Failing {
     }
 }
 
-fn errors() -> [StorageError; 5] {
+fn errors() -> [StorageError; 6] {
     [
         StorageError::Compacted,
         StorageError::Unavailable,
         StorageError::TemporarilyUnavailable,
         StorageError::Contract("a text"),
+        StorageError::RunLoop("a step"),
         StorageError::other(io::Error::other("the disk is on fire")),
     ]
 }
@@ -95,7 +96,7 @@ fn a_disk_that_fails_is_replayed_without_one() {
             fails: Arc::clone(&fails),
             error: error.clone(),
         };
-        let mut node = Recorded::new(Config::new(id(1)), disk, memory.tape(exact()))
+        let mut node = Recorded::new(empty_state(), disk, memory.tape(exact()))
             .expect("the disk does not fail yet");
         fails.store(true, Ordering::Relaxed);
         let first = node.ready().map(drop);
@@ -137,6 +138,7 @@ fn a_start_that_is_refused_is_recorded() {
 
 #[test]
 fn all_settings_come_back() {
+    let members = almadia::ConfState::of_voters([8, 9].map(id));
     let config = Config::builder(id(9))
         .heartbeat_interval_ticks(2)
         .election_timeout_ticks(33)
@@ -146,7 +148,8 @@ fn all_settings_come_back() {
         .lease_reads(true)
         .lease_margin_ticks(5)
         .max_pending_reads(6)
-        .validate_conf_changes(false)
+        .checks_conf_changes(false)
+        .reads_wait_for_apply(false)
         .priority(i64::MIN)
         .max_message_bytes(8)
         .max_inflight_messages(9)
@@ -156,7 +159,7 @@ fn all_settings_come_back() {
         .max_apply_unpersisted_entries(13)
         .skip_commit_broadcast(true)
         .max_tail_bytes(u64::MAX)
-        .applied(LogId::new(1, 14))
+        .applied(Applied::from_parts_unchecked(LogId::new(1, 14), members))
         .seed(u64::MAX - 1)
         .incarnation(u32::MAX)
         .build()
@@ -165,14 +168,15 @@ fn all_settings_come_back() {
     let node = Recorded::new(config.clone(), storage(), memory.tape(exact()));
     let node = node.expect("it may be ahead").into_node();
     let outcome = replay_to(memory.bytes(), &node);
-    assert_eq!(outcome.node.expect("it has started").config(), &config);
+    let start = outcome.steps[0].to_string();
+    assert!(start.contains(&format!("{config:?}")), "{start}");
 }
 
 #[test]
 fn a_tape_serves_one_life_after_the_other() {
     let memory = Memory::default();
     let tape = memory.tape(exact());
-    let config = Config::new(id(1));
+    let config = empty_state();
     let mut node = Recorded::new(config.clone(), storage(), tape.clone()).expect("a start");
     elect(&mut node);
     let disk = node.into_storage();
@@ -235,7 +239,7 @@ fn a_ready_of_a_namesake_is_replayed_as_such() {
 /// its number, under which something is on its way to the disk here.
 #[test]
 fn a_ready_that_claims_too_much_is_replayed_as_such() {
-    let other = RawNode::new(Config::new(id(1)), written());
+    let other = RawNode::new(empty_state(), written());
     let ready = other.expect("a start").ready().expect("memory");
     let mut ready = ready.expect("entries to apply");
     let memory = Memory::default();
@@ -267,7 +271,7 @@ fn what_was_written_in_an_earlier_life_is_recorded_in_full() {
         stored_entries: StoredEntries::Named,
         ..exact()
     };
-    let node = Recorded::new(Config::new(id(1)), written(), memory.tape(options));
+    let node = Recorded::new(empty_state(), written(), memory.tape(options));
     let mut node = node.expect("a start");
     work(&mut node);
     assert_eq!(node.last_applied(), LogIndex(3));
@@ -279,7 +283,7 @@ fn what_was_written_in_an_earlier_life_is_recorded_in_full() {
 #[test]
 fn questions_are_not_recorded() {
     let memory = Memory::default();
-    let node = Recorded::new(Config::new(id(1)), written(), memory.tape(exact()));
+    let node = Recorded::new(empty_state(), written(), memory.tape(exact()));
     let mut node = node.expect("a start");
     node.tick().expect("memory does not fail");
     // Whether a committed change is not applied yet is looked up.

@@ -18,7 +18,7 @@ use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use almadia::{
-    AppendEntries, AppendEntriesResponse, Body, Config, Entry, Heartbeat, LogId, LogIndex,
+    AppendEntries, AppendEntriesResponse, Applied, Body, Config, Entry, Heartbeat, LogId, LogIndex,
     MemStorage, MemberChange, MembershipChange, Message, NodeId, Payload, Purpose, RawNode, Ready,
     RoleKind, SnapshotStatus, Storage, Term, Token, VoteResponse, Window,
 };
@@ -33,6 +33,13 @@ fn id(number: u64) -> NodeId {
 
 fn storage() -> MemStorage {
     MemStorage::with_voters([1, 2, 3].map(id))
+}
+
+/// The settings of node 1, whose state machine begins empty.
+fn empty_state() -> Config {
+    let applied = Applied::empty(almadia::ConfState::of_voters([1, 2, 3].map(id)));
+    let config = Config::builder(id(1)).applied(applied).build();
+    config.expect("a valid config")
 }
 
 /// Hashes the node after every call.
@@ -258,7 +265,6 @@ fn follow(node: &mut Recorded<MemStorage>) {
         token,
     });
     step(node, 2, leader, heartbeat);
-    node.request_snapshot().expect("there is a leader");
     node.forget_leader();
     node.step_down(leader);
     let entry = Entry {
@@ -294,7 +300,11 @@ fn follow(node: &mut Recorded<MemStorage>) {
     node.persisted(ready.number).expect("it is");
     node.applied(ready.applies_to().expect("an entry"))
         .expect("it is");
+    node.request_snapshot().expect("there is a leader");
+    let removal = MembershipChange::of([MemberChange::Remove(id(4))]);
+    node.force_unsafe_conf_change(&removal).expect("a learner");
     // What is refused is recorded too.
+    assert!(node.read_index("discarded").is_err());
     assert!(node.propose("", "nobody leads").is_err());
     assert!(node.persisted(u64::MAX).is_err());
 }

@@ -144,7 +144,7 @@ fn a_report_can_be_had_from_within_a_call() {
         tape: tape.clone(),
         report: Arc::clone(&report),
     };
-    let mut node = Recorded::new(Config::new(id(1)), disk, tape).expect("a start");
+    let mut node = Recorded::new(empty_state(), disk, tape).expect("a start");
     node.tick().expect("memory does not fail");
     let ready = node.ready().expect("memory does not fail");
     assert!(ready.is_some(), "there is an entry to be applied");

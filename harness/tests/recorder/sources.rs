@@ -35,6 +35,7 @@ fn every_method_that_changes_a_node_is_recorded_and_was_called_here() {
     let mut methods = changing_methods(&read("../src/raw_node.rs"));
     methods.extend(changing_methods(&read("../src/raw_node/leadership.rs")));
     methods.extend(changing_methods(&read("../src/raw_node/peers.rs")));
+    methods.extend(changing_methods(&read("../src/raw_node/members.rs")));
     assert!(methods.len() > 20, "the methods are found: {methods:?}");
     assert!(
         methods.contains("set_priority"),
@@ -78,8 +79,8 @@ fn every_setting_is_recorded() {
     let config = read("../src/config.rs");
     let mut settings = names(&config, "pub struct Config {", "\n}", "pub(crate) ");
     assert!(settings.len() > 15, "the settings are found: {settings:?}");
-    // Recorded before the others, because they are set in ways of their own.
-    assert!(settings.remove("id") && settings.remove("incarnation"));
+    // Recorded apart from the others, because they are set in ways of their own.
+    assert!(settings.remove("id") && settings.remove("incarnation") && settings.remove("applied"));
     let coding = read("src/recorder/coding/core.rs");
     assert_eq!(names(&coding, "\ncoded_config!(", ");", ""), settings);
 }

@@ -8,15 +8,16 @@
 use std::sync::Arc;
 
 use almadia::{
-    AppendEntries, AppendEntriesResponse, Body, ChangeForm, ConfState, Config, ElectionKind,
-    Entries, EntriesRequest, Entry, HardState, Heartbeat, HeartbeatResponse, InitialState, LogId,
-    LogIndex, MemberChange, MembershipChange, Message, NodeId, Payload, Proposal, Purpose,
-    ReadIndexResponse, RequestVote, Snapshot, SnapshotStatus, StorageError, Term, Token,
-    Transition, VoteResponse, Window,
+    AppendEntries, AppendEntriesResponse, Applied, Body, ChangeForm, ConfState, Config,
+    ConfigBuilder, ElectionKind, Entries, EntriesRequest, Entry, HardState, Heartbeat,
+    HeartbeatResponse, InitialState, LogId, LogIndex, MemberChange, MembershipChange, Message,
+    NodeId, Payload, Proposal, Purpose, ReadIndexResponse, RequestVote, Snapshot, SnapshotStatus,
+    StorageError, Term, Token, Transition, VoteResponse, Window,
 };
 use thiserror::Error;
 
 use super::{Coded, Malformed, Reader, Writer, coded_enum, coded_struct, encode_list};
+use crate::recorder::lenient::{self, LenientSettings};
 
 impl Coded for NodeId {
     fn encode(&self, out: &mut Writer) {
@@ -141,7 +142,7 @@ coded_enum!(Body {
     13 TransferLeader { transferee },
 });
 
-impl Coded for almadia::Applied {
+impl Coded for Applied {
     fn encode(&self, out: &mut Writer) {
         self.id().encode(out);
         self.conf_state().encode(out);
@@ -225,6 +226,10 @@ impl Coded for StorageError {
                 out.byte(4);
                 error.to_string().encode(out);
             }
+            Self::RunLoop(text) => {
+                out.byte(5);
+                String::from(*text).encode(out);
+            }
             other => {
                 out.byte(4);
                 other.to_string().encode(out);
@@ -241,13 +246,14 @@ impl Coded for StorageError {
             // error.
             3 => Ok(Self::Contract(String::decode(from)?.leak())),
             4 => Ok(Self::Other(Arc::new(Foreign(String::decode(from)?)))),
+            5 => Ok(Self::RunLoop(String::decode(from)?.leak())),
             _ => Err(Malformed("unknown variant of StorageError")),
         }
     }
 }
 
-/// Implements [`Coded`] for the configuration. Encodes the node id and the incarnation, and then
-/// the given fields in their order.
+/// Implements [`Coded`] for the configuration. Encodes the node id and the incarnation, then the
+/// given fields in their order, and then the applied state.
 macro_rules! coded_config {
     ($($field:ident),* $(,)?) => {
         impl Coded for Config {
@@ -259,20 +265,46 @@ macro_rules! coded_config {
             }
 
             fn decode(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-                let mut builder = Self::builder(Coded::decode(from)?);
-                if let Some(incarnation) = Coded::decode(from)? {
-                    builder = builder.incarnation(incarnation);
-                }
-                $(if from.has_setting(stringify!($field)) {
-                    builder = builder.$field(Coded::decode(from)?);
-                })*
-                if let Some(applied) = Coded::decode(from)? {
-                    builder = builder.applied(applied);
-                }
-                builder.build().map_err(|_| Malformed("the settings are invalid"))
+                Ok(decode_settings(from)?.0)
             }
         }
+
+        /// Decodes the listed fields. Also returns the applied position, which the formats up to 8
+        /// have before the seed.
+        fn decode_fields(from: &mut Reader<'_>) -> Result<(ConfigBuilder, LogId), Malformed> {
+            let mut builder = Config::builder(Coded::decode(from)?);
+            if let Some(incarnation) = Coded::decode(from)? {
+                builder = builder.incarnation(incarnation);
+            }
+            let mut applied = LogId::ZERO;
+            $(if stringify!($field) == "seed" && from.1 <= lenient::LAST_VERSION {
+                applied = Coded::decode(from)?;
+            }
+            if from.has_setting(stringify!($field)) {
+                builder = builder.$field(Coded::decode(from)?);
+            })*
+            Ok((builder, applied))
+        }
     };
+}
+
+/// Decodes the settings of any format. For the formats up to 8, also returns the values from which
+/// a replay completes them.
+pub(in crate::recorder) fn decode_settings(
+    from: &mut Reader<'_>,
+) -> Result<(Config, Option<LenientSettings>), Malformed> {
+    let invalid = |_| Malformed("the settings are invalid");
+    let (mut builder, applied) = decode_fields(from)?;
+    if from.1 <= lenient::LAST_VERSION {
+        let halts_behind_log = from.1 == 8 && bool::decode(from)?;
+        let settings = LenientSettings::new(builder, applied, halts_behind_log).map_err(invalid)?;
+        let config = settings.config(applied, ConfState::default());
+        return Ok((config.map_err(invalid)?, Some(settings)));
+    }
+    if let Some(applied) = Coded::decode(from)? {
+        builder = builder.applied(applied);
+    }
+    Ok((builder.build().map_err(invalid)?, None))
 }
 
 coded_config!(
