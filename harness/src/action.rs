@@ -7,6 +7,7 @@
 use almadia::{Bytes, ElectionKind, MembershipChange, Purpose, Window};
 
 use crate::duty::Duty;
+use crate::mistake::Mistake;
 use crate::node::Kind;
 use crate::unreliable::Answers;
 
@@ -155,6 +156,16 @@ pub enum MachineAction {
     /// entries before the write of their `Ready`, and restores a snapshot as soon as it is durable.
     /// It reports only the writes that need an fsync. Has no effect on `RawNode::drive`.
     UseQuickestOrder,
+    /// Makes a mistake that the node must refuse or survive.
+    Make(Mistake),
+    /// From now on, only the log store checks that it has the acknowledged writes, with
+    /// `Storage::acknowledged`. Otherwise the simulator adds the check of `CheckedStorage`.
+    TrustWrites,
+    /// The disk of a stopped machine loses its state machine, and all entries after this index. Has
+    /// no effect on a compacted log. This is unsafe until a leader has shown the loss to the node.
+    LoseEntriesAfter(u64),
+    /// Like `LoseEntriesAfter`, but the disk also loses its term, its vote and its snapshot.
+    LoseEverything,
 }
 
 /// A request of a user or an operator to a node.
@@ -207,7 +218,8 @@ pub enum Request {
     /// Makes the node a follower, and raises its term by this number. Has no effect on a node of
     /// raft-rs.
     StepDown(u64),
-    /// Request a snapshot from the leader.
+    /// Discard the state machine, and request a snapshot from the leader. Nodes of raft-rs, and
+    /// those with `ApplyChangesEarly`, keep their state meanwhile.
     RequestSnapshot,
     /// Send heartbeats.
     Ping,

@@ -10,11 +10,13 @@
 mod clients;
 mod history;
 mod log_view;
+mod losses;
 mod output;
 mod promises;
 mod quorum;
 mod reads;
 mod rules;
+mod state;
 mod transfers;
 mod windows;
 mod witnesses;
@@ -27,10 +29,12 @@ use self::clients::Clients;
 pub use self::history::Impossible;
 pub(crate) use self::history::{REGISTERS, register_of};
 use self::log_view::LogView;
+use self::losses::Loss;
 pub(crate) use self::promises::is_covered;
 pub(crate) use self::quorum::is_quorum;
 use self::reads::{ReadCounts, Reads};
 pub(crate) use self::rules::{check_applied_change, check_uncommitted_changes};
+pub(crate) use self::state::{check_has_state, check_read, check_returned_members};
 use self::transfers::{TransferCounts, Transfers};
 use self::windows::Windows;
 use crate::embedder::Embedder;
@@ -116,6 +120,7 @@ pub(crate) struct Checker {
     votes: BTreeMap<(Term, NodeId), NodeId>,
     seen: Vec<Seen>,
     logs: Vec<LogView>,
+    losses: Vec<Loss>,
     reads: Vec<Reads>,
     transfers: Vec<Transfers>,
     windows: Vec<Windows>,
@@ -143,6 +148,7 @@ impl Checker {
             votes: BTreeMap::new(),
             seen: vec![Seen::default(); nodes],
             logs: vec![LogView::default(); nodes],
+            losses: vec![Loss::default(); nodes],
             reads: vec![Reads::default(); nodes],
             transfers: vec![Transfers::default(); nodes],
             windows: vec![Windows::default(); nodes],
@@ -157,6 +163,7 @@ impl Checker {
     pub(crate) fn add_node(&mut self) {
         self.seen.push(Seen::default());
         self.logs.push(LogView::default());
+        self.losses.push(Loss::default());
         self.reads.push(Reads::default());
         self.transfers.push(Transfers::default());
         self.windows.push(Windows::default());
@@ -285,6 +292,7 @@ impl Checker {
         let is_silent = node.as_almadia().is_none();
         self.has_seen_raft_rs |= is_silent;
         self.clients.forget(at, is_silent);
+        self.losses[at] = Loss::default();
         self.reads[at] = Reads::new(is_silent);
         self.transfers[at] = Transfers::default();
         self.windows[at] = Windows::default();
@@ -502,6 +510,10 @@ impl Checker {
     /// Checks a state machine after it has applied an entry or restored a snapshot.
     pub(crate) fn after_apply<E: Embedder>(&mut self, host: &Host<E>, at: usize) -> Checked {
         let (node, machine) = (host.id, &host.machine);
+        // The entries that were handed out before the state was discarded have no effect.
+        if host.lacks_state() {
+            return Ok(());
+        }
         let index = machine.applied_index();
         self.clients.applied(at, machine.applied());
         self.clients.serve(at, machine)?;

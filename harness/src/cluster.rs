@@ -7,8 +7,10 @@
 mod ask;
 mod compaction;
 mod dead_ends;
+mod discarded;
 mod drive;
 mod driven;
+mod mistakes;
 mod mixing;
 mod omission;
 mod partition;
@@ -23,7 +25,7 @@ pub use self::partition::PARTITION_TICKS;
 pub use self::recover::RECOVERY_TICKS;
 
 use almadia::{
-    ConfState, LogId, LogIndex, MembershipChange, Message, NodeId, ReadState, RoleKind,
+    ConfState, LogId, LogIndex, MembershipChange, Message, NodeId, ReadState, ReadyPool, RoleKind,
     SnapshotStatus, TransferOutcome,
 };
 
@@ -129,6 +131,8 @@ pub struct Cluster<E: Embedder = Simulated> {
     mixing: Mixing,
     /// The number of simulated power failures that interrupted a write of `RawNode::drive`.
     driven_power_failures: u64,
+    /// The memory that all nodes with `RawNode::drive` share, if they do.
+    pool: Option<ReadyPool>,
     /// The memberships that leaders have proposed. Each has the log index of its membership change.
     proposed_configurations: Vec<(LogIndex, ConfState)>,
     /// Whether the nodes do not know yet which members are witnesses. In some runs, they learn this
@@ -224,6 +228,7 @@ impl<E: Embedder> Cluster<E> {
             talks_in_bytes: scenario.is_mixed(),
             mixing: Mixing::default(),
             driven_power_failures: 0,
+            pool: None,
             proposed_configurations: Vec::new(),
             hides_witnesses: false,
             recorder: None,
@@ -557,6 +562,10 @@ impl<E: Embedder> Cluster<E> {
         }
         let last = leader.last_log();
         let members = leader.membership().members();
+        let mut hosts = self.hosts.iter();
+        if let Some(host) = hosts.find(|host| members.contains(&host.id) && host.lacks_state()) {
+            return Some(format!("node {} waits for a new state", host.id));
+        }
         let behind = self.hosts.iter().find(|host| {
             members.contains(&host.id)
                 && host.node.is_some()

@@ -6,7 +6,10 @@
 
 use std::collections::VecDeque;
 
-use almadia::{ConfState, Entries, HardState, LogId, LogIndex, Message, Snapshot, Storage};
+use almadia::{
+    ConfState, Entries, EntriesRequest, HardState, LogId, LogIndex, Message, NodeId, Purpose,
+    Snapshot, Storage,
+};
 
 use crate::embedder::{Embedder, Store};
 use crate::node::Batch;
@@ -77,6 +80,8 @@ pub(crate) struct Disk<E: Embedder> {
     /// separately. If entries are applied before they are persisted, the state machine can be ahead
     /// of the log.
     pub(crate) machine: StateMachine<E::Machine>,
+    /// The members with which the node has first started.
+    pub(crate) first_members: ConfState,
     pub(crate) pending: VecDeque<Write>,
     /// Completed writes without an fsync, oldest first. The next fsync makes them durable. A crash
     /// may lose them.
@@ -96,6 +101,7 @@ impl<E: Embedder> Disk<E> {
         Self {
             durable: E::Store::of_members(conf_state.clone()),
             machine: StateMachine::new(conf_state.clone()),
+            first_members: conf_state.clone(),
             pending: VecDeque::new(),
             unsynced: Vec::new(),
             is_stalled: false,
@@ -151,6 +157,44 @@ impl<E: Embedder> Disk<E> {
         if machine.applied_index() > self.machine.applied_index() {
             self.machine = machine.clone();
         }
+    }
+
+    /// Returns a state machine that has applied nothing.
+    pub(crate) fn empty_machine(&self) -> StateMachine<E::Machine> {
+        StateMachine::new(self.first_members.clone())
+    }
+
+    /// Returns the last index that was removed from the log.
+    pub(crate) fn compacted(&self) -> LogIndex {
+        self.durable.first_index().unwrap_or_default().previous()
+    }
+
+    /// Restores the snapshot of the log if the state machine lacks compacted entries.
+    pub(crate) fn restore_if_behind(&mut self, id: NodeId) {
+        if self.machine.applied_index() < self.compacted() {
+            let snapshot = self.durable.snapshot(self.compacted(), id).ok();
+            if let Some(restored) = snapshot.as_ref().and_then(StateMachine::restored) {
+                self.machine = restored;
+            }
+        }
+    }
+
+    /// Returns the disk after the loss of its state machine, and of all entries after `kept`. The
+    /// term and the vote remain. Returns `None` if the log is compacted.
+    pub(crate) fn truncated(&self, kept: LogIndex) -> Option<Self> {
+        let kept = kept.min(self.durable.last_index().ok()?);
+        let mut disk = Some(Self::new(&self.first_members)).filter(|_| self.compacted().0 == 0)?;
+        for index in (1..=kept.0).map(LogIndex) {
+            let request = EntriesRequest::new(index, index, u64::MAX, Purpose::Scan);
+            let entries = self.durable.entries(&request).ok()?;
+            disk.durable.append(&entries).ok()?;
+        }
+        let hard_state = self.durable.hard_state();
+        disk.durable.set_hard_state(HardState {
+            commit_index: hard_state.committed().min(kept),
+            ..hard_state
+        });
+        Some(disk)
     }
 
     /// Simulates the effect of a crash on the disk. The first `kept` pending writes become durable,

@@ -28,9 +28,11 @@ pub enum Duty {
     ApplyChangeFirst,
     /// Process every `Ready`. A machine that omits this duty ignores each `Ready` that contains a
     /// write and whose number is a multiple of four. But it still processes every `Ready` with
-    /// committed entries. Otherwise, the state machine would notice the gap in the indexes, and the
-    /// omission would be too easy to detect.
+    /// committed entries.
     ProcessReady,
+    /// Process every `Ready` with committed entries. A machine that omits this duty ignores each
+    /// such `Ready` whose number is a multiple of four.
+    ProcessCommitted,
     /// Complete the write before it is acknowledged.
     AcknowledgeAfterWrite,
     /// Complete the write before `messages_after_persist` are sent.
@@ -46,6 +48,7 @@ impl Duty {
         Self::ApplyChange,
         Self::ApplyChangeFirst,
         Self::ProcessReady,
+        Self::ProcessCommitted,
         Self::AcknowledgeAfterWrite,
         Self::SendAfterWrite,
     ];

@@ -87,11 +87,6 @@ pub trait Store: Storage + Clone + Debug + PartialEq {
     /// Returns the last stored hard state.
     fn hard_state(&self) -> HardState;
 
-    /// Sets the membership that [`Storage::initial_state`] returns. The simulator calls this method
-    /// before each start of a node. `conf_state` is the membership after the last entry that the
-    /// state machine has applied.
-    fn set_conf_state(&mut self, conf_state: ConfState);
-
     /// Stores a snapshot that was created from the node's own state machine.
     ///
     /// # Errors
@@ -178,10 +173,6 @@ impl Store for MemStorage {
 
     fn hard_state(&self) -> HardState {
         self.hard_state()
-    }
-
-    fn set_conf_state(&mut self, conf_state: ConfState) {
-        self.set_first_members(conf_state);
     }
 
     fn save_snapshot(&mut self, snapshot: Snapshot) -> Result<(), Self::Error> {

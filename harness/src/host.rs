@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use almadia::{ConfState, ConfigBuilder};
+use almadia::{ConfState, ConfigBuilder, Term};
 use almadia::{
     Config, Entries, LogIndex, Membership, MembershipChange, NodeId, RawNode, Snapshot, StartError,
 };
@@ -16,7 +16,8 @@ use almadia::{
 use crate::cluster::{PowerFailure, Tap};
 use crate::disk::Disk;
 use crate::duty::Duty;
-use crate::embedder::{Embedder, Simulated, Store};
+use crate::embedder::{Embedder, Simulated};
+use crate::mistake::Mistakes;
 #[cfg(feature = "raft-rs")]
 use crate::node::Embedding;
 use crate::node::{Batch, Kind, Node};
@@ -96,6 +97,13 @@ pub(crate) struct Host<E: Embedder> {
     /// The duty that the run loop omits on purpose, if there is one. The tests check that such an
     /// omission is detected.
     pub(crate) omits: Option<Duty>,
+    /// The mistakes that the program of this machine makes on purpose.
+    pub(crate) mistakes: Mistakes,
+    /// The term in which the machine has discarded its state, until it has restored a snapshot.
+    /// Meanwhile, `machine` has only a position.
+    pub(crate) discarded_in: Option<Term>,
+    /// The number of ticks without faults since then.
+    pub(crate) ticks_without_state: u64,
     /// Whether the run loop does each part of a `Ready` as early as the contract allows.
     pub(crate) has_quickest_order: bool,
     /// Whether the machine is a witness.
@@ -112,7 +120,7 @@ pub(crate) struct Host<E: Embedder> {
     /// The commit groups that the run loop has reported to the current node.
     pub(crate) groups: Groups,
     /// Whether the node was allowed to apply unpersisted entries when it was last started.
-    was_eager: bool,
+    pub(crate) was_eager: bool,
     /// The observer that receives the events of the node.
     pub(crate) tap: Arc<Tap>,
     /// The options for recording the calls on the nodes of this machine, or `None` if they are not
@@ -330,6 +338,9 @@ impl<E: Embedder> Host<E> {
             is_lost: false,
             has_joined: false,
             omits: None,
+            mistakes: Mistakes::default(),
+            discarded_in: None,
+            ticks_without_state: 0,
             has_quickest_order: false,
             is_witness: false,
             replays_members: false,
@@ -436,19 +447,21 @@ impl<E: Embedder> Host<E> {
     /// durable state.
     fn storage(&mut self) -> Unreliable<E::Store> {
         self.machine = self.disk.machine.clone();
-        Unreliable::new(self.disk.durable.clone())
+        let storage = Unreliable::new(self.disk.durable.clone());
+        if self.mistakes.trusts_writes {
+            storage.trust_writes();
+        }
+        storage
     }
 
     #[cfg(feature = "raft-rs")]
     fn start_raft_rs(&mut self, embedding: Embedding) -> Result<(), String> {
-        let mut storage = self.storage();
-        let conf_state = self.machine.conf_state().clone();
-        storage.inner_mut().set_conf_state(conf_state);
+        let storage = self.storage();
         let start = Start {
             id: self.id,
             settings: &self.settings,
             embedding,
-            applied: self.machine.applied_index(),
+            applied: self.machine.position(),
             incarnation: self.incarnation,
         };
         let node = RaftRs::start(&start, storage)?;
@@ -458,10 +471,11 @@ impl<E: Embedder> Host<E> {
 
     fn try_start(&mut self) -> Result<(), StartError> {
         let storage = self.storage();
-        let config = self
-            .settings
-            .builder(self.id)
-            .applied(self.machine.position())
+        let mut builder = self.settings.builder(self.id);
+        if !self.mistakes.omits_applied {
+            builder = builder.applied(self.machine.position());
+        }
+        let config = builder
             .incarnation(u32::try_from(self.incarnation).unwrap_or(u32::MAX))
             .witness(self.is_witness)
             .membership_from_log(self.replays_members)
@@ -504,5 +518,17 @@ impl<E: Embedder> Host<E> {
         self.groups = Groups::default();
         self.jobs.clear();
         self.late_changes.clear();
+        self.mistakes.awaits_refusal = false;
+    }
+
+    /// Deletes the state machine, also on the disk.
+    pub(crate) fn discard_state(&mut self, term: Term) {
+        self.machine.discard();
+        self.disk.machine = self.disk.empty_machine();
+        (self.discarded_in, self.ticks_without_state) = (Some(term), 0);
+    }
+
+    pub(crate) const fn lacks_state(&self) -> bool {
+        self.discarded_in.is_some()
     }
 }

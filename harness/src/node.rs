@@ -116,6 +116,8 @@ pub(crate) struct Refusal {
     /// Whether the rejected message is a forwarded request that has returned to its original
     /// sender.
     pub(crate) is_relayed: bool,
+    /// The index of a committed entry that the node has found missing in its log.
+    pub(crate) lost_through: Option<LogIndex>,
     /// Whether the node has halted.
     pub(crate) has_halted: bool,
     /// The reply that the node wants to send to the sender.
@@ -148,6 +150,11 @@ impl Refusal {
             is_expected,
             is_for_strangers,
             is_relayed: is_question && error == StepError::FromThisNode,
+            lost_through: if let StepError::CommitBeyondLog { leader_commit, .. } = error {
+                Some(leader_commit)
+            } else {
+                None
+            },
             has_halted,
             reply: error.into_reply().map(Box::new),
         }
@@ -333,8 +340,16 @@ impl<S: Store> Node<S> {
         on!(self, node => node.ping());
     }
 
-    pub(crate) fn request_snapshot(&mut self) -> bool {
-        on!(self, node => node.request_snapshot().is_ok(), node => node.request_snapshot())
+    /// Requests a snapshot. A node of raft-rs always keeps its state meanwhile.
+    pub(crate) fn request_snapshot(&mut self, keeps_state: bool) -> bool {
+        on!(
+            self,
+            node => match keeps_state {
+                true => node.request_snapshot_keeping_state().is_ok(),
+                false => node.request_snapshot().is_ok(),
+            },
+            node => node.request_snapshot()
+        )
     }
 
     pub(crate) fn on_entries_fetched(&mut self, purpose: Purpose) {
@@ -508,6 +523,12 @@ impl<S: Store> Node<S> {
     pub(crate) fn has_halted(&self) -> bool {
         let halted = on!(self, node => node.halted(), _node => None);
         halted.is_some_and(|halted| matches!(halted.error, StorageError::Other(_)))
+    }
+
+    /// Returns whether the node has halted because of a mistake of its run loop.
+    pub(crate) fn blames_run_loop(&self) -> bool {
+        let halted = self.as_almadia().and_then(|node| node.halted());
+        halted.is_some_and(|halted| matches!(halted.error, StorageError::RunLoop(_)))
     }
 
     /// Returns the last index up to which the log may be compacted. An almadia node sets no limit.

@@ -17,6 +17,7 @@ use crate::checker::Checks;
 use crate::dice::Dice;
 use crate::disk::EmbedderFault;
 use crate::host::Settings;
+use crate::mistake::Mistake;
 use crate::node::Embedding;
 
 /// The name of the profiles that [`Profile::anything`] returns.
@@ -196,6 +197,8 @@ pub struct Profile {
     pub settings: Settings,
     /// The fault that is injected into all run loops.
     pub fault: EmbedderFault,
+    /// The mistakes that the programs of random machines make.
+    pub mistakes: &'static [Mistake],
     /// The enabled checks.
     pub checks: Checks,
     /// The share of nodes that run raft-rs, and how this share changes.
@@ -401,6 +404,7 @@ impl Profile {
             membership: Membership::Fixed,
             settings: Settings::default(),
             fault: EmbedderFault::None,
+            mistakes: &[],
             checks: Checks::default(),
             mix: Mix::default(),
         }

@@ -39,7 +39,7 @@ pub(crate) struct Start<'a> {
     pub(crate) id: NodeId,
     pub(crate) settings: &'a Settings,
     pub(crate) embedding: Embedding,
-    pub(crate) applied: LogIndex,
+    pub(crate) applied: almadia::Applied,
     /// The number of earlier starts of the machine. The election timeouts depend on it, so they
     /// differ after each start.
     pub(crate) incarnation: u64,
@@ -66,7 +66,7 @@ fn configuration(start: &Start<'_>) -> raft::Config {
         id: start.id.get(),
         election_tick: ticks(settings.election_timeout_ticks),
         heartbeat_tick: ticks(settings.heartbeat_interval_ticks),
-        applied: start.applied.0,
+        applied: start.applied.index().0,
         max_size_per_msg: settings.max_message_bytes,
         max_inflight_msgs: settings.max_inflight_messages,
         check_quorum: settings.check_quorum,
@@ -92,7 +92,7 @@ fn configuration(start: &Start<'_>) -> raft::Config {
 impl<S: Store> RaftRs<S> {
     /// Starts a node from its storage.
     pub(crate) fn start(start: &Start<'_>, storage: Unreliable<S>) -> Result<Self, String> {
-        let adapter = Adapter::new(storage, start.applied);
+        let adapter = Adapter::new(storage, start.applied.clone());
         let node = start_node(&configuration(start), adapter);
         let settings = start.settings;
         let mut node = Self {
@@ -204,6 +204,7 @@ impl<S: Store> RaftRs<S> {
             is_for_strangers: matches!(error, raft::Error::StepPeerNotFound),
             error: error.to_string(),
             is_relayed: false,
+            lost_through: None,
             has_halted: false,
             reply: None,
         })

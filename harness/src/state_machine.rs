@@ -4,7 +4,7 @@
 //! Owns the last applied entry, the membership and a rolling hash, and the format of these values
 //! in a snapshot. Must not know nodes, disks or the network.
 
-use almadia::{Applied, Bytes, ConfState, Entry, LogId, LogIndex, Payload, Snapshot};
+use almadia::{Applied, ConfState, Entry, LogId, LogIndex, Payload, Snapshot};
 
 use crate::digest::Digest;
 use crate::embedder::{Machine, Registers};
@@ -13,10 +13,9 @@ use crate::embedder::{Machine, Registers};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateMachine<M = Registers> {
     machine: M,
-    applied: LogId,
+    position: Applied,
     hash: u64,
     count: u64,
-    conf_state: ConfState,
 }
 
 impl<M: Machine> StateMachine<M> {
@@ -25,10 +24,9 @@ impl<M: Machine> StateMachine<M> {
     pub fn new(conf_state: ConfState) -> Self {
         Self {
             machine: M::default(),
-            applied: LogId::ZERO,
+            position: Applied::empty(conf_state),
             hash: Digest::EMPTY,
             count: 0,
-            conf_state,
         }
     }
 
@@ -41,19 +39,19 @@ impl<M: Machine> StateMachine<M> {
     /// Returns the last applied entry.
     #[must_use]
     pub const fn applied(&self) -> LogId {
-        self.applied
+        self.position.id()
     }
 
     /// Returns the last applied entry together with the membership, for the next start.
     #[must_use]
     pub fn position(&self) -> Applied {
-        Applied::from_parts_unchecked(self.applied, self.conf_state.clone())
+        self.position.clone()
     }
 
     /// Returns the index of the last applied entry.
     #[must_use]
     pub const fn applied_index(&self) -> LogIndex {
-        self.applied.index
+        self.position.index()
     }
 
     /// Returns a hash of all applied entries and of the current state.
@@ -70,13 +68,18 @@ impl<M: Machine> StateMachine<M> {
 
     /// Returns the membership after the last applied entry.
     #[must_use]
-    pub const fn conf_state(&self) -> &ConfState {
-        &self.conf_state
+    pub fn conf_state(&self) -> &ConfState {
+        self.position.conf_state()
     }
 
-    /// Applies one entry. `conf_state` is the new membership if the entry changes the membership.
+    /// Applies one entry. `conf_state` is the membership that the node has returned for it, if any.
+    /// Without one, the membership follows from the entry.
     pub fn apply(&mut self, entry: &Entry, conf_state: Option<ConfState>) {
-        self.applied = entry.id;
+        // The checkers report a gap, and a node that returns another membership.
+        if self.position.advance(entry).is_err() || conf_state.is_some() {
+            let conf_state = conf_state.unwrap_or_else(|| self.conf_state().clone());
+            self.position = Applied::from_parts_unchecked(entry.id, conf_state);
+        }
         self.hash = Digest::fold(self.hash, entry);
         self.count += 1;
         match &entry.payload {
@@ -87,9 +90,11 @@ impl<M: Machine> StateMachine<M> {
             Payload::Data(data) => self.machine.apply(entry.id, &entry.context, data),
             Payload::Change(_) => {}
         }
-        if let Some(conf_state) = conf_state {
-            self.conf_state = conf_state;
-        }
+    }
+
+    /// Deletes the state. Only the position remains, so that the simulator can follow the node.
+    pub(crate) fn discard(&mut self) {
+        (self.machine, self.hash, self.count) = (M::default(), Digest::EMPTY, 0);
     }
 
     /// Returns the state as a snapshot.
@@ -98,11 +103,7 @@ impl<M: Machine> StateMachine<M> {
         let mut data = Vec::from(self.hash.to_be_bytes());
         data.extend(self.count.to_be_bytes());
         data.extend(self.machine.save());
-        Snapshot {
-            last_included: self.applied,
-            conf_state: self.conf_state.clone(),
-            data: Bytes::from(data),
-        }
+        self.position.snapshot(data)
     }
 
     /// Restores a snapshot. Returns `None` if the snapshot does not contain a state machine of type
@@ -111,18 +112,17 @@ impl<M: Machine> StateMachine<M> {
     pub fn restored(snapshot: &Snapshot) -> Option<Self> {
         if snapshot.is_data_removed() {
             return Some(Self {
-                applied: snapshot.last_included,
-                ..Self::new(snapshot.conf_state.clone())
+                position: snapshot.applied(),
+                ..Self::new(ConfState::default())
             });
         }
         let (hash, rest) = snapshot.data.split_first_chunk()?;
         let (count, saved) = rest.split_first_chunk()?;
         Some(Self {
             machine: M::restore(saved)?,
-            applied: snapshot.last_included,
+            position: snapshot.applied(),
             hash: u64::from_be_bytes(*hash),
             count: u64::from_be_bytes(*count),
-            conf_state: snapshot.conf_state.clone(),
         })
     }
 }

@@ -52,6 +52,10 @@ pub struct Stats {
     pub snapshot_requests: u64,
     /// Starts of a node whose state machine was ahead of its log.
     pub starts_ahead: u64,
+    /// [Mistakes](crate::Mistake) that programs have made on purpose, and losses of entries.
+    pub mistakes: u64,
+    /// The errors with which nodes have answered these mistakes.
+    pub mistakes_refused: u64,
     /// The number of ticks that the longest recovery took.
     pub recovery_ticks: u64,
     /// The statistics of mixed clusters.
@@ -83,6 +87,8 @@ impl AddAssign for Stats {
         self.group_commits += other.group_commits;
         self.snapshot_requests += other.snapshot_requests;
         self.starts_ahead += other.starts_ahead;
+        self.mistakes += other.mistakes;
+        self.mistakes_refused += other.mistakes_refused;
         self.recovery_ticks = self.recovery_ticks.max(other.recovery_ticks);
         self.mixed += other.mixed;
         self.trace ^= other.trace;
@@ -119,6 +125,10 @@ impl fmt::Display for Stats {
             self.dropped,
             self.recovery_ticks,
         )?;
+        if self.mistakes > 0 {
+            let (made, refused) = (self.mistakes, self.mistakes_refused);
+            write!(f, ", {made} mistakes made, {refused} refused")?;
+        }
         let has_raft_rs = self.mixed.elections.raft_rs > 0 || self.mixed.installed.raft_rs > 0;
         if has_raft_rs {
             write!(f, "\n{}", self.mixed)?;

@@ -38,11 +38,7 @@
 //!
 //!     fn open(&self, disk: &Self::Place, members: &ConfState) -> Result<MyStore, StoreError> {
 //!         let new = || MemStorage::with_voters(members.voters.iter().copied());
-//!         let mut memory = disk.lock().clone().unwrap_or_else(new);
-//!         // The state machine starts from the last snapshot, so the membership must be the one in it.
-//!         if let Some(snapshot) = memory.saved_snapshot().cloned() {
-//!             memory.set_first_members(snapshot.conf_state);
-//!         }
+//!         let memory = disk.lock().clone().unwrap_or_else(new);
 //!         Ok(MyStore { memory, disk: disk.clone() })
 //!     }
 //!
@@ -212,9 +208,8 @@ pub trait Subject {
     /// that will receive its membership in a snapshot.
     ///
     /// When a node starts, the suite restores the state machine from the last snapshot that was
-    /// saved or installed. The node must start with the membership that belongs to this state. So
-    /// [`Storage::initial_state`] must return the membership in that snapshot, or `members` if
-    /// there is no snapshot.
+    /// saved or installed. [`Storage::initial_state`] must return `members`, or the membership of
+    /// the last installed snapshot if there is one. It may also return that of a later saved one.
     ///
     /// # Errors
     ///

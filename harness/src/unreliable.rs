@@ -28,6 +28,8 @@ pub enum Answers {
 pub struct Unreliable<S> {
     inner: S,
     answers: Cell<Answers>,
+    /// Whether only the underlying storage checks the writes that were reported as durable.
+    is_trusting: Cell<bool>,
 }
 
 impl<S> Unreliable<S> {
@@ -36,6 +38,7 @@ impl<S> Unreliable<S> {
         Self {
             inner,
             answers: Cell::new(Answers::Sound),
+            is_trusting: Cell::new(false),
         }
     }
 
@@ -52,6 +55,11 @@ impl<S> Unreliable<S> {
     /// Sets how the storage answers reads. Returns the previous value.
     pub(crate) fn set_answers(&self, answers: Answers) -> Answers {
         self.answers.replace(answers)
+    }
+
+    /// Leaves [`Storage::acknowledged`] to the underlying storage.
+    pub(crate) fn trust_writes(&self) {
+        self.is_trusting.set(true);
     }
 
     /// Returns how the storage answers reads.
@@ -108,6 +116,9 @@ impl<S: Storage> Storage for Unreliable<S> {
     fn acknowledged(&self, acknowledged: &Acknowledged) -> Result<(), StorageError> {
         let inner = self.readable()?;
         inner.acknowledged(acknowledged)?;
+        if self.is_trusting.get() {
+            return Ok(());
+        }
         check_acknowledged(inner, acknowledged)
             .map_err(|breach| StorageError::Contract(breach.clause.words()))
     }

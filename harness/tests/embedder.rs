@@ -150,10 +150,6 @@ impl<const FORGETFUL: bool> Store for Flat<FORGETFUL> {
         self.snapshots.hard_state()
     }
 
-    fn set_conf_state(&mut self, conf_state: ConfState) {
-        self.snapshots.set_conf_state(conf_state);
-    }
-
     fn save_snapshot(&mut self, snapshot: Snapshot) -> Result<(), MemStorageError> {
         // The snapshots are kept in a store without a log.
         let mut fresh = MemStorage::with_snapshot(snapshot);
@@ -291,10 +287,6 @@ impl Store for Broken {
 
     fn hard_state(&self) -> HardState {
         self.0.hard_state()
-    }
-
-    fn set_conf_state(&mut self, conf_state: ConfState) {
-        self.0.set_conf_state(conf_state);
     }
 
     fn save_snapshot(&mut self, snapshot: Snapshot) -> Result<(), MemStorageError> {

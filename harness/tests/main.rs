@@ -23,6 +23,7 @@ mod host_transcripts;
 mod interaction;
 mod lockstep;
 mod lost_disks;
+mod mistakes;
 mod mixed;
 mod model;
 mod omitted_duties;

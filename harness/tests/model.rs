@@ -41,12 +41,12 @@ fn small_explorations_run_to_their_ends() {
             with(|it| it.proposals = 2, until(1, 0)),
             11414,
         ),
-        ("slow-followers", writing, 206),
+        ("slow-followers", writing, 178),
         ("heartbeats", with(|it| it.pings = 1, until(3, 1)), 27522),
-        ("unpersisted", writing, 91),
+        ("unpersisted", writing, 87),
         ("figure-8", until(3, 1), 549),
         ("overwrites", until(2, 1), 759),
-        ("lost-overwrites", losing, 12467),
+        ("lost-overwrites", losing, 9348),
         ("membership", changing, 514),
         ("membership-later", changing, 615),
         ("reads", with(|it| it.reads = 1, until(2, 1)), 62470),
@@ -58,10 +58,10 @@ fn small_explorations_run_to_their_ends() {
         ),
         ("leases", ticking, 336),
         ("leases-restarts", with(|it| it.crashes = 1, ticking), 3876),
-        ("witness", writing, 117),
-        ("witness-changes", with(|it| it.crashes = 1, changing), 110),
-        ("two-changes", twice, 691),
-        ("two-changes-unpersisted", twice, 670),
+        ("witness", writing, 98),
+        ("witness-changes", with(|it| it.crashes = 1, changing), 86),
+        ("two-changes", twice, 530),
+        ("two-changes-unpersisted", twice, 570),
         ("single-voter", until(1, 1), 6),
     ];
     let explored = explorations.map(|(name, bounds, _)| {
@@ -85,7 +85,7 @@ fn a_broken_promise_is_found_by_the_shortest_way() {
     let careless = Preset {
         configure: |builder| {
             let bare = builder.pre_vote(false).check_quorum(false);
-            bare.validate_conf_changes(false)
+            bare.checks_conf_changes(false)
         },
         changes: vec![MembershipChange::leave_joint()],
         bounds: Bounds {

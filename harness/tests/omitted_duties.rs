@@ -25,21 +25,29 @@ fn profile() -> Profile {
 
 /// The violations of runs in which every machine omits this duty from the start.
 fn runs(duty: Duty, profile: &Profile) -> Vec<Result<(), Violation>> {
+    runs_after(&[MachineAction::Omit(duty)], profile)
+}
+
+/// The violations of runs in which every machine begins with these actions.
+fn runs_after(actions: &[MachineAction], profile: &Profile) -> Vec<Result<(), Violation>> {
     let run = |seed| {
         let (mut scenario, _) = record::<Simulated>(seed, profile);
         let machines = 1..=scenario.machines.len() as u64;
-        let omissions = machines.map(|machine| MachineAction::Omit(duty).at(machine));
+        let omissions = machines.flat_map(|machine| actions.iter().map(move |it| it.at(machine)));
         scenario.actions.splice(0..0, omissions);
         scenario.play().map(drop)
     };
     (0..SEEDS).map(run).collect()
 }
 
-/// Whether the user of the library learns of the fault: an event, or an error of an acknowledgement
-/// or of the store.
+/// Whether the user of the library learns of the fault: an event, or an error of an acknowledgement,
+/// of the store or of `Applied`.
 fn is_report(violation: &Violation) -> bool {
     if let ViolationKind::CallFailed { call, .. } = violation.kind {
-        return matches!(call, "persisted" | "advance" | "the write");
+        return matches!(
+            call,
+            "persisted" | "advance" | "the write" | "Applied::advance"
+        );
     }
     matches!(violation.kind, ViolationKind::FaultReported { .. })
 }
@@ -82,6 +90,51 @@ fn a_membership_change_that_is_not_applied_is_reported() {
 #[test]
 fn a_dropped_ready_is_reported() {
     assert_reported(Duty::ProcessReady, 20);
+}
+
+#[test]
+fn a_dropped_ready_with_committed_entries_is_reported() {
+    let halts = |words| count_halts(Duty::ProcessCommitted, &profile().asynchronous(), words);
+    assert!(halts("an entry does not follow the last applied one") >= 5);
+    assert!(halts("the run loop is faulty") >= 14);
+}
+
+/// Returns the number of runs that end with this error, with only the checks of the node itself.
+/// Each failed run must end with a report. Only a node that has no work after a dropped `Ready` may
+/// wait for it forever.
+#[track_caller]
+fn count_halts(duty: Duty, profile: &Profile, words: &str) -> usize {
+    let actions = [MachineAction::TrustWrites, MachineAction::Omit(duty)];
+    let runs = runs_after(&actions, profile);
+    let failed: Vec<Violation> = runs.into_iter().filter_map(Result::err).collect();
+    let may_wait = matches!(duty, Duty::ProcessReady | Duty::ProcessCommitted);
+    let waits = |it: &Violation| may_wait && matches!(it.kind, ViolationKind::NoProgress { .. });
+    if let Some(first) = failed.iter().find(|it| !is_report(it) && !waits(it)) {
+        panic!("{duty:?} was not reported before this: {first}");
+    }
+    let halts = failed.iter().filter(|it| it.to_string().contains(words));
+    let count = halts.count();
+    println!("{duty:?}: {count} halts in {} failed runs", failed.len());
+    count
+}
+
+#[test]
+fn a_node_halts_if_its_plain_storage_lacks_an_acknowledged_write() {
+    let words = "a write was reported as done, but the storage lacks it";
+    assert_eq!(count_halts(Duty::AppendEntries, &profile(), words), 20);
+    assert_eq!(
+        count_halts(Duty::AcknowledgeAfterWrite, &profile(), words),
+        20
+    );
+    assert!(count_halts(Duty::InstallSnapshot, &profile(), words) >= 5);
+}
+
+#[test]
+fn a_node_halts_at_the_next_advance_after_a_dropped_ready() {
+    let (profile, words) = (profile().synchronous(), "an earlier Ready was dropped");
+    for duty in [Duty::ProcessReady, Duty::ProcessCommitted] {
+        assert!(count_halts(duty, &profile, words) >= 10, "{duty:?}");
+    }
 }
 
 #[test]

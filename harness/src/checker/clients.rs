@@ -4,8 +4,9 @@
 //! Must not check whether this history is possible, because `history.rs` does that.
 //!
 //! A client sends its write to one node. The write ends when this node applies the entry. A read is
-//! also sent to one node. The node returns a read index. When the node has applied this index, the
-//! client reads the state machine. If the node stops, its clients receive no more results.
+//! also sent to one node. The client reads the state machine as soon as the node returns the read.
+//! Only with raft-rs, it first waits until the read index is applied. If the node stops, its
+//! clients receive no more results.
 
 use std::collections::BTreeMap;
 
@@ -147,7 +148,7 @@ impl Clients {
         }
     }
 
-    /// Completes every read whose read index the state machine has applied.
+    /// Completes the returned reads. Those of raft-rs wait until their index is applied.
     pub(super) fn serve<M: Machine>(
         &mut self,
         at: usize,
@@ -155,10 +156,11 @@ impl Clients {
     ) -> Result<(), Impossible> {
         let applied = machine.applied_index();
         let node = &mut self.nodes[at];
+        let waits = node.is_silent;
         let (due, waiting) = node
             .indexed
             .drain(..)
-            .partition(|read| read.read_index <= applied);
+            .partition(|read| !waits || read.read_index <= applied);
         node.indexed = waiting;
         let due: Vec<Indexed> = due;
         due.iter().try_for_each(|read| {

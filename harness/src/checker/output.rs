@@ -5,7 +5,7 @@
 
 use almadia::{Entries, Entry, LogIndex, Payload, RoleKind, Snapshot, Term};
 
-use super::{Checked, Checker, Known, rules, witnesses};
+use super::{Checked, Checker, Known, rules, state, witnesses};
 use crate::digest::Digest;
 use crate::embedder::Embedder;
 use crate::host::Host;
@@ -21,6 +21,7 @@ impl Checker {
         batch: &Batch,
     ) -> Checked {
         self.on_log(host, at, batch.snapshot.as_ref(), &batch.entries)?;
+        state::check_work(host, batch)?;
         self.on_results(host, at, batch)
     }
 

@@ -6,7 +6,7 @@
 
 use almadia::{AppendEntriesResponse, Body, HardState, Message, Storage, VoteResponse};
 
-use super::{Checked, Checker, last_of};
+use super::{Checked, Checker, last_of, state};
 use crate::embedder::{Embedder, Store};
 use crate::host::Host;
 use crate::node::Node;
@@ -22,6 +22,8 @@ impl Checker {
     ) -> Checked {
         if let Some(node) = sender.node.as_ref().and_then(Node::as_almadia) {
             self.windows[at].on_send(node, message)?;
+            self.losses[at].on_send(message)?;
+            state::check_sent(sender, message)?;
         }
         if let Body::RequestVoteResponse(VoteResponse::Granted) = &message.body {
             self.on_vote(message)?;

@@ -12,7 +12,7 @@ use crate::host::Host;
 use crate::node::{Kind, Node};
 use crate::violation::ViolationKind;
 
-fn broken(node: NodeId, what: String) -> Checked {
+pub(super) fn broken(node: NodeId, what: String) -> Checked {
     Err(ViolationKind::RuleBroken { node, what })
 }
 

@@ -131,6 +131,7 @@ impl<E: Embedder> Cluster<E> {
             self.stats.mixed.changes.count(kind);
             let next = next.map(|next| (after.index, next.to_conf_state()));
             self.proposed_configurations.extend(next);
+            self.apply_proposed_change(at, &change);
         }
         if !taken && before != after {
             let node = self.hosts[at].id;
@@ -199,9 +200,28 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Makes a follower request a snapshot.
+    /// Makes a follower request a snapshot. If the node accepts, its machine discards the state.
     pub(crate) fn request_snapshot_at(&mut self, at: usize) {
-        let taken = self.call(at, Node::request_snapshot);
-        self.stats.snapshot_requests += u64::from(taken == Some(true));
+        if self.hosts[at].busy.is_some() {
+            return;
+        }
+        self.settle_clock(at);
+        let host = &mut self.hosts[at];
+        // Machines that apply changes early imitate `almadia-raft`.
+        let keeps_state = host.kind != Kind::Almadia || !host.sync_commit_of_changes;
+        let Some(node) = host.node.as_mut() else {
+            return;
+        };
+        let (is_taken, term) = (node.request_snapshot(keeps_state), node.current_term());
+        if is_taken && !keeps_state {
+            host.discard_state(term);
+            let text = "discards its state, and requests a snapshot".into();
+            self.tell(at, || What::Note { text });
+        }
+        self.stats.snapshot_requests += u64::from(is_taken);
+        self.observe(at);
+        if self.is_instant {
+            self.pump(at);
+        }
     }
 }

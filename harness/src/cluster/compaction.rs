@@ -3,11 +3,10 @@
 //! Owns how far a log is compacted, and the start from its snapshot. Must not decide when these
 //! happen.
 
-use almadia::{ConfState, LogIndex, Storage};
+use almadia::LogIndex;
 
 use super::Cluster;
 use crate::embedder::{Embedder, Store};
-use crate::state_machine::StateMachine;
 use crate::trace::What;
 
 impl<E: Embedder> Cluster<E> {
@@ -31,7 +30,7 @@ impl<E: Embedder> Cluster<E> {
     }
 
     pub(crate) fn compact_at(&mut self, at: usize) -> Option<LogIndex> {
-        let host = &mut self.hosts[at];
+        let host = Some(&mut self.hosts[at]).filter(|it| !it.lacks_state())?;
         // If a snapshot is still being written, it is ahead of the state machine.
         let is_installing = host
             .disk
@@ -62,8 +61,9 @@ impl<E: Embedder> Cluster<E> {
     /// crash.
     pub(super) fn compact_unneeded(&mut self, at: usize) {
         let host = &mut self.hosts[at];
-        let is_idle =
-            host.jobs.is_empty() && host.disk.pending.iter().all(|it| it.snapshot.is_none());
+        let is_idle = !host.lacks_state()
+            && host.jobs.is_empty()
+            && host.disk.pending.iter().all(|it| it.snapshot.is_none());
         let Some(node) = host.node.as_mut().filter(|_| is_idle) else {
             return;
         };
@@ -101,15 +101,11 @@ impl<E: Embedder> Cluster<E> {
         if host.node.is_some() {
             return;
         }
-        let is_compacted = host
-            .disk
-            .durable
-            .first_index()
-            .is_ok_and(|it| it > LogIndex(1));
+        let is_compacted = host.disk.compacted() > LogIndex::ZERO;
         if !is_compacted || !host.can_drive() || host.is_witness {
             return self.start(at);
         }
-        let empty = StateMachine::new(ConfState::of_voters([host.id]));
+        let empty = host.disk.empty_machine();
         let stored = std::mem::replace(&mut host.disk.machine, empty);
         self.start(at);
         self.hosts[at].disk.machine = stored;

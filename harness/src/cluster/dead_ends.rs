@@ -32,6 +32,7 @@ impl<E: Embedder> Host<E> {
     fn promises_progress(&self) -> bool {
         self.sync_commit_of_changes
             && !self.is_lost
+            && !self.mistakes.has_lost_entries
             && self.disk.fault == EmbedderFault::None
             && self.omits.is_none_or(|it| it == Duty::ApplyChangeFirst)
     }
@@ -64,6 +65,7 @@ impl<E: Embedder> Cluster<E> {
             violation: None,
             mixing: Mixing::default(),
             proposed_configurations: self.proposed_configurations.clone(),
+            pool: None,
             recorder: None,
             translator: None,
             ..*self

@@ -4,11 +4,11 @@
 //! decide when an event happens, because the caller decides that.
 
 use almadia::{
-    Body, ConfState, Entry, LogIndex, Message, NodeId, Payload, Snapshot, SnapshotStatus,
+    Body, ConfState, Entry, LogId, LogIndex, Message, NodeId, Payload, Snapshot, SnapshotStatus,
 };
 
 use super::{Cluster, Outcomes, PendingReport, is_busy};
-use crate::checker::last_of;
+use crate::checker::{check_returned_members, last_of};
 use crate::digest::Digest;
 use crate::disk::{EmbedderFault, Write};
 use crate::duty::Duty;
@@ -128,6 +128,7 @@ impl<E: Embedder> Cluster<E> {
         self.before_step(&message);
         let (from, to) = (message.from, message.to);
         let text = (from, message.term, message.body.kind());
+        self.checker.before_step(&self.hosts[at], at, &message);
         let proposals = if let Body::Propose(proposals) = &message.body {
             proposals.len() as u64
         } else {
@@ -150,6 +151,15 @@ impl<E: Embedder> Cluster<E> {
         if refusal.has_halted {
             return self.expect(at, "step", Err(refusal.error));
         }
+        if let Some(index) = refusal.lost_through {
+            self.checker.on_loss(
+                at,
+                LogId {
+                    term: text.1,
+                    index,
+                },
+            );
+        }
         self.on_refusal(at, &format!("{text:?}"), refusal);
     }
 
@@ -157,7 +167,9 @@ impl<E: Embedder> Cluster<E> {
         // A follower of raft-rs also forwards proposals that were forwarded to it, possibly back to
         // their sender.
         let is_expected = refusal.is_expected || (refusal.is_relayed && self.talks_in_bytes());
-        if !is_expected && self.checker.checks.refusals {
+        let shows_loss = refusal.lost_through.is_some() && self.hosts[at].mistakes.has_lost_entries;
+        self.stats.mistakes_refused += u64::from(shows_loss);
+        if !is_expected && !shows_loss && self.checker.checks.refusals {
             self.check(Err(ViolationKind::MessageRefused {
                 node: self.hosts[at].id,
                 message: message.into(),
@@ -304,6 +316,10 @@ impl<E: Embedder> Cluster<E> {
         }
         self.omit_from(at, &mut write);
         let host = &mut self.hosts[at];
+        // An early acknowledgement can stop the node.
+        if host.node.is_none() {
+            return;
+        }
         if host.disk.fault == EmbedderFault::AcknowledgesEarly {
             self.acknowledge(at, &mut write);
             self.hosts[at].disk.pending.push_back(write);
@@ -488,6 +504,12 @@ impl<E: Embedder> Cluster<E> {
         };
         let host = &mut self.hosts[at];
         host.machine = machine;
+        // A snapshot from before the request does not replace a discarded state.
+        let node = host.node.as_ref().and_then(Node::as_almadia);
+        match host.lacks_state() && node.is_some_and(|it| it.requested_snapshot().is_some()) {
+            true => host.machine.discard(),
+            false => host.discarded_in = None,
+        }
         // A run loop may omit the calls for the changes in the snapshot, or still make them.
         if host.incarnation % 3 == 0 {
             host.late_changes.clear();
@@ -505,6 +527,10 @@ impl<E: Embedder> Cluster<E> {
     }
 
     fn apply(&mut self, at: usize, entry: &Entry) {
+        if self.omits(at, Duty::ProcessCommitted) {
+            let result = self.hosts[at].machine.position().advance(entry);
+            self.expect(at, "Applied::advance", result.map_err(|it| it.to_string()));
+        }
         let checked = self.checker.before_apply(&self.hosts[at], entry.id);
         self.check(checked);
         if self.violation.is_some() {
@@ -516,7 +542,8 @@ impl<E: Embedder> Cluster<E> {
                 if self.omits(at, Duty::ApplyChange) || self.omits(at, Duty::ApplyChangeFirst) =>
             {
                 self.stats.changes += 1;
-                self.apply_without_node(at, entry, change)
+                self.delay_change(at, entry, change);
+                None
             }
             Payload::Change(change) => {
                 let host = &mut self.hosts[at];
@@ -548,6 +575,10 @@ impl<E: Embedder> Cluster<E> {
         conf_state: Option<ConfState>,
     ) {
         self.check(self.checker.check_apply_rule(&self.hosts[at], entry));
+        if let Some(conf_state) = &conf_state {
+            self.check(check_returned_members(&self.hosts[at], entry, conf_state));
+            self.save_with_current_members(at, conf_state);
+        }
         let host = &mut self.hosts[at];
         host.machine.apply(entry, conf_state);
         self.stats.applied += 1;
@@ -567,6 +598,9 @@ impl<E: Embedder> Cluster<E> {
         let is_ahead = host.disk.machine.applied_index() > last_of(&host.disk.durable).index;
         self.stats.starts_ahead += u64::from(is_ahead);
         let result = host.start();
+        if self.is_start_refused(at, &result) {
+            return;
+        }
         self.expect(at, "start", result);
         self.translate(at, |it, host| {
             if let Some(node) = &host.node {
@@ -597,7 +631,13 @@ impl<E: Embedder> Cluster<E> {
             }
         });
         self.hosts[at].stop();
-        let result = self.hosts[at].disk.crash(kept, synced);
+        let host = &mut self.hosts[at];
+        let result = host.disk.crash(kept, synced);
+        // The program does this before the next start.
+        if host.discarded_in.take().is_some() {
+            host.disk.restore_if_behind(host.id);
+            host.machine = host.disk.machine.clone();
+        }
         self.expect(at, "the write", result.map_err(|error| error.to_string()));
     }
 
@@ -617,14 +657,20 @@ impl<E: Embedder> Cluster<E> {
         self.check(checked);
     }
 
-    /// Reports a violation if `result` is an error. There is one exception: if the node has halted
-    /// because its storage failed, stops the machine instead.
+    /// Reports a violation if `result` is an error. If the node has halted because its storage
+    /// failed, or because of an intended mistake, stops the machine instead.
     pub(crate) fn expect(&mut self, at: usize, call: &'static str, result: Result<(), String>) {
         if result.is_err() && self.hosts[at].has_halted() {
             self.stats.halts += 1;
             return self.crash_at(at, 0, false);
         }
-        let node: NodeId = self.hosts[at].id;
+        let host = &self.hosts[at];
+        let is_blamed = || host.node.as_ref().is_some_and(Node::blames_run_loop);
+        if result.is_err() && host.mistakes.awaits_refusal && is_blamed() {
+            self.stats.mistakes_refused += 1;
+            return self.crash_at(at, 0, false);
+        }
+        let node: NodeId = host.id;
         self.check(result.map_err(|error| ViolationKind::CallFailed { node, call, error }));
     }
 }

@@ -14,6 +14,7 @@ use almadia::{
 };
 
 use super::Cluster;
+use crate::checker::{check_has_state, check_read};
 use crate::dice::Dice;
 use crate::digest::Digest;
 use crate::disk::{EmbedderFault, Write};
@@ -68,6 +69,14 @@ pub(crate) struct PowerFailure {
     is_durable: bool,
 }
 
+impl PowerFailure {
+    /// Loses the next write.
+    pub(crate) const NEXT_WRITE: Self = Self {
+        writes_left: 0,
+        is_durable: false,
+    };
+}
+
 /// The callbacks of one call of `drive`. They record what the node requests.
 #[derive(Debug, Default)]
 struct Record {
@@ -94,9 +103,14 @@ impl<S: Store> Duties<Unreliable<S>> for Record {
         storage: &mut Unreliable<S>,
         write: almadia::LogWrite<'_>,
     ) -> Result<(), StorageError> {
+        // A write that fails leaves its entries in the memory of the node.
+        let entries = match self.power_failure {
+            Some(_) => write.entries.to_vec(),
+            None => write.entries.iter_mut().map(take).collect(),
+        };
         let write = Write {
             snapshot: write.snapshot.cloned(),
-            entries: write.entries.iter_mut().map(take).collect(),
+            entries,
             hard_state: write.hard_state,
             must_sync: write.must_sync,
             ..Write::default()
@@ -276,7 +290,16 @@ impl<E: Embedder> Cluster<E> {
             .as_ref()
             .and(node.as_almadia())
             .map(|it| it.status());
+        if let (Some(pool), Some(node)) = (&mut self.pool, node.as_almadia_mut()) {
+            node.borrow_buffers(pool);
+        }
         let mut result = node.drive(&mut record);
+        if let (Some(pool), Some(node)) = (&mut self.pool, node.as_almadia_mut()) {
+            node.return_buffers(pool);
+            let last = record.outputs.last();
+            let keeps_entries = matches!(last, Some(Output::Lost(it)) if !it.entries.is_empty());
+            self.stats.mistakes += u64::from(keeps_entries);
+        }
         let state = (
             at,
             node.current_term(),
@@ -373,6 +396,7 @@ impl<E: Embedder> Cluster<E> {
         match step {
             Step::Restore(snapshot) => drop(self.restore_at(at, &snapshot)),
             Step::Apply(entries, membership) => {
+                self.check(check_has_state(&self.hosts[at], "returned entries"));
                 self.stats.changes += u64::from(membership.is_some());
                 let last = entries.len().saturating_sub(1);
                 for (position, entry) in entries.iter().enumerate() {
@@ -383,18 +407,13 @@ impl<E: Embedder> Cluster<E> {
                 }
             }
             Step::Answer(read) => {
-                let applied = self.hosts[at].machine.applied_index();
-                if read.outcome.is_ok_and(|index| index > applied) {
-                    self.fail_drive(
-                        at,
-                        format!("{read:?} was answered, but only index {applied} is applied"),
-                    );
-                }
+                self.check(check_read(&self.hosts[at], &read));
                 self.tell(at, || What::read_ended(&read));
                 self.translate(at, |it, _| it.end_read(&read));
                 batch.read_states.push(read);
             }
             Step::CreateSnapshot(snapshot) => {
+                self.check(check_has_state(&self.hosts[at], "asked for a snapshot"));
                 let machine = &self.hosts[at].machine;
                 let is_right = snapshot.last_included == machine.applied()
                     && snapshot.conf_state == *machine.conf_state();

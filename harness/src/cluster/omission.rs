@@ -3,7 +3,7 @@
 //! Owns how each [`Duty`] is omitted. Must not detect the omission, because the node, its storage
 //! and the checkers do that.
 
-use almadia::{ConfState, Entry, Membership, MembershipChange};
+use almadia::{Entry, MembershipChange};
 
 use super::Cluster;
 use crate::disk::{EmbedderFault, Write};
@@ -27,11 +27,16 @@ impl<E: Embedder> Cluster<E> {
     }
 
     /// Returns whether the run loop ignores this batch completely. Only a run loop that omits
-    /// [`Duty::ProcessReady`] does this.
+    /// [`Duty::ProcessReady`] or [`Duty::ProcessCommitted`] does this.
     pub(super) fn drops(&self, at: usize, batch: &Batch) -> bool {
         let has_write = !batch.entries.is_empty() || batch.hard_state.is_some();
-        let is_due = batch.number % 4 == 0 && batch.committed_entries.is_empty();
-        self.omits(at, Duty::ProcessReady) && has_write && is_due
+        let has_entries = !batch.committed_entries.is_empty();
+        let has_work = match self.hosts[at].omits {
+            Some(Duty::ProcessReady) => has_write && !has_entries,
+            Some(Duty::ProcessCommitted) => has_entries,
+            Some(_) | None => false,
+        };
+        has_work && batch.number % 4 == 0
     }
 
     /// Changes a write if the run loop omits a duty. If the duty is to store some data, removes
@@ -53,18 +58,19 @@ impl<E: Embedder> Cluster<E> {
                 self.observe(at);
                 self.expect(at, "persisted", result);
             }
-            Some(Duty::ApplyChange | Duty::ApplyChangeFirst | Duty::ProcessReady) | None => {}
+            Some(
+                Duty::ApplyChange
+                | Duty::ApplyChangeFirst
+                | Duty::ProcessReady
+                | Duty::ProcessCommitted,
+            )
+            | None => {}
         }
     }
 
-    /// Applies a membership change to the state machine, but does not report it to the node.
-    /// Returns the new membership.
-    pub(super) fn apply_without_node(
-        &mut self,
-        at: usize,
-        entry: &Entry,
-        change: &MembershipChange,
-    ) -> Option<ConfState> {
+    /// Keeps a membership change from the node. A run loop that omits [`Duty::ApplyChangeFirst`]
+    /// reports its entry as applied, and passes the change on later.
+    pub(super) fn delay_change(&mut self, at: usize, entry: &Entry, change: &MembershipChange) {
         if self.omits(at, Duty::ApplyChangeFirst) {
             let host = &mut self.hosts[at];
             host.late_changes.push_back(change.clone());
@@ -73,9 +79,6 @@ impl<E: Embedder> Cluster<E> {
             self.observe(at);
             self.expect(at, "applied", result);
         }
-        let before = Membership::try_from(self.hosts[at].machine.conf_state());
-        let after = before.and_then(|before| before.changed(change));
-        after.ok().map(|after| after.to_conf_state())
     }
 
     /// Calls `apply_conf_change` for delayed membership changes. Such changes exist only if the run
@@ -90,19 +93,8 @@ impl<E: Embedder> Cluster<E> {
             self.translate(at, |it, _| it.apply_change(&change));
             self.observe(at);
             let result = result.map_err(|error| error.to_string());
-            if result.is_ok() || !self.has_applied_membership(at) {
-                self.expect(at, "apply_conf_change", result);
-            }
+            self.expect(at, "apply_conf_change", result);
         }
-    }
-
-    /// Returns whether the node and its state machine have the same membership. If they do, it is
-    /// no violation if a delayed call of `apply_conf_change` fails. The node may already have
-    /// received the membership in a snapshot.
-    fn has_applied_membership(&self, at: usize) -> bool {
-        let host = &self.hosts[at];
-        let node = host.node.as_ref();
-        node.is_some_and(|node| node.membership().to_conf_state() == *host.machine.conf_state())
     }
 
     /// Fails the run if the node has reported a fault of its run loop. There is one exception: if

@@ -69,7 +69,7 @@ impl<E: Embedder> Cluster<E> {
                     states: self.describe(),
                 });
             }
-            self.tick_all();
+            self.tick_programs();
             self.deliver_all();
             if self.violation.is_some() {
                 return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! Owns the meaning of every [`Action`]. Must not decide when an action happens.
 
-use almadia::{HardState, NodeId, Storage};
+use almadia::{HardState, LogIndex, NodeId, Storage};
 
 use super::Cluster;
 use crate::action::{Action, MachineAction, Request};
@@ -92,7 +92,9 @@ impl<E: Embedder> Cluster<E> {
             MachineAction::Apply => drop(self.apply_job(at)),
             MachineAction::Save => {
                 let host = &mut self.hosts[at];
-                host.disk.keep_machine(&host.machine);
+                if !host.lacks_state() {
+                    host.disk.keep_machine(&host.machine);
+                }
             }
             MachineAction::Compact => drop(self.compact_at(at)),
             MachineAction::Crash { kept, synced } => {
@@ -109,6 +111,10 @@ impl<E: Embedder> Cluster<E> {
             MachineAction::ApplyChangesEarly => self.hosts[at].sync_commit_of_changes = false,
             MachineAction::UseQuickestOrder => self.hosts[at].has_quickest_order = true,
             MachineAction::Omit(duty) => self.omit_at(at, duty),
+            MachineAction::Make(mistake) => self.make_mistake(at, mistake),
+            MachineAction::TrustWrites => self.trust_writes_at(at),
+            MachineAction::LoseEntriesAfter(kept) => self.lose_log_at(at, Some(LogIndex(kept))),
+            MachineAction::LoseEverything => self.lose_log_at(at, None),
             MachineAction::LoseCommit => self.lose_commit_at(at),
             MachineAction::LoseDisk => self.lose_disk_at(at),
             MachineAction::Answer(answers) => self.answer_at(at, answers),

@@ -44,6 +44,7 @@ impl<E: Embedder> Cluster<E> {
     /// a node also completes its writes and applies its committed entries.
     pub(super) fn end_faults(&mut self) {
         self.network.release(u64::MAX);
+        self.end_mistakes();
         self.is_instant = true;
         for at in 0..self.hosts.len() {
             self.answer_at(at, Answers::Sound);
@@ -62,7 +63,7 @@ impl<E: Embedder> Cluster<E> {
     /// peer. If the seed is even, almadia nodes do the same. If the seed is odd, almadia nodes keep
     /// their logs, so a new node can join while the leader still has its complete log.
     pub(super) fn pass_tick(&mut self, tick: u64) {
-        self.tick_all();
+        self.tick_programs();
         self.deliver_all();
         if tick % 10 != 0 {
             return;

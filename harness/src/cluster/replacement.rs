@@ -147,7 +147,7 @@ impl<E: Embedder> Cluster<E> {
             return Ok(());
         }
         for _ in 0..RECOVERY_TICKS {
-            self.tick_all();
+            self.tick_programs();
             self.deliver_all();
             if self.violation.is_some() {
                 return Ok(());

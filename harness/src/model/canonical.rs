@@ -8,6 +8,9 @@
 //! numbers must have the same key. The derived `Hash` of a node is not suitable, because it
 //! includes the numbers. The key still depends on the order of the pending writes, because the
 //! `Debug` output lists the writes in this order.
+//!
+//! The key also omits the records with which a node detects mistakes of its run loop. The machines
+//! of the model make none.
 
 use std::fmt::{self, Debug, Write};
 
@@ -46,11 +49,22 @@ enum Place {
     InWrite,
     /// Before the number of a `Ready`.
     BeforeNumber,
+    /// Within an omitted record, and this number of its brackets.
+    InRecord(usize),
 }
 
 impl Write for Text {
     fn write_str(&mut self, chunk: &str) -> fmt::Result {
+        if let Place::InRecord(depth) = self.place {
+            let depth = depth + chunk.matches(['{', '(']).count();
+            self.place = match depth.saturating_sub(chunk.matches(['}', ')']).count()) {
+                0 => Place::Elsewhere,
+                depth => Place::InRecord(depth),
+            };
+            return Ok(());
+        }
         self.place = match (self.place, chunk) {
+            (_, "Samples" | "Reports" | "PastMembers") => Place::InRecord(0),
             (_, "Write") => Place::InWrite,
             (_, "last_number") | (Place::InWrite, "number") => Place::BeforeNumber,
             (Place::BeforeNumber, chunk) if chunk.starts_with(|it: char| it.is_ascii_digit()) => {

@@ -3,6 +3,7 @@
 //! Owns their rates. `simulation/directed.rs` has their actions.
 
 use super::{ANYTHING, Calls, Membership, Profile};
+use crate::mistake::Mistake;
 
 const REELECTIONS: &str = "reelections";
 const UNNEEDED_ENTRIES: &str = "unneeded-entries";
@@ -18,6 +19,7 @@ impl Profile {
     /// * `unneeded-entries`: logs are compacted as far as `RawNode::needed_log_start` allows.
     /// * `empty-starts`: `RawNode::drive` starts with a state machine that is behind the snapshot
     ///   of its log.
+    /// * `mistakes`: programs make each [`Mistake`].
     /// * `quickest`: run loops use the quickest order that `Ready` allows, and state machines often
     ///   become durable before the log.
     #[must_use]
@@ -69,6 +71,10 @@ impl Profile {
             changing(EMPTY_STARTS, 3, Membership::Joint)
                 .synchronous()
                 .crashing(),
+            Self {
+                mistakes: Mistake::ALL,
+                ..Self::faulty("mistakes", 3).changing(Membership::Joint)
+            },
         ];
         all.extend(Self::quickest());
         all

@@ -19,7 +19,7 @@ impl Profile {
             .chain(Self::directed())
             .chain([Self::anything(seed); 4]);
         let all: Vec<Self> = all
-            .filter(|it| !it.loses_commits() && !it.starts_empty())
+            .filter(|it| !it.loses_commits() && !it.starts_empty() && it.mistakes.is_empty())
             .collect();
         all[usize::try_from(seed % all.len() as u64).unwrap_or(0)]
     }

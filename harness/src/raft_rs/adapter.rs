@@ -6,8 +6,8 @@
 use std::cell::RefCell;
 
 use almadia::{
-    EntriesRequest, HardState, LogIndex, Membership, NodeId, Purpose, Snapshot, Storage as _,
-    StorageError,
+    Applied, EntriesRequest, HardState, LogIndex, Membership, NodeId, Purpose, Snapshot,
+    Storage as _, StorageError,
 };
 use raft::eraftpb;
 use raft::{GetEntriesContext, RaftState, StorageError as TheirError};
@@ -19,17 +19,17 @@ use crate::unreliable::{Answers, Unreliable};
 /// The log store of a raft-rs node, and the requests that it could not answer immediately.
 pub(super) struct Adapter<S> {
     pub(super) store: Unreliable<S>,
-    /// The last index that the state machine had applied when the node started. The stored commit
+    /// The position and the membership of the state machine when the node started. The stored commit
     /// index can be lower, because it is written without an fsync. raft-rs would panic if it
     /// started with a commit index below `applied`. So the adapter returns a commit index of at
     /// least `applied`.
-    applied: LogIndex,
+    applied: Applied,
     /// The requests for entries that the store could not return yet. raft-rs repeats them later.
     pub(super) to_fetch: RefCell<Vec<GetEntriesContext>>,
 }
 
 impl<S> Adapter<S> {
-    pub(super) const fn new(store: Unreliable<S>, applied: LogIndex) -> Self {
+    pub(super) const fn new(store: Unreliable<S>, applied: Applied) -> Self {
         Self {
             store,
             applied,
@@ -60,12 +60,12 @@ impl<S: Store> raft::Storage for Adapter<S> {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let state = self.store.initial_state().map_err(error)?;
         let hard_state = HardState {
-            commit_index: state.hard_state.commit_index.max(self.applied),
+            commit_index: state.hard_state.commit_index.max(self.applied.index()),
             ..state.hard_state
         };
         Ok(RaftState::new(
             to_raft_rs(&hard_state),
-            to_raft_rs(&state.conf_state),
+            to_raft_rs(self.applied.conf_state()),
         ))
     }
 

@@ -9,6 +9,9 @@ use crate::embedder::Embedder;
 use crate::profile::Mix;
 use crate::unreliable::Answers;
 
+/// The rate of mistakes, in thousandths of all steps, if the profile has any.
+const MISTAKES: u64 = 40;
+
 impl<E: Embedder> Simulation<'_, E> {
     /// Causes the faults of one step.
     pub(super) fn faults(&mut self) {
@@ -18,6 +21,11 @@ impl<E: Embedder> Simulation<'_, E> {
         }
         self.rest();
         self.answers();
+        if !profile.mistakes.is_empty() && self.dice.chance(MISTAKES) {
+            let at = self.leader_or_any(300);
+            let mistake = profile.mistakes[self.dice.position(profile.mistakes.len())];
+            self.act(MachineAction::Make(mistake).at(self.id(at)));
+        }
         if self.dice.chance(profile.crash) {
             let at = self.leader_or_any(500);
             self.crash(at);

@@ -35,9 +35,8 @@ pub enum Clause {
     Starts,
     /// The initial state contains the last hard state that was persisted.
     HardState,
-    /// The initial state contains the membership after the last applied entry (`Config::applied`).
-    /// But if the log begins with a later snapshot, the initial state contains the membership in
-    /// that snapshot.
+    /// The initial state contains the first members, or those of the snapshot that has replaced the
+    /// log. The members of the last saved snapshot are also correct.
     ConfState,
     /// `entries` returns the requested entries, or at least the first of them.
     Entries,
@@ -163,9 +162,8 @@ impl Clause {
                  persisted yet."
             }
             Self::ConfState => {
-                "The membership as of Config::applied, the last entry that the state machine \
-                 contains. But if the log begins with a later snapshot, the membership as of that \
-                 snapshot."
+                "The members with which this node has first started, or those of the snapshot that \
+                 has replaced its log."
             }
             Self::Entries => "Returns the requested entries, or at least the first of them.",
             Self::MaxBytes => {

@@ -73,7 +73,7 @@ impl<S: Subject> Comparison<'_, S> {
                 Shown(&found.hard_state).to_string(),
             ));
         }
-        if found.conf_state != wanted.conf_state {
+        if !self.model.may_start_with(&found.conf_state) {
             return Err(Mismatch::new(
                 Clause::ConfState,
                 format!("{:?}", wanted.conf_state),

@@ -180,8 +180,9 @@ enum Asked {
 /// `snapshot` is allowed to return any error.
 fn are_true_or_errors<S: Storage>(store: &S, model: &Model, asked: Asked) -> Result<(), Mismatch> {
     if asked == Asked::AtAnOpening {
-        let wanted = model.initial_state();
-        let found = store.initial_state().map(|state| state == wanted);
+        let found = store.initial_state().map(|state| {
+            state.hard_state == model.hard_state && model.may_start_with(&state.conf_state)
+        });
         is_true_or_error("initial_state()", found)?;
     }
     let first = store.first_index();

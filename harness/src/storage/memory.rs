@@ -5,8 +5,8 @@
 //! on the tests.
 
 use almadia::{
-    ConfState, Entries, EntriesRequest, InitialState, LogIndex, MemStorage, MemStorageError,
-    NodeId, Snapshot, Storage, StorageError, Term,
+    Acknowledged, ConfState, Entries, EntriesRequest, InitialState, LogIndex, MemStorage,
+    MemStorageError, NodeId, Snapshot, Storage, StorageError, Term,
 };
 
 use super::place::Shared;
@@ -40,14 +40,11 @@ impl Subject for MemSubject {
     type Place = Shared<Option<MemStorage>>;
 
     fn open(&self, place: &Self::Place, members: &ConfState) -> Result<MemStore, StoreError> {
-        let mut memory = place.lock().clone().unwrap_or_else(|| {
+        let memory = place.lock().clone().unwrap_or_else(|| {
             let mut memory = MemStorage::new();
             memory.set_first_members(members.clone());
             memory
         });
-        if let Some(snapshot) = memory.saved_snapshot().cloned() {
-            memory.set_first_members(snapshot.conf_state);
-        }
         Ok(MemStore {
             memory,
             durable: place.clone(),
@@ -93,5 +90,9 @@ impl Storage for MemStore {
 
     fn snapshot(&self, request_index: LogIndex, to: NodeId) -> Result<Snapshot, StorageError> {
         self.memory.snapshot(request_index, to)
+    }
+
+    fn acknowledged(&self, acknowledged: &Acknowledged) -> Result<(), StorageError> {
+        self.memory.acknowledged(acknowledged)
     }
 }

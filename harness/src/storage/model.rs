@@ -5,7 +5,7 @@
 use std::fmt;
 
 use almadia::{
-    ConfState, Entries, Entry, HardState, InitialState, LogId, LogIndex, Snapshot, Term,
+    Applied, ConfState, Entries, Entry, HardState, InitialState, LogId, LogIndex, Snapshot, Term,
 };
 
 use super::Write;
@@ -41,7 +41,7 @@ impl Action {
 /// The expected content of a log store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Model {
-    /// The initial membership of the cluster.
+    /// The first members, or those of the last snapshot that was installed.
     members: ConfState,
     pub(super) hard_state: HardState,
     /// The last entry in the last snapshot that was installed.
@@ -80,15 +80,14 @@ impl Model {
         self.entries.last().map_or(self.installed, |entry| entry.id)
     }
 
-    /// Returns the last entry in the snapshot. A state machine that starts from the snapshot has
-    /// applied all entries up to this one.
-    pub(super) fn applied(&self) -> LogId {
+    /// Returns the position and the membership of a state machine that starts from the snapshot.
+    pub(super) fn applied(&self) -> Applied {
         let snapshot = self.snapshot.as_ref();
-        snapshot.map_or(LogId::ZERO, |it| it.last_included)
+        snapshot.map_or_else(|| Applied::empty(self.members.clone()), Snapshot::applied)
     }
 
     pub(super) fn snapshot_index(&self) -> LogIndex {
-        self.applied().index
+        self.applied().index()
     }
 
     /// Returns the term of an entry. The model remembers compacted entries, so it also returns
@@ -118,16 +117,22 @@ impl Model {
     }
 
     pub(super) fn initial_state(&self) -> InitialState {
-        let snapshot = self.snapshot.as_ref();
         InitialState {
             hard_state: self.hard_state,
-            conf_state: snapshot.map_or_else(|| self.members.clone(), |it| it.conf_state.clone()),
+            conf_state: self.members.clone(),
         }
+    }
+
+    /// Returns whether a store may return these members at a start. It need not distinguish between
+    /// installed and saved snapshots.
+    pub(super) fn may_start_with(&self, members: &ConfState) -> bool {
+        *members == self.members || members == self.applied().conf_state()
     }
 
     pub(super) fn write(&mut self, write: &Write) {
         if let Some(snapshot) = &write.snapshot {
             self.installed = snapshot.last_included;
+            self.members = snapshot.conf_state.clone();
             self.compacted = snapshot.last_included.index;
             self.entries.clear();
             self.snapshot = Some(snapshot.clone());

@@ -4,9 +4,9 @@
 //! not depend on how a read is made to fail.
 
 use almadia::{
-    AppendEntries, AppendEntriesResponse, Applied, Body, Bytes, CampaignError, ConfState, Config,
-    Entries, Entry, HeartbeatResponse, LogId, LogIndex, Message, NodeId, Payload, Purpose, RawNode,
-    Ready, Snapshot, StartError, StepError, Storage, StorageError, Term, Token, VoteResponse,
+    AppendEntries, AppendEntriesResponse, Body, Bytes, CampaignError, ConfState, Config, Entries,
+    Entry, HeartbeatResponse, LogId, LogIndex, Message, NodeId, Payload, Purpose, RawNode, Ready,
+    Snapshot, StartError, StepError, Storage, StorageError, Term, Token, VoteResponse,
 };
 
 use super::checked::CheckedStorage;
@@ -44,12 +44,7 @@ fn wrong(expected: &str, found: impl ToString) -> Stop {
 
 fn config(model: &Model) -> Result<Config, Stop> {
     let builder = Config::builder(plan::node(1)).pre_vote(false);
-    let config = builder
-        .applied(Applied::from_parts_unchecked(
-            model.applied(),
-            model.initial_state().conf_state,
-        ))
-        .build();
+    let config = builder.applied(model.applied()).build();
     config.map_err(|error| wrong("valid settings", error))
 }
 

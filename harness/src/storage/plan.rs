@@ -154,7 +154,7 @@ impl Choice {
     fn hard_state(&self) -> HardState {
         let stored = self.model.hard_state;
         HardState {
-            commit_index: stored.commit_index.max(self.model.applied().index),
+            commit_index: stored.commit_index.max(self.model.snapshot_index()),
             ..stored
         }
     }

@@ -110,7 +110,7 @@ impl Cluster {
             conf_state.learners.insert(0, node(PAIR));
         }
         let mut storage = MemStorage::new();
-        storage.set_conf_state(conf_state.clone());
+        storage.set_first_members(conf_state.clone());
         storage.set_hard_state(HardState {
             current_term: Term(1),
             ..HardState::default()
@@ -265,7 +265,7 @@ impl Cluster {
             return self.give(Input::Propose(data));
         }
         if let Some(id) = self.leading_peer() {
-            self.with_peer(id, |peer| peer.node.propose("", data));
+            self.with_peer(id, |peer| peer.node.propose_any(Bytes::new(), data));
         }
         Ok(())
     }
@@ -374,7 +374,7 @@ impl Cluster {
         let id = node(2 + self.dice.below(NODES - 1));
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.restarts += 1;
-            let applied = peer.ours.applied();
+            let applied = peer.ours.position();
             peer.settings.config = peer.settings.config.clone().applied(applied);
             let storage = peer.ours.node.storage().clone();
             peer.ours = Ours::start(peer.settings.config(peer.restarts), storage);
@@ -445,6 +445,8 @@ pub(crate) fn pinned(config: ConfigBuilder, election_timeout_ticks: u32) -> Conf
         .max_uncommitted_bytes(u64::MAX)
         .max_committed_bytes_per_ready(u64::MAX)
         .max_tail_bytes(0)
+        // raft-rs returns a read before its index is applied.
+        .reads_wait_for_apply(false)
 }
 
 /// A change of any kind, possible or not; the pair stays a member in most.

@@ -73,7 +73,7 @@ impl Disk {
     }
 
     pub(crate) fn set_conf_state(&mut self, conf_state: ConfState) {
-        self.contents.set_conf_state(conf_state);
+        self.contents.set_first_members(conf_state);
     }
 
     pub(crate) fn commit(&mut self, commit_index: LogIndex) {

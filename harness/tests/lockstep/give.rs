@@ -34,7 +34,8 @@ impl Pair {
             Input::Tick => node.tick().expect("a storage in memory never fails"),
             Input::Message(message) => node.step(message.clone()).map_err(Refused::Step)?,
             Input::Propose(data) => {
-                node.propose("", data.clone()).map_err(Refused::Propose)?;
+                node.propose_any(almadia::Bytes::new(), data.clone())
+                    .map_err(Refused::Propose)?;
             }
             Input::Change(change) => {
                 node.propose_conf_change("", change.clone())

@@ -4,8 +4,8 @@
 //! this kind too. Knows nothing of what they are compared with.
 
 use almadia::{
-    Bytes, Config, Entry, LogId, LogIndex, MemStorage, Message, Payload, RawNode, ReadState,
-    Snapshot, Storage,
+    Applied, Bytes, Config, Entry, LogId, LogIndex, MemStorage, Message, Payload, RawNode,
+    ReadState, Snapshot, Storage,
 };
 
 /// What a node has done since it was last asked, in order.
@@ -50,10 +50,8 @@ impl Ours {
             output.messages.append(&mut ready.messages_after_persist);
             for entry in ready.committed_entries.iter().flatten() {
                 if let Payload::Change(change) = &entry.payload {
-                    match self.node.apply_conf_change(change) {
-                        Ok(conf_state) => self.node.storage_mut().set_conf_state(conf_state),
-                        Err(_) => output.refused_changes += 1,
-                    }
+                    let is_refused = self.node.apply_conf_change(change).is_err();
+                    output.refused_changes += usize::from(is_refused);
                 }
                 output.applied.push(entry.clone());
             }
@@ -68,6 +66,11 @@ impl Ours {
         let index = self.node.last_applied();
         let term = self.node.storage().term(index).expect("it is in the log");
         LogId { term, index }
+    }
+
+    /// The value for the next start.
+    pub(crate) fn position(&self) -> Applied {
+        Applied::from_parts_unchecked(self.applied(), self.node.membership().to_conf_state())
     }
 
     /// A snapshot of what is applied; nothing before the first entry.

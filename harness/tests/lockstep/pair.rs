@@ -287,7 +287,7 @@ impl Pair {
     fn restart(&mut self) -> Result<Vec<Message>, Stop> {
         self.restarts += 1;
         let applied = self.ours.applied();
-        self.settings.config = self.settings.config.clone().applied(applied);
+        self.settings.config = self.settings.config.clone().applied(self.ours.position());
         let config = self.settings.config(self.restarts);
         let theirs = theirs::config(&config, self.settings.batch_append, applied.index);
         let storage = self.ours.node.storage().clone();
@@ -407,7 +407,10 @@ impl Pair {
     pub(crate) fn compare_disks(&self) -> Result<(), Stop> {
         let (ours, theirs) = (self.ours.node.storage(), &self.theirs.node.store().contents);
         same("first index", &ours.first_index(), &theirs.first_index())?;
-        same("disk", ours, theirs)
+        // The disk of raft-rs also has the membership of the state machine.
+        let mut ours = ours.clone();
+        ours.set_first_members(self.ours.position().conf_state().clone());
+        same("disk", &ours, theirs)
     }
 }
 

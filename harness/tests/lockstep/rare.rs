@@ -73,7 +73,7 @@ fn start(conf_state: ConfState, pre_vote: bool) -> Pair {
 
 fn start_with(conf_state: ConfState, pre_vote: bool, check_quorum: bool) -> Pair {
     let mut storage = MemStorage::new();
-    storage.set_conf_state(conf_state);
+    storage.set_first_members(conf_state);
     storage.set_hard_state(HardState {
         current_term: Term(1),
         ..HardState::default()

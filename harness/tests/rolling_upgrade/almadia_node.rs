@@ -1,9 +1,9 @@
 //! A process that runs almadia on the same disk. All bytes go through `almadia-proto`.
 
 use almadia::{
-    Bytes, ConfState, Config, Entries, EntriesRequest, Entry, HardState, InitialState, LogId,
-    LogIndex, MemberChange, MembershipChange, Message, NodeId, Payload, RawNode, Ready, RoleKind,
-    Snapshot, Storage, StorageError, Term,
+    Applied, Bytes, ConfState, Config, Entries, EntriesRequest, Entry, HardState, InitialState,
+    LogId, LogIndex, MemberChange, MembershipChange, Message, NodeId, Payload, RawNode, Ready,
+    RoleKind, Snapshot, Storage, StorageError, Term,
 };
 use almadia_proto::{Decode, Encode};
 
@@ -96,6 +96,8 @@ pub(crate) fn start(
     // raft-rs has kept the index alone: the term is that of the entry, or of the snapshot.
     let applied = LogIndex(disk.read().applied);
     let term = store.term(applied).expect("the log holds it");
+    let members: ConfState = read(&disk.read().conf_state);
+    let applied = Applied::from_parts(LogId::new(term.0, applied.0), members, &store);
     let ticks = |ticks: u64| u32::try_from(ticks).expect("few");
     let config = Config::builder(id_of(id))
         .election_timeout_ticks(ticks(ELECTION_TIMEOUT))
@@ -103,7 +105,7 @@ pub(crate) fn start(
         .pre_vote(settings.pre_vote)
         .check_quorum(settings.check_quorum)
         .incarnation(incarnation)
-        .applied(LogId::new(term.0, applied.0))
+        .applied(applied.expect("the log explains the members"))
         .build();
     let node = RawNode::new(config.expect("it is sound"), store);
     let node = node.expect("almadia starts on this disk");
@@ -140,9 +142,9 @@ impl New {
                 Payload::Data(data) => self.disk.write().apply(index, data),
                 Payload::Change(change) => {
                     let state = self.node.apply_conf_change(change);
-                    let state: ConfState = state.expect("it can be applied");
+                    let state = state.expect("it can be applied");
                     let mut files = self.disk.write();
-                    files.conf_state = state.encode().to_vec();
+                    files.conf_state = state.conf_state().encode().to_vec();
                     files.apply(index, b"");
                 }
             }

@@ -183,7 +183,11 @@ fn states_that_no_node_starts_from() {
         learners: vec![id(1)],
         ..members()
     };
-    finds(Clause::ConfState, |it| it.inner.set_conf_state(twice), ask);
+    finds(
+        Clause::ConfState,
+        |it| it.inner.set_first_members(twice),
+        ask,
+    );
 }
 
 #[test]

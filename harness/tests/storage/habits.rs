@@ -109,11 +109,11 @@ impl Subject for WithHabit {
     fn open(&self, place: &Self::Place, members: &ConfState) -> Result<Unusual, StoreError> {
         let mut kept = place.lock().clone().unwrap_or_else(|| {
             let mut memory = MemStorage::new();
-            memory.set_conf_state(members.clone());
+            memory.set_first_members(members.clone());
             memory
         });
         if let Some(snapshot) = kept.saved_snapshot().cloned() {
-            kept.set_conf_state(snapshot.conf_state);
+            kept.set_first_members(snapshot.conf_state);
         }
         Ok(Unusual {
             memory: kept.clone(),

@@ -5,7 +5,7 @@
 //! actions at the same times always have the same result. Must not depend on the page.
 
 use almadia::{
-    Body, Committed, ConfState, Config, Duties, Entry, LogId, LogWrite, MemStorage, MemberChange,
+    Applied, Body, Committed, ConfState, Config, Duties, Entry, LogWrite, MemStorage, MemberChange,
     MembershipChange, Message, NodeId, RawNode, ReadState, RoleKind, Snapshot, SnapshotStatus,
     StepError, Storage, StorageError, Term,
 };
@@ -66,10 +66,19 @@ pub(super) struct Flight {
 }
 
 /// The state machine of a node. Its state is durable, so it remains when the node stops.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Applied {
-    last: LogId,
+#[derive(Clone, Debug)]
+struct State {
+    applied: Applied,
     values: Vec<String>,
+}
+
+impl State {
+    fn empty(first_members: ConfState) -> Self {
+        Self {
+            applied: Applied::empty(first_members),
+            values: Vec::new(),
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -83,7 +92,7 @@ pub(super) struct Place {
     pub(super) id: NodeId,
     pub(super) life: Life,
     pub(super) side: u8,
-    applied: Applied,
+    state: State,
 }
 
 /// The complete state of the demo at one point in time.
@@ -106,7 +115,7 @@ pub(super) struct World {
 /// committed entries, and collect its messages.
 struct Hands<'a> {
     sent: Vec<Message>,
-    applied: &'a mut Applied,
+    state: &'a mut State,
 }
 
 impl Duties<MemStorage> for Hands<'_> {
@@ -118,32 +127,28 @@ impl Duties<MemStorage> for Hands<'_> {
         log.write(write)
     }
 
-    fn restore(&mut self, log: &mut MemStorage, from: &Snapshot) -> Result<(), StorageError> {
-        self.applied.last = from.last_included;
-        self.applied.values = serde_json::from_slice(&from.data).map_err(StorageError::other)?;
-        log.set_conf_state(from.conf_state.clone());
+    fn restore(&mut self, _: &mut MemStorage, from: &Snapshot) -> Result<(), StorageError> {
+        self.state.applied = from.applied();
+        self.state.values = serde_json::from_slice(&from.data).map_err(StorageError::other)?;
         Ok(())
     }
 
     fn apply(
         &mut self,
-        log: &mut MemStorage,
+        _: &mut MemStorage,
         committed: &Committed<'_>,
-        membership: Option<&ConfState>,
+        _: Option<&ConfState>,
     ) -> Result<(), StorageError> {
+        self.state.applied.advance_all(committed)?;
         let values = committed.commands().map(|it| text_of(it.data));
-        self.applied.values.extend(values);
-        self.applied.last = committed.last_id();
-        if let Some(membership) = membership {
-            log.set_conf_state(membership.clone());
-        }
+        self.state.values.extend(values);
         Ok(())
     }
 
     fn answer_read(&mut self, _: ReadState) {}
 
     fn create_snapshot(&mut self, log: &mut MemStorage, mut snapshot: Snapshot) {
-        let values = serde_json::to_vec(&self.applied.values);
+        let values = serde_json::to_vec(&self.state.values);
         snapshot.data = values.unwrap_or_default().into();
         // The log keeps its entries, so that the page can show them.
         let _ = log.save_snapshot(snapshot);
@@ -197,7 +202,7 @@ impl Place {
                 .max_election_timeout_ticks(24)
                 .heartbeat_interval_ticks(4)
                 .seed(7)
-                .applied(self.applied.last)
+                .applied(self.state.applied.clone())
                 .build();
             let config = config.map_err(|error| error.to_string())?;
             let node = RawNode::new(config, (**storage).clone());
@@ -219,15 +224,17 @@ impl World {
         let voters = (1..=scenario.voters).map(id_of);
         let place = |number: usize| {
             let id = id_of(number as u64);
-            let storage = match id.get() <= scenario.voters {
-                true => MemStorage::with_voters(voters.clone()),
-                false => MemStorage::new(),
+            let first_members = match id.get() <= scenario.voters {
+                true => ConfState::of_voters(voters.clone()),
+                false => ConfState::default(),
             };
+            let mut storage = MemStorage::new();
+            storage.set_first_members(first_members.clone());
             Place {
                 id,
                 life: Life::Down(Box::new(storage)),
                 side: 0,
-                applied: Applied::default(),
+                state: State::empty(first_members),
             }
         };
         let mut world = Self {
@@ -380,7 +387,7 @@ impl World {
         };
         let mut hands = Hands {
             sent: Vec::new(),
-            applied: &mut place.applied,
+            state: &mut place.state,
         };
         let driven = node.drive(&mut hands);
         let sent = hands.sent;
@@ -458,7 +465,7 @@ impl World {
                     id: new,
                     life: Life::Down(Box::new(MemStorage::new())),
                     side: self.places[place].side,
-                    applied: Applied::default(),
+                    state: State::empty(ConfState::default()),
                 };
                 self.places[place].start(self.has_checks)?;
                 Ok(format!(

@@ -203,6 +203,7 @@ fn config(id: NodeId, settings: &Settings, applied: Applied) -> Result<Config, S
         .pre_vote(settings.pre_vote)
         .check_quorum(settings.check_quorum)
         .lease_reads(settings.lease_based)
+        // etcd/raft returns a read before its index is applied.
         .reads_wait_for_apply(false)
         .checks_conf_changes(!settings.disable_conf_change_validation)
         .max_message_bytes(u64::MAX)

@@ -106,7 +106,7 @@ impl Node {
     fn propose(&mut self, proposal: Proposal) -> Result<(), String> {
         let Proposal { payload, context } = proposal.clone();
         let result = self.call(|raft| match payload {
-            Payload::Data(data) => raft.propose(context, data),
+            Payload::Data(data) => raft.propose_any(context, data),
             Payload::Change(change) => raft.propose_conf_change(context, (*change).clone()),
         });
         let Err(error) = result else { return Ok(()) };
@@ -134,7 +134,10 @@ impl Node {
             error,
             ProposeError::ChangePending | ProposeError::Membership(_)
         );
-        let taken = is_replaced && self.call(|raft| raft.propose("", "")).is_ok();
+        let taken = is_replaced
+            && self
+                .call(|raft| raft.propose_any(Bytes::new(), Bytes::new()))
+                .is_ok();
         if taken {
             Ok(())
         } else {
