@@ -186,7 +186,7 @@ pub(crate) const BUGS: &[Bug] = &[
         ("raft/read_index.rs", "let duration = election_timeout_ticks.saturating_sub(lease_margin_ticks);", "let duration = if crate::bug(\"B68-margin\") { election_timeout_ticks } else { election_timeout_ticks.saturating_sub(lease_margin_ticks) };"),
     ]),
     bug!("B69", "an answer to a read of an earlier life is taken for one of this", Some("reads"), ["reads-restarts"], [
-        ("raft/read_index.rs", "incarnation: incarnation.unwrap_or(0),", "incarnation: if crate::bug(\"B69\") { 0 } else { incarnation.unwrap_or(0) },"),
+        ("raft/read_index.rs", "let incarnation = config.incarnation.unwrap_or(0);", "let incarnation = if crate::bug(\"B69\") { 0 } else { config.incarnation.unwrap_or(0) };"),
     ]),
     bug!("AE2", "an append is taken without a look at the entry before it", None, ["figure-8", "heartbeats"], [
         ("raft/core.rs", "        if !self.log.holds(prev)? {", "        if !crate::bug(\"AE2\") && !self.log.holds(prev)? {"),
@@ -227,7 +227,7 @@ pub(crate) const BUGS: &[Bug] = &[
         ("raft/commit_query.rs", "if !self.reach_term_of_commit(", "if !crate::bug(\"K6\") && !self.reach_term_of_commit("),
     ]),
     bug!("K7", "a late call changes the membership of a later snapshot", Some("hurried-late-calls"), [], [
-        ("raft/reconfigure.rs", "if core.unapplied.take_superseded(", "if !crate::bug(\"K7\") && core.unapplied.take_superseded("),
+        ("raft/reconfigure.rs", "Call::Superseded(latest) => return", "Call::Superseded(latest) if crate::bug(\"K7\") => return self.force_change(change).map(|()| latest),\n            Call::Superseded(latest) => return"),
     ]),
     bug!("K8", "a node ignores the commit index of a voter that it does not know yet", Some("dead-ends"), [], [
         ("raft/commit_query.rs", "if !is_news || is_checked", "if crate::bug(\"K8\") && !is_member || !is_news || is_checked"),
