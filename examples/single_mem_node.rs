@@ -41,10 +41,10 @@ impl Duties<MemStorage> for Counter {
         committed: &Committed<'_>,
         _: Option<&ConfState>,
     ) -> Result<(), StorageError> {
+        let numbers = committed.commands().map(|command| number(command.data));
+        let added: u64 = numbers.sum::<Result<_, _>>()?;
         self.applied.advance_all(committed)?;
-        for command in committed.commands() {
-            self.sum += number(command.data)?;
-        }
+        self.sum += added;
         Ok(())
     }
 

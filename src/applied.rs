@@ -28,7 +28,7 @@ use crate::types::{LogId, LogIndex};
 /// | you apply entries | [`advance`](Self::advance) or [`advance_all`](Self::advance_all) |
 /// | you restore a snapshot | [`Snapshot::applied`] |
 /// | you create a snapshot | [`snapshot`](Self::snapshot) |
-/// | you reject a membership change | the result of [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change) |
+/// | you reject a membership change | [`advance_rejected`](Self::advance_rejected) |
 ///
 /// ```
 /// use almadia::{Applied, Bytes, ConfState, Entry, LogId, NodeId, Payload};
@@ -84,7 +84,8 @@ impl Applied {
     ///
     /// Use this to decode a value that you have stored as a whole. Also use it if the log does not
     /// explain the membership, because your program has rejected or
-    /// [forced](crate::RawNode::force_unsafe_conf_change) a change.
+    /// [forced](crate::RawNode::force_unsafe_conf_change) a change, or because a leader of raft-rs
+    /// has appended an impossible one.
     #[must_use]
     pub fn from_parts_unchecked(id: LogId, conf_state: ConfState) -> Self {
         let conf_state = Arc::new(conf_state);
@@ -109,8 +110,8 @@ impl Applied {
         &self.conf_state
     }
 
-    /// Moves the position to the next entry. Call this for every committed entry, before you apply
-    /// its command. A membership change also changes the membership, unless it is impossible.
+    /// Moves the position to the next entry. Call this for every committed entry, before you store
+    /// the result of its command. A membership change also changes the membership, unless it is impossible.
     ///
     /// # Errors
     ///
@@ -118,17 +119,29 @@ impl Applied {
     /// state machine would then skip an entry or apply one twice, so stop the node.
     #[inline]
     pub fn advance(&mut self, entry: &Entry) -> Result<(), StorageError> {
-        if entry.index() != self.id.index.next() {
-            return Err(StorageError::RunLoop(
-                "an entry does not follow the last applied one; pass every committed entry to \
-                 Applied::advance once, and take Snapshot::applied after each restore",
-            ));
-        }
+        self.advance_rejected(entry)?;
         if let Payload::Change(change) = &entry.payload {
             let before = Membership::try_from(self.conf_state());
             if let Ok(after) = before.and_then(|it| it.changed(change)) {
                 self.conf_state = Arc::new(after.to_conf_state());
             }
+        }
+        Ok(())
+    }
+
+    /// Moves the position like [`advance`](Self::advance), but keeps the membership. Call this for
+    /// a change that you [reject](crate::RawNode::apply_conf_change).
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `advance`.
+    #[inline]
+    pub fn advance_rejected(&mut self, entry: &Entry) -> Result<(), StorageError> {
+        if entry.index() != self.id.index.next() {
+            return Err(StorageError::RunLoop(
+                "an entry does not follow the last applied one; pass every committed entry to \
+                 Applied::advance once, and take Snapshot::applied after each restore",
+            ));
         }
         self.id = entry.id;
         Ok(())

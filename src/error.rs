@@ -379,10 +379,11 @@ pub enum RequestSnapshotError {
     /// The node has stopped.
     #[error(transparent)]
     Halted(#[from] Halted),
-    /// This node cannot ask a leader: it is the leader itself, or knows no leader.
+    /// This node cannot ask a leader: it is the leader itself, or knows no leader. Only
+    /// `almadia-raft` gets this error.
     #[error("this node leads or knows no leader; wait for another leader")]
     NoLeader,
-    /// The node is already installing a snapshot.
+    /// The node is already installing a snapshot. Only `almadia-raft` gets this error.
     #[error("this node is already installing a snapshot")]
     InstallingSnapshot,
 }

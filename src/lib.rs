@@ -194,6 +194,7 @@ pub mod quorum;
 mod raft;
 mod raw_node;
 mod ready;
+mod reports;
 mod runs;
 #[cfg(feature = "serde")]
 mod serialization;

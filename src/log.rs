@@ -18,7 +18,6 @@ use core::mem::take;
 
 use bytes::Bytes;
 
-use self::apply::Reports;
 pub(crate) use self::changes::ChangeSearch;
 pub(crate) use self::fetch::{Fetched, SCAN_STRIDE_BYTES};
 use self::incoming::Incoming;
@@ -26,6 +25,7 @@ use self::tail::Tail;
 use crate::entry::{Entries, Entry, Payload, Snapshot};
 use crate::error::StartError;
 use crate::outstanding::Outstanding;
+use crate::reports::Reports;
 use crate::storage::{Storage, StorageError};
 use crate::types::{HardState, LogId, LogIndex, Term};
 
@@ -50,7 +50,7 @@ pub(crate) struct Log<S> {
     /// Whether `Storage` could not return the next entries to apply. The node asks again after a
     /// tick.
     apply_waits: bool,
-    reports: Reports,
+    pub(crate) reports: Reports,
     /// Whether this node is a witness. Only the log of a witness may contain entries without
     /// payloads.
     is_of_witness: bool,
@@ -173,9 +173,9 @@ impl<S: Storage> Log<S> {
         self.incoming.is_some()
     }
 
-    /// Returns whether no received snapshot ends after `index`.
-    pub(crate) fn is_not_replaced_after(&self, index: LogIndex) -> bool {
-        self.before_first.index <= index
+    /// Returns the last index of the latest received snapshot, or the start of the opened log.
+    pub(crate) const fn begins_after(&self) -> LogIndex {
+        self.before_first.index
     }
 
     /// Returns whether the embedder must persist a snapshot before it can report `index` as

@@ -48,6 +48,10 @@ impl Outstanding {
         self.chunks().next().map(|(last, _)| last)
     }
 
+    pub(crate) fn newest(&self) -> Option<LogIndex> {
+        (!self.is_empty()).then_some(self.newest)
+    }
+
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -462,7 +462,10 @@ impl<S: Storage> Raft<S> {
             return Err(CampaignError::AlreadyLeader);
         }
         self.check_stores_data()?;
-        if self.core.log.is_installing_snapshot() {
+        // A discarded state behind the log has no members until the snapshot of a leader arrives.
+        let unapplied = &self.core.unapplied;
+        let lacks_members = unapplied.awaits_snapshot_of_log() && unapplied.awaits_new_state();
+        if self.core.log.is_installing_snapshot() || lacks_members {
             return Err(CampaignError::InstallingSnapshot);
         }
         if self.core.current_term >= Term::MAX || self.core.log.last_index() >= LogIndex::MAX {

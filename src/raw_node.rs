@@ -307,7 +307,9 @@ impl<S: Storage> RawNode<S> {
     /// a snapshot from the leader in its place.
     ///
     /// First, durably replace the state with an empty one and [`Applied::empty`](crate::Applied).
-    /// After a crash, the node then begins with the snapshot and the entries of its own log.
+    /// After a crash, the node then begins with the snapshot and the entries of its own log. If the
+    /// log is compacted and keeps no snapshot, call this method again directly after the start.
+    /// Report the entries that you have already received as applied, also if you skip them.
     ///
     /// The node sends the request as soon as its log contains an entry from the leader's term. It
     /// repeats the request until it has received a snapshot that covers its whole log. Until then,
@@ -315,7 +317,7 @@ impl<S: Storage> RawNode<S> {
     ///
     /// Until you report the restore, the node returns no entries and no reads, and neither requests
     /// nor sends a snapshot of its own. It may have the only electable log, so it can still become
-    /// the leader. It then accepts no proposals, and hands over to a voter that has its whole log.
+    /// the leader. As the leader, it accepts no proposals, and hands over to a voter that has its whole log.
     ///
     /// If no snapshot arrives within several election timeouts, start the node again with the empty
     /// state. Without a state, it can neither apply a membership change nor help a voter that needs
@@ -323,10 +325,9 @@ impl<S: Storage> RawNode<S> {
     ///
     /// # Errors
     ///
-    /// Returns the reason if no snapshot was requested. The node then still counts on its state, so
-    /// repeat the call, or start the node again with the empty state.
+    /// Returns an error if the node has stopped.
     pub fn request_snapshot(&mut self) -> Result<(), RequestSnapshotError> {
-        self.active().replace_state()
+        Ok(self.active().replace_state()?)
     }
 
     /// Reports that the storage can now return entries that were not available before. Pass the
@@ -404,7 +405,8 @@ impl<S: Storage> RawNode<S> {
     /// method instead of [`persisted`](Self::persisted) and [`applied`](Self::applied).
     ///
     /// Return the `Ready`s in their order. If you report entries only with this method, the node
-    /// returns further ones only after you have returned the earlier ones.
+    /// returns further ones only after you have returned the earlier ones. If you report writes only
+    /// with this method, a message that waits for an earlier write comes in a later `Ready`.
     ///
     /// # Errors
     ///

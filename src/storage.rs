@@ -195,8 +195,15 @@ pub trait Storage {
     /// before it counts its own vote or commits entries. Messages that depend on the missing data
     /// may already have been sent.
     fn acknowledged(&self, acknowledged: &Acknowledged) -> Result<(), StorageError> {
-        match acknowledged.is_sampled {
-            true => check_contains(self, acknowledged.last_log),
+        acknowledged.check_sample(self)
+    }
+}
+
+impl Acknowledged {
+    #[inline]
+    fn check_sample(&self, storage: &(impl Storage + ?Sized)) -> Result<(), StorageError> {
+        match self.is_sampled {
+            true => check_contains(storage, self.last_log),
             false => Ok(()),
         }
     }

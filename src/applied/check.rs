@@ -1,7 +1,7 @@
 //! Compares a membership with the changes in a log, before a node starts.
 //!
 //! Owns the rules by which a log contradicts a membership. They accept every membership that
-//! results from applying all changes of the log in order. After a compaction, they cannot reject
+//! results from the changes of the log, if all of them are possible. After a compaction, they cannot reject
 //! every other one.
 
 use alloc::collections::BTreeMap;

@@ -10,30 +10,7 @@ use crate::entry::Entries;
 use crate::storage::{Purpose, Storage, StorageError};
 use crate::types::LogIndex;
 
-/// The calls with which the embedder has reported entries as applied.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Reports {
-    has_used_advance: bool,
-    has_used_applied: bool,
-}
-
 impl<S: Storage> Log<S> {
-    /// Notes that the embedder reports entries with `advance`.
-    pub(crate) const fn note_advance(&mut self) {
-        self.reports.has_used_advance = true;
-    }
-
-    /// Notes that the embedder reports entries apart from their `Ready`.
-    pub(crate) const fn note_separate_report(&mut self) {
-        self.reports.has_used_applied = true;
-    }
-
-    /// Returns whether the embedder returns each `Ready` with its entries. It then gets one batch
-    /// at a time. Otherwise it could drop a batch, and apply the next one before the node notices.
-    pub(crate) const fn awaits_each_batch(&self) -> bool {
-        self.reports.has_used_advance && !self.reports.has_used_applied
-    }
-
     /// Returns the last index that can be applied now: the commit index, but at most `persisted`.
     /// Returns zero while a snapshot must still be persisted or restored, because all later entries
     /// depend on it.
@@ -48,7 +25,7 @@ impl<S: Storage> Log<S> {
     /// entries that it has received, but not reported as applied, is limited to about `max_bytes`.
     pub(crate) fn has_unapplied(&self, persisted: LogIndex, max_bytes: u64) -> bool {
         let has_room = self.outstanding.is_empty()
-            || self.outstanding.bytes() < max_bytes && !self.awaits_each_batch();
+            || self.outstanding.bytes() < max_bytes && !self.reports.advances_entries();
         has_room && !self.apply_waits && self.applying < self.may_apply_to(persisted)
     }
 
@@ -134,6 +111,12 @@ impl<S: Storage> Log<S> {
     /// has not reported this batch as applied.
     pub(crate) fn awaits_earlier(&self, index: LogIndex) -> bool {
         self.outstanding.oldest().is_some_and(|last| last < index)
+    }
+
+    /// Returns whether the embedder has received the entry at `index` or a later one to apply, and
+    /// has not reported it.
+    pub(crate) fn awaits_from(&self, index: LogIndex) -> bool {
+        self.outstanding.newest() >= Some(index)
     }
 
     /// Notes that the entries up to `index` are applied. This makes room for more: see

@@ -20,6 +20,9 @@ impl<S: Storage> Core<S> {
     /// has created it.
     pub(crate) fn recycle(&mut self, ready: Box<Ready>) {
         if ready.origin.is_same(self.origin) {
+            let reports = &mut self.log.reports;
+            reports.has_separate_writes |= ready.must_sync;
+            reports.has_separate_entries |= ready.applies_to.is_some();
             self.next_ready.recycle(ready);
         }
     }
@@ -27,7 +30,7 @@ impl<S: Storage> Core<S> {
     /// Stops counting the size of the entries that the embedder has received. They remain
     /// unapplied.
     pub(crate) fn allow_more_committed(&mut self) {
-        self.log.note_separate_report();
+        self.log.reports.has_separate_entries = true;
         if self.log.is_applying() {
             let applying = self.log.applying();
             self.log.free_outstanding(applying);
@@ -53,8 +56,7 @@ impl<S: Storage> Core<S> {
     fn note_reported(&mut self, index: LogIndex) -> LogIndex {
         self.restored_through(index);
         // A report for entries that the embedder had received before the snapshot proves no restore.
-        let is_for_entries = self.log.is_applying() && !self.log.awaits_earlier(index);
-        if !self.log.is_installing_snapshot() && !is_for_entries {
+        if !self.log.is_installing_snapshot() && !self.log.awaits_from(index) {
             self.unapplied.state_replaced(index);
         }
         let timeout_ticks = self.config.election_timeout_ticks;
@@ -71,7 +73,7 @@ impl<S: Storage> Core<S> {
     ) -> Result<(), StorageError> {
         // A later write may already have replaced the stored log with a snapshot.
         let is_sampled = (has_snapshot || has_entries && self.samples.take())
-            && self.log.is_not_replaced_after(self.durability.log());
+            && self.log.begins_after() <= self.durability.log();
         let (current_term, voted_for) = self.durability.vote();
         let durable = self.durability.log();
         let mut last_log = self.log.last();
@@ -113,10 +115,11 @@ impl<S: Storage> Raft<S> {
         self.core.next_ready.recycle(ready);
         // If nothing was waiting, the memory has been released already.
         if is_news {
+            self.core.log.reports.has_advanced = true;
             let persisted = self.note_persisted(number);
             let result = match applies_to {
                 Some(index) => {
-                    self.core.log.note_advance();
+                    self.core.log.reports.has_advanced_entries = true;
                     persisted.and_then(|()| self.note_applied(index))
                 }
                 None => persisted,
@@ -131,7 +134,7 @@ impl<S: Storage> Raft<S> {
     #[cold]
     fn check_none_skipped(&mut self, ready: &Ready) -> Result<(), Halted> {
         let core = &mut self.core;
-        let needs_entries = ready.applies_to.is_some() || core.log.awaits_each_batch();
+        let needs_entries = ready.applies_to.is_some() || core.log.reports.advances_entries();
         if core.durability.awaits_earlier(ready.number)
             || needs_entries && core.log.awaits_earlier(ready.applies_after.next())
         {
@@ -146,7 +149,9 @@ impl<S: Storage> Raft<S> {
     /// Notes that all writes up to the `Ready` with this number are durable.
     pub(crate) fn persisted(&mut self, number: u64) -> Result<(), AcknowledgeError> {
         self.core.check_running()?;
+        let is_news = self.core.durability.is_writing();
         let result = self.note_persisted(number);
+        self.core.log.reports.has_separate_writes |= is_news && result.is_ok();
         self.finish_acknowledgement(result)
     }
 
@@ -156,7 +161,7 @@ impl<S: Storage> Raft<S> {
         let is_news = self.core.log.is_applying();
         let result = self.note_applied(index);
         if is_news && result.is_ok() {
-            self.core.log.note_separate_report();
+            self.core.log.reports.has_separate_entries = true;
         }
         self.finish_acknowledgement(result)
     }
@@ -186,6 +191,9 @@ impl<S: Storage> Raft<S> {
             let has_entries = self.core.durability.log() > before;
             let result = self.core.confirm_durable(has_entries, snapshot.is_some());
             result.map_err(|error| Halted { error })?;
+            if self.core.unapplied.is_any() {
+                self.core.release_held_messages();
+            }
         }
         let next = match &mut self.role {
             Role::Candidate(candidate) => candidate.outcome(&self.core),

@@ -5,9 +5,11 @@
 
 use bytes::Bytes;
 
-use super::{Raft, Role, SnapshotRequest};
+use super::{Next, Raft, Role, SnapshotRequest};
 use crate::entry::Payload;
-use crate::error::{CampaignError, ProposeError, ReadError, RequestSnapshotError, TransferError};
+use crate::error::{
+    CampaignError, Halted, ProposeError, ReadError, RequestSnapshotError, TransferError,
+};
 use crate::message::Body;
 use crate::progress::UNLIMITED;
 use crate::progress::{Progress, Window};
@@ -177,11 +179,31 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Requests a snapshot in place of a state that the embedder has discarded.
-    pub(crate) fn replace_state(&mut self) -> Result<(), RequestSnapshotError> {
-        self.request_snapshot()?;
+    /// Requests a snapshot in place of a state that the embedder has discarded. The state is gone in
+    /// every role, so only a node that has stopped refuses this.
+    pub(crate) fn replace_state(&mut self) -> Result<(), Halted> {
+        self.core.check_running()?;
         self.core.discard_state();
-        Ok(())
+        if self.core.log.is_installing_snapshot() {
+            return Ok(());
+        }
+        if self.core.snapshot_request == SnapshotRequest::None {
+            self.core.snapshot_request = SnapshotRequest::Waiting;
+        }
+        let next = match &mut self.role {
+            Role::Leader(leader) => {
+                leader.adapt_transfer(&mut self.core);
+                leader.hand_over_if_ready(&mut self.core)
+            }
+            Role::Follower(follower) => {
+                let leader = follower.leader.into_iter();
+                leader.for_each(|it| self.core.ask_for_snapshot(it));
+                Ok(Next::Stay)
+            }
+            Role::PreCandidate(_) | Role::Candidate(_) => Ok(Next::StepDown),
+        };
+        let result = next.and_then(|next| self.transition(next));
+        self.finish(result)
     }
 
     pub(crate) fn request_snapshot(&mut self) -> Result<(), RequestSnapshotError> {

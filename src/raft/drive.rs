@@ -114,12 +114,8 @@ impl<S: Storage> Raft<S> {
         &mut self,
         duties: &mut (impl Duties<S> + ?Sized),
     ) -> Result<(), StorageError> {
-        if !self.core.unapplied.awaits_snapshot_of_log() {
-            return Ok(());
-        }
-        if self.core.log.is_installing_snapshot() {
-            // A newer snapshot has arrived since the start, and replaces this one.
-            self.core.unapplied.forget_snapshot_of_log();
+        let unapplied = &self.core.unapplied;
+        if !unapplied.awaits_snapshot_of_log() || unapplied.awaits_new_state() {
             return Ok(());
         }
         let at_least = self.core.log.last_applied();
@@ -141,7 +137,7 @@ impl<S: Storage> Raft<S> {
         self.core.unapplied.forget_snapshot_of_log();
         self.core.log.restored_at_start(last.index);
         self.core.past_members = PastMembers::since(last.index);
-        if self.core.awaits_membership() && !self.core.unapplied.lacks_state() {
+        if self.core.awaits_membership() {
             self.core.snapshot_request = SnapshotRequest::None;
         }
         if self.core.membership != membership {

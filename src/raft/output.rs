@@ -172,18 +172,36 @@ impl<S: Storage> Core<S> {
         }
     }
 
+    /// Keeps the messages that wait for a write, if the embedder may have dropped an earlier one.
+    /// It would send them before the next `advance` shows this.
+    #[cold]
+    fn hold_messages(&mut self, ready: &mut Ready) {
+        if self.log.reports.advances_writes() && self.durability.awaits_earlier(ready.number) {
+            for message in ready.messages_after_persist.drain(..) {
+                self.unapplied.hold_message(ready.number, message);
+            }
+        }
+    }
+
+    /// Adds the held messages whose writes are durable to the next `Ready`.
+    #[cold]
+    pub(super) fn release_held_messages(&mut self) {
+        let is_durable = |number: u64| !self.durability.awaits_earlier(number + 1);
+        for message in self.unapplied.take_messages(is_durable) {
+            self.next_ready().messages.push(message);
+        }
+    }
+
     /// Returns an error, because the state machine is behind the start of the log. Only `drive`
-    /// restores the snapshot of the log.
+    /// restores the snapshot of the log. A discarded state waits for that of the leader instead.
     #[cold]
     fn check_start_of_log(&mut self) -> Result<(), StorageError> {
-        self.unapplied.forget_snapshot_of_log();
-        if self.log.is_installing_snapshot() {
-            // A newer snapshot has arrived since the start, and replaces the state.
+        if self.unapplied.awaits_new_state() {
             return Ok(());
         }
         Err(StorageError::RunLoop(
             "the log begins after Config::applied; restore its snapshot before the start, and pass \
-             Snapshot::applied",
+             Snapshot::applied; if it has none, call request_snapshot directly after the start",
         ))
     }
 
@@ -247,6 +265,9 @@ impl<S: Storage> Raft<S> {
                 // The embedder need not acknowledge this `Ready`.
                 self.release_memory();
             }
+        }
+        if ready.is_ahead && !ready.messages_after_persist.is_empty() {
+            self.core.hold_messages(&mut ready);
         }
         if !ready.transfer_outcomes.is_empty() {
             self.core.emit_transfer_events(&ready);

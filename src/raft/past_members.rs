@@ -14,8 +14,9 @@ const MAX_CHANGES: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PastMembers {
-    /// The first index whose membership is known.
-    known_from: LogIndex,
+    /// The memberships after this index are known. At the index itself, the embedder may have forced
+    /// a change before the start.
+    known_after: LogIndex,
     /// The index of each later change, and the membership before it.
     #[expect(clippy::box_collection, reason = "most nodes have no changes")]
     changes: Option<Box<VecDeque<(LogIndex, Membership)>>>,
@@ -26,22 +27,22 @@ impl PastMembers {
     pub(super) const UNKNOWN: Self = Self::since(LogIndex::MAX);
 
     /// Begins a record at the position of the current membership.
-    pub(super) const fn since(known_from: LogIndex) -> Self {
+    pub(super) const fn since(known_after: LogIndex) -> Self {
         Self {
-            known_from,
+            known_after,
             changes: None,
         }
     }
 
     /// Notes that the change at `index` has replaced the membership `before`.
     pub(super) fn note_change(&mut self, index: LogIndex, before: &Membership) {
-        if index <= self.known_from {
+        if index <= self.known_after {
             return;
         }
         let changes = self.changes.get_or_insert_default();
         changes.push_back((index, before.clone()));
         if changes.len() > MAX_CHANGES {
-            self.known_from = changes.pop_front().map_or(index, |(oldest, _)| oldest);
+            self.known_after = changes.pop_front().map_or(index, |(oldest, _)| oldest);
         }
     }
 
@@ -52,8 +53,8 @@ impl PastMembers {
         index: LogIndex,
         current: &'a Membership,
     ) -> Option<&'a Membership> {
-        let changes = self.changes.as_ref().filter(|_| index >= self.known_from)?;
-        let next = changes.iter().find(|&&(changed_at, _)| changed_at > index);
-        Some(next.map_or(current, |(_, before)| before))
+        let mut changes = self.changes.iter().flat_map(|it| it.iter());
+        let next = changes.find(|&&(changed_at, _)| changed_at > index);
+        (index > self.known_after).then(|| next.map_or(current, |(_, before)| before))
     }
 }

@@ -57,7 +57,11 @@ impl<S: Storage> Core<S> {
 
     /// Notes that the embedder has discarded its state. Takes back all work that depends on it.
     pub(super) fn discard_state(&mut self) {
-        self.unapplied.discard_state();
+        let replacement = self
+            .log
+            .is_installing_snapshot()
+            .then(|| self.log.begins_after());
+        self.unapplied.discard_state(replacement);
         let mut reads = take(&mut self.next_ready().read_states);
         self.withhold_early_reads(&mut reads);
         let ready = self.next_ready();

@@ -31,6 +31,10 @@ impl<S: Storage> Core<S> {
 
     /// Returns whether this node knows that the entry at `index` leads to another membership.
     pub(super) fn contradicts(&self, index: LogIndex, membership: &Membership) -> bool {
+        // Storages for raft-rs return their latest members with any snapshot.
+        if !self.config.checks_conf_changes {
+            return false;
+        }
         let is_settled = self.unapplied.first_change().is_none_or(|it| index < it);
         let known = self.past_members.at(index, &self.membership);
         is_settled && index <= self.log.applying() && known.is_some_and(|it| it != membership)

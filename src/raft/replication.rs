@@ -401,7 +401,11 @@ fn check_snapshot<S: Storage>(
         snapshot = next;
     }
     match Membership::try_from(&snapshot.conf_state) {
-        Ok(membership) if core.contradicts(snapshot.last_included.index, &membership) => {
+        // A snapshot without the peer is not sent.
+        Ok(members)
+            if members.contains(peer)
+                && core.contradicts(snapshot.last_included.index, &members) =>
+        {
             Err(StorageError::RunLoop(
                 "a snapshot has the members of another position; create it with Applied::snapshot",
             ))

@@ -31,10 +31,10 @@ pub(super) fn first_membership(
     };
     let own = Membership::try_from(applied.conf_state())?;
     let is_behind_log = applied.index() < begins_after;
-    let is_unused = applied.id() == LogId::ZERO && last_index == LogIndex::ZERO;
-    if (is_behind_log || is_unused) && stored != ConfState::default() {
+    let is_at_beginning = applied.id() == LogId::ZERO && !is_behind_log;
+    if (is_behind_log || is_at_beginning) && stored != ConfState::default() {
         let stored = Membership::of_owned(stored)?;
-        if is_unused && stored != own {
+        if is_at_beginning && stored != own {
             let applied = applied.id();
             return Err(StartError::MembersDiffer { applied });
         }

@@ -3,7 +3,7 @@
 //!
 //! Owns the membership changes that the embedder has received, but that are not in effect yet. Also
 //! owns the membership of a snapshot that is not restored yet, and reads whose index is not applied
-//! yet. Does not change the membership of the node.
+//! yet. Also keeps the messages that wait for `advance`. Does not change the membership of the node.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -15,6 +15,7 @@ use crate::applied::Applied;
 use crate::entry::{Entries, Payload};
 use crate::error::ChangeError;
 use crate::membership::{MemberChange, Membership, MembershipChange};
+use crate::message::Message;
 use crate::ready::ReadState;
 use crate::types::{LogId, LogIndex};
 
@@ -57,6 +58,8 @@ struct Waiting {
     /// [`RawNode::ready`](crate::RawNode::ready) stops the node.
     is_older_than_log: bool,
     discarded: Option<Discarded>,
+    /// Messages that wait until the embedder has returned the `Ready` with this number.
+    messages: Vec<(u64, Message)>,
 }
 
 /// The progress of replacing a state that the embedder has discarded.
@@ -206,6 +209,7 @@ impl Unapplied {
     pub(super) fn await_restored(&mut self, last: LogId, membership: Membership) {
         let waiting = self.0.get_or_insert_default();
         waiting.restoring = Some((last, membership));
+        waiting.is_older_than_log = false;
         if let Some(discarded) = &mut waiting.discarded {
             *discarded = Discarded::AwaitsRestore(last.index);
         }
@@ -227,9 +231,11 @@ impl Unapplied {
         Some((last.index, membership))
     }
 
-    /// Notes that the embedder has discarded its state.
-    pub(super) fn discard_state(&mut self) {
-        self.0.get_or_insert_default().discarded = Some(Discarded::AwaitsSnapshot);
+    /// Notes that the embedder has discarded its state. `replacement` is the last index of a
+    /// snapshot that it has yet to restore.
+    pub(super) fn discard_state(&mut self, replacement: Option<LogIndex>) {
+        let discarded = replacement.map_or(Discarded::AwaitsSnapshot, Discarded::AwaitsRestore);
+        self.0.get_or_insert_default().discarded = Some(discarded);
     }
 
     /// Returns whether the embedder has discarded its state, and has not restored another one.
@@ -270,7 +276,7 @@ impl Unapplied {
         self.0.as_ref().is_some_and(|it| it.is_older_than_log)
     }
 
-    /// Notes that the snapshot at the start of the log is restored, or that a newer one replaces it.
+    /// Notes that the snapshot at the start of the log is restored.
     pub(super) fn forget_snapshot_of_log(&mut self) {
         if let Some(waiting) = &mut self.0 {
             waiting.is_older_than_log = false;
@@ -316,6 +322,24 @@ impl Unapplied {
         taken
     }
 
+    pub(super) fn hold_message(&mut self, number: u64, message: Message) {
+        self.0
+            .get_or_insert_default()
+            .messages
+            .push((number, message));
+    }
+
+    /// Removes the oldest held messages, as long as `is_due` returns true for their number.
+    pub(super) fn take_messages(&mut self, is_due: impl Fn(u64) -> bool) -> Vec<Message> {
+        let Some(waiting) = &mut self.0 else {
+            return Vec::new();
+        };
+        let count = waiting.messages.partition_point(|&(it, _)| is_due(it));
+        let due = waiting.messages.drain(..count).map(|(_, it)| it).collect();
+        self.forget_if_empty();
+        due
+    }
+
     fn forget_if_empty(&mut self) {
         self.0.take_if(|it| {
             it.changes.is_empty()
@@ -324,6 +348,7 @@ impl Unapplied {
                 && it.restoring.is_none()
                 && !it.is_older_than_log
                 && it.discarded.is_none()
+                && it.messages.is_empty()
         });
     }
 }

@@ -45,8 +45,8 @@ impl<S: Storage> RawNode<S> {
     /// position and the membership of that snapshot.
     ///
     /// To reject a change, pass a change that contains only
-    /// [`MemberChange::Nothing`](crate::MemberChange::Nothing) in its place, and replace your
-    /// [`Applied`] with the result. All nodes must reject the same changes, also when they apply
+    /// [`MemberChange::Nothing`](crate::MemberChange::Nothing) in its place. Pass its entry to
+    /// [`Applied::advance_rejected`], and not to `advance`. All nodes must reject the same changes, also when they apply
     /// them again after a restart.
     ///
     /// # Errors
@@ -63,6 +63,9 @@ impl<S: Storage> RawNode<S> {
     /// Use it only if a majority of the voters is lost for good, and can never start again. Force
     /// the same changes on all remaining nodes, after they have applied the same entries. Store the
     /// result with the state machine, through [`Applied::from_parts_unchecked`].
+    ///
+    /// The log and the older snapshots lack the change. So when the group has applied a further
+    /// entry, create a snapshot and compact the log, before another node joins or catches up.
     ///
     /// # Errors
     ///

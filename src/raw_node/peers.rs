@@ -58,8 +58,9 @@ impl<S: Storage> RawNode<S> {
     /// after the voters that store data have stored the entry. A leader never transfers its
     /// leadership to a known witness.
     ///
-    /// If you do not report a witness, no data is lost. But after a failure of one node, the group
-    /// may have no leader until all voters that store data have returned.
+    /// No message shows that a peer is a witness. Without this call, a committed entry can have a
+    /// single copy although all nodes run. If its node fails, the group has no leader until that
+    /// node returns.
     pub fn set_witness(&mut self, member: NodeId, is_witness: bool) {
         self.active().set_witness(member, is_witness);
     }

@@ -12,7 +12,7 @@ use core::mem::take;
 
 use thiserror::Error;
 
-use super::{EntriesRequest, InitialState, Storage, StorageError};
+use super::{Acknowledged, EntriesRequest, InitialState, Storage, StorageError};
 use crate::duties::LogWrite;
 use crate::entry::{Entries, Entry, Snapshot};
 use crate::membership::ConfState;
@@ -132,7 +132,8 @@ impl MemStorage {
         }
     }
 
-    /// Creates a log that begins directly after this snapshot. It contains no entries yet.
+    /// Creates a log that begins directly after this snapshot. It contains no entries yet. Restore
+    /// the snapshot, and start the node with [`Snapshot::applied`].
     ///
     /// To found a group with existing data, give each first member the same snapshot, or let the
     /// others join with [`new`](Self::new). Never combine it with
@@ -277,7 +278,7 @@ impl MemStorage {
     }
 
     /// Removes the entries up to and including `index`. The saved snapshot must contain them. Keeps
-    /// a part of the freed memory for new entries. The stored commit index must cover them too.
+    /// a part of the freed memory for new entries. Raises the stored commit index to `index`.
     ///
     /// # Errors
     ///
@@ -296,6 +297,7 @@ impl MemStorage {
         }
         self.entries.cut_through(index);
         self.before_first = LogId { term, index };
+        self.hard_state.commit_index = self.hard_state.commit_index.max(index);
         Ok(())
     }
 
@@ -412,5 +414,23 @@ impl Storage for MemStorage {
             // The embedder saves a suitable snapshot later.
             Some(_) | None => Err(StorageError::TemporarilyUnavailable),
         }
+    }
+
+    /// Also checks the vote, which the default cannot read.
+    #[inline]
+    fn acknowledged(&self, acknowledged: &Acknowledged) -> Result<(), StorageError> {
+        let HardState {
+            current_term,
+            voted_for,
+            ..
+        } = self.hard_state;
+        // A later write can have a later term, or the first vote of the same one.
+        if (current_term, voted_for) < (acknowledged.current_term, acknowledged.voted_for) {
+            return Err(StorageError::RunLoop(
+                "a write was reported as done, but the storage lacks its vote; store the hard state \
+                 of a Ready before you call advance or persisted",
+            ));
+        }
+        acknowledged.check_sample(self)
     }
 }

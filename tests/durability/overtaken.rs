@@ -93,6 +93,8 @@ fn e04_the_entries_are_released_without_new_appends() {
     for run in &third.entries {
         node.storage_mut().append(run).unwrap();
     }
+    let hard_state = node.hard_state();
+    node.storage_mut().set_hard_state(hard_state);
     // One acknowledgement for everything.
     node.persisted(waiting.number).unwrap();
     let of = |ready: &Ready| -> Vec<LogId> {

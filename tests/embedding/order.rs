@@ -152,7 +152,10 @@ fn a_compaction_must_wait_for_the_commit_index() {
     let storage = node.storage_mut();
     storage.save_snapshot(snapshot((1, 2), 3)).unwrap();
     assert!(restart(&node, 0).is_ok(), "the snapshot need not wait");
+    // `MemStorage` would raise the commit index itself.
+    let stored = node.storage().hard_state();
     node.storage_mut().compact(index(2)).unwrap();
+    node.storage_mut().set_hard_state(stored);
     let refused = restart(&node, 0);
     assert!(matches!(refused, Err(StartError::CommitOutOfRange { .. })));
 }

@@ -69,7 +69,10 @@ fn each_change_is_accepted_once_and_in_order() {
 fn a_rejection_yields_the_position_with_the_old_members() {
     let mut node = has_returned(&[learner(4)]);
     let applied = node.apply_conf_change(&MembershipChange::of([Nothing]));
-    assert_eq!(applied, Ok(nodes::state_at(LogId::new(1, 1))));
+    let mut own = Machine::empty(3).applied;
+    own.advance_rejected(&entry(1, &learner(4))).unwrap();
+    assert_eq!(own, nodes::state_at(LogId::new(1, 1)));
+    assert_eq!(applied, Ok(own));
 }
 
 #[test]

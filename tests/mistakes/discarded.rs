@@ -4,6 +4,7 @@ use almadia::MemberChange::AddLearner;
 use almadia::{Body, MembershipChange, ProposeError, ReadError, RoleKind};
 
 use super::group::*;
+use crate::common::nodes;
 
 fn group_with_writes(uses_drive: bool) -> Group {
     let mut group = Group::new(3);
@@ -119,4 +120,73 @@ fn as_a_leader_it_neither_wants_nor_sends_a_snapshot() {
 
     group.write_among(&ALL, "d");
     assert_eq!(ALL.map(|it| group.text(it)), ["abcd"; 3]);
+}
+
+#[test]
+fn a_leader_that_discards_its_state_hands_over() {
+    let mut group = group_with_writes(false);
+    discard(group.at(1));
+    let node = &mut group.at(1).raw;
+    assert_eq!(node.read_index(""), Err(ReadError::StateDiscarded));
+    assert!(node.propose("", "x").is_err());
+    group.write_among(&ALL, "c");
+    assert_eq!(ALL.map(|it| group.text(it)), ["abc"; 3]);
+}
+
+/// A state machine on a disk needs no snapshot in its log.
+#[test]
+fn it_can_start_from_a_compacted_log_and_ask_again() {
+    for uses_drive in [false, true] {
+        let mut group = group_with_writes(false);
+        group.at(2).compact();
+        let log = group.at(2).log();
+        group.start(2, log, Machine::empty(3));
+        let node = group.at(2);
+        node.uses_drive = uses_drive;
+        node.raw.campaign().unwrap();
+        node.raw.request_snapshot().unwrap();
+        group.run(&[2], 50);
+        let node = group.at(2);
+        assert_eq!(
+            (node.raw.role(), &*node.machine.text),
+            (RoleKind::Follower, "")
+        );
+        group.write_among(&ALL, "c");
+        assert_eq!(group.text(2), "abc");
+    }
+}
+
+/// The snapshot ends with the last of two batches that a thread still has to report.
+#[test]
+fn a_late_report_of_entries_does_not_count_as_the_restore() {
+    let mut node = nodes::follower(2, 3, &[1, 1]);
+    for commit in [1, 2] {
+        node.step(nodes::message(1, 2, 1, nodes::heartbeat(commit)))
+            .unwrap();
+        let ready = nodes::take(&mut node);
+        nodes::persist(&mut node, &ready);
+    }
+    node.request_snapshot().unwrap();
+    let body = Body::InstallSnapshot(Box::new(nodes::snapshot((1, 2), 3)));
+    node.step(nodes::message(1, 2, 1, body)).unwrap();
+    let ready = nodes::take(&mut node);
+    nodes::persist(&mut node, &ready);
+    for expected in [Err(ReadError::StateDiscarded), Ok(())] {
+        node.applied(nodes::index(2)).unwrap();
+        assert_eq!(node.read_index(""), expected);
+    }
+}
+
+#[test]
+fn a_snapshot_that_has_already_arrived_replaces_the_state() {
+    let mut node = nodes::follower(2, 3, &[1]);
+    let body = Body::InstallSnapshot(Box::new(nodes::snapshot((1, 5), 3)));
+    node.step(nodes::message(1, 2, 1, body)).unwrap();
+    node.request_snapshot().unwrap();
+    assert_eq!(node.read_index(""), Err(ReadError::StateDiscarded));
+    nodes::settle(&mut node);
+    assert_eq!(
+        (node.read_index(""), node.requested_snapshot()),
+        (Ok(()), None)
+    );
 }

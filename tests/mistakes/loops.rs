@@ -48,6 +48,50 @@ fn a_dropped_write_stops_the_node() {
     }
 }
 
+/// The leader repeats an append that has no answer. The loop would send the answer before `advance`.
+#[test]
+fn no_entry_of_a_dropped_write_is_acknowledged() {
+    for is_dropped in [false, true] {
+        let mut node = follower(2, 3, &[]);
+        nodes::tell(&mut node, 1, 1, append((0, 0), &[1], 0));
+        let [first, second] = [(); 2].map(|()| {
+            node.step(message(1, 2, 1, append((1, 1), &[1], 0)))
+                .unwrap();
+            nodes::take(&mut node)
+        });
+        assert!(second.messages.is_empty() && second.messages_after_persist.is_empty());
+        if is_dropped {
+            assert_faulty_loop(node.advance(second), "was dropped");
+            continue;
+        }
+        nodes::write(&mut node, &first);
+        node.advance(first).unwrap();
+        node.advance(second).unwrap();
+        let expected = message(2, 1, 1, nodes::accepted(2));
+        assert_eq!(nodes::settle(&mut node).messages, [expected]);
+    }
+}
+
+#[test]
+fn a_loop_can_begin_to_pass_its_entries_to_a_thread() {
+    let mut node = follower(2, 3, &[1, 1]);
+    nodes::tell(&mut node, 1, 1, heartbeat(1));
+    node.step(message(1, 2, 1, heartbeat(2))).unwrap();
+    let ready = nodes::take(&mut node);
+    nodes::persist(&mut node, &ready);
+    node.recycle(ready);
+    nodes::tell(&mut node, 1, 1, heartbeat(2));
+    assert_eq!(node.applied(nodes::index(2)), Ok(()));
+}
+
+#[test]
+fn a_vote_that_the_storage_lacks_elects_no_leader() {
+    let mut node = follower(1, 1, &[]);
+    node.campaign().unwrap();
+    let ready = nodes::take(&mut node);
+    assert_faulty_loop(node.advance(ready), "lacks its vote");
+}
+
 /// The node does not know yet with which call this program reports its entries.
 #[test]
 fn dropped_entries_of_the_first_ready_stop_the_node() {

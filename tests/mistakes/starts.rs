@@ -46,10 +46,41 @@ fn a_used_log_needs_the_position_of_the_state_machine() {
 }
 
 #[test]
-fn a_new_log_and_its_state_machine_need_the_same_members() {
-    let refused = Node::start(1, first_log(3), Machine::empty(1)).err();
-    let applied = LogId::ZERO;
-    assert_eq!(refused, Some(StartError::MembersDiffer { applied }));
+fn an_empty_state_needs_the_first_members_of_its_log() {
+    for log in [first_log(3), Group::new(3).at(1).log()] {
+        let refused = Node::start(1, log, Machine::empty(1)).err();
+        let applied = LogId::ZERO;
+        assert_eq!(refused, Some(StartError::MembersDiffer { applied }));
+    }
+}
+
+#[test]
+fn a_compaction_beyond_the_stored_commit_index_keeps_the_log_usable() {
+    let mut node = single();
+    node.write("a");
+    let stored = node.log().hard_state();
+    node.raw.storage_mut().set_hard_state(almadia::HardState {
+        commit_index: almadia::LogIndex(1),
+        ..stored
+    });
+    node.compact();
+    assert!(Node::start(1, node.log(), node.machine).is_ok());
+}
+
+#[test]
+fn a_leader_checks_its_snapshot_also_without_a_change_since_its_start() {
+    let mut group = Group::new(3);
+    let mut snapshot = group.at(1).machine.applied.snapshot("");
+    snapshot.conf_state.voters.remove(1);
+    group
+        .at(1)
+        .raw
+        .storage_mut()
+        .save_snapshot(snapshot)
+        .unwrap();
+    group.at(3).raw.request_snapshot().unwrap();
+    group.run(&ALL, 3);
+    group.at(1).assert_stopped("Applied::snapshot");
 }
 
 #[test]

@@ -207,12 +207,15 @@ fn a_wish_for_a_snapshot_is_an_answer_to_a_heartbeat() {
 }
 
 #[test]
-fn a_snapshot_is_asked_of_a_leader() {
+fn a_node_that_keeps_its_state_asks_only_a_known_leader() {
     let mut node = follower(2, 3, &[1]);
-    assert_eq!(node.request_snapshot(), Err(RequestSnapshotError::NoLeader));
+    assert_eq!(
+        node.request_snapshot_keeping_state(),
+        Err(RequestSnapshotError::NoLeader)
+    );
     let mut leading = leader(1, 3, &[1]);
     assert_eq!(
-        leading.request_snapshot(),
+        leading.request_snapshot_keeping_state(),
         Err(RequestSnapshotError::NoLeader)
     );
     node.step(message(
@@ -223,7 +226,7 @@ fn a_snapshot_is_asked_of_a_leader() {
     ))
     .unwrap();
     assert_eq!(
-        node.request_snapshot(),
+        node.request_snapshot_keeping_state(),
         Err(RequestSnapshotError::InstallingSnapshot)
     );
 }
