@@ -31,7 +31,9 @@ pub struct Config {
     /// The number of ticks between two heartbeats of the leader. Default: 2.
     pub heartbeat_tick: usize,
     /// The index of the last entry that the application had already applied before this start. The
-    /// node does not return this entry or earlier ones again. Default: 0.
+    /// node does not return this entry or earlier ones again. It does not start if the log has
+    /// removed later entries. Default: 0, which means that the state machine has exactly the
+    /// entries before the log.
     pub applied: u64,
     /// The maximum size of the entries in one message, in bytes. A larger entry is sent in a
     /// separate message. Default: 0, so each entry is sent in a separate message.

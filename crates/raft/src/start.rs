@@ -24,6 +24,7 @@ pub(crate) struct Start {
 
 impl Start {
     pub(crate) fn of<T: Storage>(config: &Config, store: &T, logger: &Logger) -> Result<Self> {
+        check_first_index(config.applied, store)?;
         let start = first_known(store)?.saturating_sub(1);
         let is_skipped = start >= store.first_index()? && config.applied < start;
         let skipped = is_skipped
@@ -44,12 +45,6 @@ impl Start {
         check_applied(config.applied, store, &repaired)?;
         if repaired.commit < stored.hard_state.commit {
             slog::warn!(logger, "{}", missing_commits(stored.hard_state.commit, store.last_index()?); "id" => config.id);
-        }
-        if 0 < config.applied && config.applied + 1 < store.first_index()? {
-            slog::warn!(
-                logger, "the log begins after `Config::applied`: restore its snapshot, unless the state machine already contains it";
-                "id" => config.id, "applied" => config.applied,
-            );
         }
         Ok(Self {
             applied,
@@ -86,6 +81,19 @@ fn missing_commits(commit: u64, last: u64) -> String {
         "the stored commit index is {commit}, but the log ends at {last}: unless the program stores the hard state first, it has \
          lost entries or a snapshot, and you must replace the node by one with a new id"
     )
+}
+
+/// Returns an error if the state machine lacks entries that the log has removed. With the default
+/// of 0, raft 0.7 assumes that the program has restored the snapshot.
+fn check_first_index<T: Storage>(applied: u64, store: &T) -> Result<()> {
+    let first = store.first_index()?;
+    if 0 < applied && applied < first.saturating_sub(1) {
+        return Err(Error::other(format!(
+            "`Config::applied` is {applied}, but the log begins at {first}: restore the stored snapshot in the state machine, \
+             and set `Config::applied` to its index"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns an error if the log may have another entry at the index `applied` than the state

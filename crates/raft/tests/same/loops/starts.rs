@@ -241,3 +241,23 @@ fn the_remedy_for_a_refused_start_lets_the_node_catch_up() {
     group.tick(3);
     assert_eq!(group.at(3).disk().commands, "ab");
 }
+
+/// Node 3 replaces its log by a snapshot, and crashes before it has restored its state machine.
+#[test]
+fn a_state_machine_behind_its_log_starts_only_with_the_snapshot() {
+    let mut group = Group::new(3);
+    group.apart = vec![3];
+    group.put(1, "a");
+    group.at(1).compact();
+    group.apart.clear();
+    let snapshot = group.at(1).disk().snapshot.clone();
+    let mut disk = group.at(3).disk().clone();
+    disk.replace_log(&snapshot);
+    let error = Node::start(3, disk.clone()).err().unwrap().to_string();
+    assert!(error.contains("restore the stored snapshot"), "{error}");
+    disk.restore_state_machine(&snapshot);
+    group.start(3, disk);
+    group.put(1, "b");
+    group.tick(3);
+    assert_eq!(group.at(3).disk().commands, "ab");
+}
