@@ -224,8 +224,8 @@ impl<T: Storage> RawNode<T> {
     ///   received it. So you can still apply the change after this call. The second call rejects
     ///   it, and so does the next tick, campaign or proposed change.
     ///
-    /// Never pass a change whose index is below `raft_log.first_index()`, because a snapshot has
-    /// replaced it. The call can undo later changes, and the node can then form a second quorum.
+    /// If a snapshot has replaced the entry, the call keeps the members of the snapshot. The node
+    /// recognizes such a change until you report its entry as applied.
     ///
     /// # Errors
     ///

@@ -4,9 +4,8 @@
 //! the call to reject a change, pass another change, or make a call without any entry. So this
 //! module keeps two things apart:
 //!
-//! * Each call changes the members, and a snapshot replaces them when it arrives. Until the
-//!   snapshot is stored, a call for an entry that it contains has no effect, because it could undo
-//!   a later change.
+//! * Each call changes the members, and a snapshot replaces them when it arrives. A call for an
+//!   unreported entry in that snapshot has no effect, because it could undo a later change.
 //! * An entry with a change prevents elections and further changes until it is finished. A report
 //!   of applied entries finishes it. So does a call with its change, but only if all earlier
 //!   entries are finished.
@@ -40,6 +39,9 @@ struct Overtaking {
     index: u64,
     /// The members after the entries that the application has applied without the snapshot.
     earlier: Membership,
+    /// Whether the application has since made a change that is in no waiting entry. Its next call
+    /// can be another one, and equal a late one by chance.
+    has_own_calls: bool,
 }
 
 struct Change {
@@ -102,7 +104,11 @@ impl<T: Storage> Raft<T> {
         };
         self.finish_changes(index);
         if !self.changes.waiting.is_empty() {
-            self.changes.overtaking = Some(Box::new(Overtaking { index, earlier }));
+            self.changes.overtaking = Some(Box::new(Overtaking {
+                index,
+                earlier,
+                has_own_calls: false,
+            }));
         }
     }
 
@@ -164,31 +170,34 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Processes a call that can only be for an entry in the last snapshot. Returns the members
-    /// that belong to the stored state.
+    /// Processes a call that is for an entry in the last snapshot. Returns the members that belong
+    /// to the stored state.
+    ///
+    /// A program can also drop these entries. So if an equal change waits after the snapshot, the
+    /// call is for that one, unless it is impossible now.
     fn apply_overtaken(
         &mut self,
         called: &MembershipChange,
         is_possible: bool,
     ) -> Option<std::result::Result<Membership, MembershipError>> {
         let (snapshot, waiting) = (self.changes.overtaking.as_mut()?, &mut self.changes.waiting);
-        let position = waiting
-            .iter()
-            .rposition(|it| it.is(called))
-            .filter(|&it| waiting[it].index <= snapshot.index)?;
-        if self.raft_log.first_stored_index() <= snapshot.index {
-            waiting.remove(position);
-            return Some(
-                snapshot
-                    .earlier
-                    .changed(called)
-                    .inspect(|it| snapshot.earlier = it.clone()),
-            );
+        let overtaken = waiting.partition_point(|it| it.index <= snapshot.index);
+        let is_stored = self.raft_log.first_stored_index() > snapshot.index;
+        let may_be_new = waiting.range(overtaken..).any(|it| it.is(called));
+        if is_possible && (may_be_new || is_stored && snapshot.has_own_calls) {
+            return None;
         }
-        // The call that has entered this joint configuration came before the write, and so had no
-        // effect.
-        (!is_possible && called.changes.is_empty())
-            .then(|| Ok(self.raft_log.node.membership().clone()))
+        let Some(position) = waiting.range(..overtaken).position(|it| it.is(called)) else {
+            snapshot.has_own_calls |=
+                is_possible && called.changes.iter().any(|it| it.node().is_some());
+            return None;
+        };
+        waiting.remove(position);
+        if is_stored {
+            return Some(Ok(self.raft_log.node.membership().clone()));
+        }
+        let members = snapshot.earlier.changed(called);
+        Some(members.inspect(|it| snapshot.earlier = it.clone()))
     }
 
     /// Processes a report that the application has applied all entries up to `applied`. Returns
