@@ -24,15 +24,19 @@ pub(crate) struct HardStates {
     /// The commit index in the last `Ready` with a hard state.
     commit: u64,
     /// The true commit index, if the last `Ready` has a lower one.
-    pub(crate) postponed: Option<u64>,
+    postponed: Option<u64>,
+    /// The stored commit index, if the log ended before it at the start. No write lowers it, so
+    /// that a further start still knows of the missing entries.
+    floor: u64,
 }
 
 impl HardStates {
-    pub(crate) const fn new(commit: u64, is_repaired: bool) -> Self {
+    pub(crate) const fn new(commit: u64, floor: u64, is_repaired: bool) -> Self {
         Self {
             is_due: is_repaired,
             commit,
             postponed: None,
+            floor,
         }
     }
 
@@ -57,7 +61,14 @@ impl HardStates {
             (self.postponed, self.is_due) = (Some(commit), true);
         }
         self.commit = state.commit_index.0;
+        state.commit_index = LogIndex(self.commit.max(self.floor));
         (Some(state), must_sync)
+    }
+
+    /// Returns the commit index for a `LightReady` whose output has this one.
+    #[inline]
+    pub(crate) fn light(&self, commit: Option<u64>) -> Option<u64> {
+        commit.or(self.postponed).filter(|&it| it >= self.floor)
     }
 
     /// Notes that the application has written the last `Ready`.

@@ -97,7 +97,6 @@ pub use crate::raft_log::RaftLog;
 pub use crate::raw_node::is_empty_snap;
 pub use crate::raw_node::{LightReady, Peer, RawNode, Ready, SnapshotStatus};
 pub use crate::read_only::{ReadOnlyOption, ReadState};
-pub use crate::start::check_commit_index;
 pub use crate::status::Status;
 pub use crate::storage::{GetEntriesContext, RaftState, Storage};
 pub use crate::tracker::{JointConfig, Progress, ProgressState, ProgressTracker};

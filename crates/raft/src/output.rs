@@ -71,7 +71,11 @@ impl Output {
             applying: raft.raft_log.applied,
             soft_state: raft.soft_state(),
             number: Number::default(),
-            hard_states: HardStates::new(raft.raft_log.committed, is_repaired),
+            hard_states: HardStates::new(
+                raft.raft_log.committed,
+                raft.missing.index.0,
+                is_repaired,
+            ),
             applicable: 0,
         }
     }
@@ -329,9 +333,7 @@ impl Output {
         });
         raft.skip_compacted();
         let mut light = self.light(raft);
-        if let Some(commit) = self.hard_states.postponed {
-            light.commit_index.get_or_insert(commit);
-        }
+        light.commit_index = self.hard_states.light(light.commit_index);
         light
     }
 

@@ -29,7 +29,7 @@ mod writes;
 
 use std::sync::OnceLock;
 
-use almadia::{NodeId, RoleKind};
+use almadia::{LogId, NodeId, RoleKind};
 use slog::Logger;
 
 use self::changes::Changes;
@@ -148,6 +148,8 @@ pub struct Raft<T: Storage> {
     /// The index of the [skipped entry](crate::start::Start::skipped), while it is a membership
     /// change that is not applied.
     pub(crate) skipped_change: Option<u64>,
+    /// The position of the [entries](crate::start::Start::missing) that were missing at the start.
+    pub(crate) missing: LogId,
     groups: Groups,
     tracker: OnceLock<ProgressTracker>,
     election_tick: usize,
@@ -190,6 +192,7 @@ impl<T: Storage> Raft<T> {
             elections: Elections::default(),
             changes: Changes::default(),
             skipped_change: None,
+            missing: LogId::ZERO,
             groups: Groups::default(),
             tracker: OnceLock::new(),
             election_tick: config.election_tick,

@@ -77,15 +77,20 @@ impl<T: Storage> RawNode<T> {
     ///
     /// # Errors
     ///
-    /// Returns an error if a setting is invalid, if the storage cannot be read, or if data in the
-    /// storage is missing. Also if [`Config::applied`] is above the stored commit index, while the
-    /// log ends in an earlier term than the stored one. With such a log, a commit index beyond its
-    /// end counts as the index before its first entry.
+    /// Returns an error with the remedy in these cases:
+    ///
+    /// * A setting is invalid, the storage cannot be read, or data in the storage is missing.
+    /// * The log has removed entries after [`Config::applied`], unless that is 0.
+    /// * The node is the only voter, and its log ends before the stored commit index.
+    /// * [`Config::applied`] is above the stored commit index, and the log ends in an earlier term
+    ///   than the stored one. With such a log, a commit index beyond its end counts as the index
+    ///   before its first entry.
     pub fn new(config: &Config, store: T, logger: &Logger) -> Result<Self> {
         config.validate()?;
         let Start {
             applied,
             skipped,
+            missing,
             is_repaired,
         } = Start::of(config, &store, logger)?;
         let members = convert::conf_state_to_native(&store.initial_state()?.conf_state);
@@ -93,6 +98,7 @@ impl<T: Storage> RawNode<T> {
         let node =
             almadia::RawNode::with_logger(config.to_native(applied)?, Place::new(store), logger);
         let mut raft = Raft::new(node.map_err(Error::other)?, config, logger);
+        raft.await_entries(missing);
         let change = skipped
             .iter()
             .flatten()
@@ -143,7 +149,9 @@ impl<T: Storage> RawNode<T> {
     ///
     /// # Errors
     ///
-    /// Returns an error if the node rejects the message. In this case, the node does not change.
+    /// Returns an error if the node rejects the message. In this case, the node does not change,
+    /// unless a heartbeat shows that it has lost committed entries. Until it has them again, it
+    /// does not campaign, and votes only for a log that has them.
     pub fn step(&mut self, mut message: Message) -> Result<()> {
         match is_local_msg(message.get_msg_type()) {
             true => Err(Error::StepLocalMsg),

@@ -1,10 +1,10 @@
 //! The position at which a node continues after a start.
 
-use almadia::{Entries, LogId, StartError, Term};
+use almadia::{Entries, LogId, Membership, Payload, StartError, Term};
 use slog::Logger;
 
 use crate::config::Config;
-use crate::convert::entry_to_native;
+use crate::convert::{conf_state_to_native, entry_to_native};
 use crate::disk::{first_known, repair, term};
 use crate::eraftpb::HardState;
 use crate::errors::{Error, Result, StorageError};
@@ -18,6 +18,9 @@ pub(crate) struct Start {
     /// The first entry of the log, if the application has not applied it, and the `almadia` node
     /// cannot use it: see [`first_known`].
     pub(crate) skipped: Option<Entries>,
+    /// The stored term and commit index if the log ends before that index, and otherwise zero. A
+    /// log that is as up-to-date as this position has the missing entries.
+    pub(crate) missing: LogId,
     /// Whether the node starts with another hard state than the stored one: see [`repair`].
     pub(crate) is_repaired: bool,
 }
@@ -42,45 +45,59 @@ impl Start {
         check_hard_state(config, store, &stored)?;
         let mut repaired = stored.hard_state.clone();
         repair(&mut repaired, store)?;
+        let missing = missing_commit(config.id, store, &stored)?;
         check_applied(config.applied, store, &repaired)?;
-        if repaired.commit < stored.hard_state.commit {
-            slog::warn!(logger, "{}", missing_commits(stored.hard_state.commit, store.last_index()?); "id" => config.id);
+        if let Some(commit) = missing {
+            repaired.commit = commit;
+            slog::warn!(
+                logger, "the log ends before the stored commit index, so the node waits for a leader with these entries; unless \
+                         the program stores the hard state first, the disk has lost data: replace the node by one with a new id";
+                "id" => config.id, "commit" => commit, "last_index" => store.last_index()?,
+            );
         }
         Ok(Self {
             applied,
             skipped,
+            missing: missing.map_or(LogId::ZERO, |commit| LogId::new(repaired.term, commit)),
             is_repaired: repaired != stored.hard_state,
         })
     }
 }
 
-/// Checks that the log reaches the stored commit index. raft 0.7 has no such function, but panics
-/// without these entries.
+/// Returns the stored commit index if the log ends before it, or an error if no other voter can
+/// have these entries.
 ///
-/// [`RawNode::new`](crate::RawNode::new) only logs a warning, because a program that stores the
-/// hard state first can crash before it stores the rest. If your program never stores the hard
-/// state first, call this function before each start.
-///
-/// # Errors
-///
-/// Returns an error if committed entries or a snapshot are missing. Do not start the node then, but
-/// replace it by one with a new id. Also returns the errors of the storage.
-pub fn check_commit_index<T: Storage>(store: &T) -> Result<()> {
-    let (commit, last) = (
-        store.initial_state()?.hard_state.commit,
-        store.last_index()?,
-    );
-    match commit <= last {
-        true => Ok(()),
-        false => Err(Error::other(missing_commits(commit, last))),
+/// A program that stores the hard state first can crash before it has stored these entries. But the
+/// disk can also have lost them after their acknowledgement. The node cannot tell which has
+/// happened, so it waits for a leader that has them.
+fn missing_commit<T: Storage>(id: u64, store: &T, stored: &RaftState) -> Result<Option<u64>> {
+    let (commit, last) = (stored.hard_state.commit, store.last_index()?);
+    if commit <= last {
+        return Ok(None);
     }
+    let members = last_members(store, stored)?;
+    if members.voters().iter().map(|it| it.get()).eq([id]) {
+        return Err(Error::other(format!(
+            "the stored commit index is {commit}, but the log of the only voter ends at {last}: restore its disk from a backup, \
+             or accept the loss of these entries and store {last} as the commit index"
+        )));
+    }
+    Ok(Some(commit))
 }
 
-fn missing_commits(commit: u64, last: u64) -> String {
-    format!(
-        "the stored commit index is {commit}, but the log ends at {last}: unless the program stores the hard state first, it has \
-         lost entries or a snapshot, and you must replace the node by one with a new id"
-    )
+/// Returns the members after all changes in the log. Some programs do not store the result of an
+/// applied change, but apply it again after each start.
+fn last_members<T: Storage>(store: &T, stored: &RaftState) -> Result<Membership> {
+    let members = Membership::try_from(&conf_state_to_native(&stored.conf_state));
+    let mut members = members.map_err(Error::other)?;
+    for index in store.first_index()?.max(1)..=store.last_index()? {
+        for entry in &entry_at(store, index)? {
+            if let Payload::Change(change) = &entry.payload {
+                members = members.changed(change).unwrap_or(members);
+            }
+        }
+    }
+    Ok(members)
 }
 
 /// Returns an error if the state machine lacks entries that the log has removed. With the default
@@ -108,7 +125,8 @@ fn check_applied<T: Storage>(applied: u64, store: &T, state: &HardState) -> Resu
         return Err(Error::other(format!(
             "`Config::applied` is {applied}, but the log is committed only up to {commit}, and its later entries may be outdated: \
              finish storing the snapshot that the state machine has restored, or replace the node by one with a new id; only if \
-             the state machine has applied the entries of this log, store {applied} as the commit index"
+             the state machine has applied the entries of this log, and the disk has lost nothing, store {applied} as the commit \
+             index"
         )));
     }
     Ok(())
@@ -143,6 +161,10 @@ fn committed_entry<T: Storage>(store: &T, index: u64) -> Result<Entries> {
             index - 1
         )));
     }
+    entry_at(store, index)
+}
+
+fn entry_at<T: Storage>(store: &T, index: u64) -> Result<Entries> {
     let entries = store.entries(index, index + 1, None, GetEntriesContext::empty(false))?;
     entries.into_iter().map(entry_to_native).collect()
 }

@@ -36,7 +36,9 @@ impl<T: Storage> Raft<T> {
     ///
     /// # Errors
     ///
-    /// Returns an error if the node rejects the message. In this case, the node does not change.
+    /// Returns an error if the node rejects the message. In this case, the node does not change,
+    /// unless a heartbeat shows that it has lost committed entries. Until it has them again, it
+    /// does not campaign, and votes only for a log that has them.
     pub fn step(&mut self, mut message: Message) -> Result<()> {
         let kind = message.get_msg_type();
         if is_local_msg(kind) {
@@ -137,6 +139,9 @@ impl<T: Storage> Raft<T> {
             && ![MsgRequestVote, MsgRequestPreVote, MsgRequestPreVoteResponse].contains(&kind)
         {
             message.term = self.term.max(1);
+        }
+        if [MsgRequestVote, MsgRequestPreVote].contains(&kind) {
+            self.credit_commit(message);
         }
         // After a crash between its writes, a node of raft 0.7 can have an earlier term than its
         // log. It soon learns the later term.

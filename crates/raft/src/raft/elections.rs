@@ -11,11 +11,11 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use almadia::{CampaignError, ElectionKind, LogIndex, NoLeader, RoleKind, Term};
+use almadia::{CampaignError, ElectionKind, LogId, LogIndex, NoLeader, RoleKind, Term};
 
 use super::{INVALID_ID, Raft, StateRole};
 use crate::config::ticks;
-use crate::eraftpb::MessageType;
+use crate::eraftpb::{Message, MessageType};
 use crate::storage::Storage;
 
 /// An election that begins with pre-votes: see [`Raft::campaign`].
@@ -142,6 +142,22 @@ impl<T: Storage> Raft<T> {
             self.prepare_election();
             self.try_election(kind, waits_for_changes);
             self.continue_election();
+        }
+    }
+
+    /// Keeps this node from electing a log without the [`missing`](Self::missing) entries.
+    pub(crate) fn await_entries(&mut self, missing: LogId) {
+        self.missing = missing;
+        self.peek(|node| node.note_lost_entries(missing));
+    }
+
+    /// Lets a candidate that has committed the [`missing`](Self::missing) entries count as
+    /// up-to-date. Their true term can be earlier than the stored one, which then no log may have.
+    pub(crate) fn credit_commit(&self, request: &mut Message) {
+        let LogId { term, index } = self.missing;
+        let is_waiting = self.raft_log.node.last_log().index < index;
+        if is_waiting && request.commit >= index.0 && request.term >= term.0 {
+            request.log_term = request.log_term.max(term.0);
         }
     }
 

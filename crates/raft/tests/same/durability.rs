@@ -386,12 +386,7 @@ fn from_2(kind: MessageType, term: u64) -> Message {
 
 #[test]
 fn the_first_ready_stores_a_repaired_hard_state() {
-    for (stored, repaired) in [
-        ((0, 0), (2, 0)),
-        ((1, 1), (2, 1)),
-        ((2, 5), (2, 2)),
-        ((3, 5), (3, 0)),
-    ] {
+    for (stored, repaired) in [((0, 0), (2, 0)), ((1, 1), (2, 1)), ((1, 5), (2, 5))] {
         let mut node = start(1, log_with(&[1, 2], stored.0, stored.1)).unwrap();
         assert!(node.has_ready());
         drop(node.ready());
@@ -402,6 +397,14 @@ fn the_first_ready_stores_a_repaired_hard_state() {
         assert!(ready.must_sync() && ready.messages().is_empty());
         node.advance(ready);
         assert!(!node.has_ready());
+    }
+}
+
+#[test]
+fn a_node_commits_only_entries_of_the_stored_term_if_its_log_ends_before_the_commit_index() {
+    for (term, committed) in [(2, 2), (3, 0)] {
+        let node = start(1, log_with(&[1, 2], term, 5)).unwrap();
+        assert_eq!(node.raft.raft_log.committed, committed);
     }
 }
 
@@ -432,13 +435,6 @@ fn a_start_commits_applied_entries_only_in_a_log_of_the_stored_term() {
         let error = start(&[1, 1, 1], commit).unwrap_err().to_string();
         assert!(error.contains("finish storing the snapshot"), "{error}");
     }
-}
-
-#[test]
-fn a_program_can_check_that_its_log_reaches_the_commit_index() {
-    assert_eq!(raft::check_commit_index(&log_with(&[1, 1], 1, 2)), Ok(()));
-    let error = raft::check_commit_index(&log_with(&[1, 1], 1, 3)).unwrap_err();
-    assert!(error.to_string().contains("replace the node"), "{error}");
 }
 
 #[test]

@@ -58,6 +58,8 @@ struct Program {
     restored: Option<u64>,
     /// The commit index at the last fsync.
     synced_commit: u64,
+    /// The stored commit index at the last start, if the log ended before it.
+    missing_commit: u64,
     /// The last membership change that any run has applied.
     reached_change: u64,
     trace: Trace,
@@ -135,6 +137,7 @@ pub(crate) fn start(
         is_stalled: false,
         restored: None,
         synced_commit,
+        missing_commit: 0,
         reached_change: 0,
         trace: Trace::default(),
     };

@@ -3,6 +3,7 @@
 
 mod elections;
 mod group;
+mod losses;
 mod overtaken;
 mod reports;
 mod starts;

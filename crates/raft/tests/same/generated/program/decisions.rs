@@ -108,7 +108,7 @@ impl Program {
             );
             let is_stored = self.choices.stores_light_commit && disk.log.hard_state.term > 0;
             assert!(
-                !is_stored || disk.log.hard_state.commit == shown,
+                !is_stored || disk.log.hard_state.commit == shown.max(self.missing_commit),
                 "a restart at the commit index would repeat commands"
             );
         }

@@ -97,6 +97,8 @@ impl Program {
             self.start_from(disk).unwrap();
         }
         self.synced_commit = self.node.store().log.hard_state.commit;
+        let is_missing = self.synced_commit > self.node.store().last_index().unwrap();
+        self.missing_commit = if is_missing { self.synced_commit } else { 0 };
     }
 
     fn start_from(&mut self, mut disk: Disk) -> Result<(), Error> {
