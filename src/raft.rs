@@ -471,6 +471,9 @@ impl<S: Storage> Raft<S> {
         if self.core.lacks_lost_entries() {
             return Err(CampaignError::LostEntries);
         }
+        if self.core.lacks_voter && self.core.membership.has_quorum(|it| it == self.core.id()) {
+            return Err(CampaignError::NotAVoter);
+        }
         let halted = |error: StorageError| CampaignError::Halted(Halted { error });
         if self.core.log.has_unapplied_change().map_err(halted)? {
             return Err(CampaignError::UnappliedChange);

@@ -108,6 +108,9 @@ pub(crate) struct Core<S> {
     /// A log that is at least as up-to-date as this position has the committed entries that this
     /// node has lost. Boxed, because a loss is rare.
     pub(super) lost_through: Option<Box<LogId>>,
+    /// Whether the group is known to have a voter that the membership lacks. Only `almadia-raft`
+    /// sets this.
+    pub(crate) lacks_voter: bool,
     pub(crate) halted: Option<Box<Halted>>,
     /// Whether `drive` is running. If this is still `true` when the embedder calls the node again,
     /// a method of the embedder's `Duties` has panicked.
@@ -180,6 +183,7 @@ impl<S: Storage> Core<S> {
             transfers: Transfers::default(),
             snapshot_request,
             lost_through: None,
+            lacks_voter: false,
             halted: None,
             is_driving: false,
             observer,

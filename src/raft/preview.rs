@@ -42,6 +42,7 @@ impl<S: Storage> Raft<S> {
                 transfers: core.transfers.clone(),
                 snapshot_request: core.snapshot_request,
                 lost_through: core.lost_through.clone(),
+                lacks_voter: core.lacks_voter,
                 halted: core.halted.clone(),
                 is_driving: core.is_driving,
                 observer: ObserverHandle::default(),

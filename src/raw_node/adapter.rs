@@ -136,6 +136,12 @@ impl<S: Storage> RawNode<S> {
         self.active().core.note_lost_entries(through);
     }
 
+    /// Reports whether the group has a voter that the membership lacks. If so, the node does not
+    /// campaign as the only voter.
+    pub fn set_lacks_voter(&mut self, lacks_voter: bool) {
+        self.active().core.lacks_voter = lacks_voter;
+    }
+
     /// Starts a read on a leader, for the node `from`, which need not be a member. The answer to
     /// that node has `token`. If `from` is this node, the result is a [`ReadState`] with `token` as
     /// its context.

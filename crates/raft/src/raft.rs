@@ -8,6 +8,7 @@
 //! * `leading` has the clock of a leader, and checks its majority.
 //! * `proposals` limits, forwards and queues proposals.
 //! * `changes` applies and rejects membership changes.
+//! * `joining` keeps a node with incomplete members from leading alone.
 //! * `transfers` starts, redirects and cancels transfers of the leadership.
 //! * `reads` forwards and confirms reads.
 //! * `outbox` shows the messages and the snapshot of the next `Ready`.
@@ -18,6 +19,7 @@
 mod changes;
 mod elections;
 mod fields;
+mod joining;
 mod leading;
 mod outbox;
 mod proposals;
@@ -38,6 +40,7 @@ pub use self::elections::{
     CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, vote_resp_msg_type,
 };
 use self::fields::Shown;
+use self::joining::Joining;
 use self::leading::{Lead, SlowDisks};
 pub use self::outbox::Outbox;
 use self::outbox::Outgoing;
@@ -145,6 +148,7 @@ pub struct Raft<T: Storage> {
     proposals: Proposals,
     elections: Elections,
     changes: Changes,
+    joining: Option<Box<Joining>>,
     /// The index of the [skipped entry](crate::start::Start::skipped), while it is a membership
     /// change that is not applied.
     pub(crate) skipped_change: Option<u64>,
@@ -157,6 +161,7 @@ pub struct Raft<T: Storage> {
 
 impl<T: Storage> Raft<T> {
     pub(crate) fn new(node: almadia::RawNode<Place<T>>, config: &Config, logger: &Logger) -> Self {
+        let joining = node.membership().is_empty().then(Box::default);
         let mut raft = Self {
             id: node.id().get(),
             term: 0,
@@ -191,6 +196,7 @@ impl<T: Storage> Raft<T> {
             proposals: Proposals::new(config),
             elections: Elections::default(),
             changes: Changes::default(),
+            joining,
             skipped_change: None,
             missing: LogId::ZERO,
             groups: Groups::default(),

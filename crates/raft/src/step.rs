@@ -78,6 +78,8 @@ impl<T: Storage> Raft<T> {
         }
         if is_answer && term == self.term && self.state == StateRole::Leader {
             self.activity.note(term, from);
+        } else if kind == MessageType::MsgAppend {
+            self.note_leader();
         } else if kind == MessageType::MsgSnapshot {
             self.adopt_members_of_snapshot();
         }

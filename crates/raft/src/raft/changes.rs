@@ -102,6 +102,7 @@ impl<T: Storage> Raft<T> {
             }
             Some(_) | None => node.membership().clone(),
         };
+        self.end_joining();
         self.finish_changes(index);
         if !self.changes.waiting.is_empty() {
             self.changes.overtaking = Some(Box::new(Overtaking {
@@ -120,6 +121,7 @@ impl<T: Storage> Raft<T> {
     pub fn apply_conf_change<Path>(&mut self, cc: &impl AnyChange<Path>) -> Result<ConfState> {
         let cc = cc.change();
         let change = convert::change_to_native(cc)?;
+        self.note_named(&change);
         let before = self.raft_log.node.membership();
         let (mut result, is_empty) = (before.changed(&change), before.is_empty());
         match self.apply_overtaken(&change, result.is_ok()) {

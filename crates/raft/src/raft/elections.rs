@@ -165,6 +165,7 @@ impl<T: Storage> Raft<T> {
     /// even remove entries beyond the stored commit index. The node could not search these for
     /// membership changes.
     fn prepare_election(&mut self) {
+        self.explain_missing_members();
         self.report_applied_change();
         let removed = LogIndex(self.raft_log.first_stored_index().saturating_sub(1));
         if removed > self.raft_log.node.commit_index() {
@@ -283,7 +284,7 @@ impl<T: Storage> Raft<T> {
         self.elections.refused_at = waits.then(|| self.raft_log.node.last_applied());
     }
 
-    fn is_only_voter(&self) -> bool {
+    pub(super) fn is_only_voter(&self) -> bool {
         let node = &self.raft_log.node;
         node.membership().is_voter(node.id()) && node.membership().has_quorum(|it| it == node.id())
     }

@@ -373,7 +373,9 @@ impl World {
 
     fn can_lead(&self, id: u64, leader: u64) -> bool {
         let is_voter = |at: u64| self.nodes[&at].members().voters.contains(&id);
-        is_voter(id) && is_voter(leader) && self.is_at_rest()
+        // Only raft 0.7 lets such a node lead, beside the voters that it does not know.
+        let is_lone = id != leader && self.nodes[&id].members().voters == [id].into();
+        is_voter(id) && is_voter(leader) && !is_lone && self.is_at_rest()
     }
 
     /// Starts a node, and adds it. A joint change also removes the node `old`.

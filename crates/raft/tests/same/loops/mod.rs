@@ -3,6 +3,7 @@
 
 mod elections;
 mod group;
+mod joining;
 mod losses;
 mod overtaken;
 mod reports;
