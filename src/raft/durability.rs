@@ -97,6 +97,11 @@ impl Durability {
         }
     }
 
+    /// Returns the number of the last `Ready`.
+    pub(crate) const fn last_ready(&self) -> u64 {
+        self.last_number
+    }
+
     /// Returns the index up to which the log is durable.
     pub(crate) const fn log(&self) -> LogIndex {
         self.log

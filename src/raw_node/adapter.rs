@@ -28,6 +28,12 @@ impl<S: Storage> RawNode<S> {
         self.raft.pending_reads()
     }
 
+    /// Returns the number of the last [`Ready`] that the node has returned, or 0.
+    #[must_use]
+    pub fn last_ready_number(&self) -> u64 {
+        self.raft.core.durability.last_ready()
+    }
+
     /// Returns the results of reads that the next [`Ready`] will contain.
     #[must_use]
     pub fn completed_reads(&self) -> &[ReadState] {

@@ -216,7 +216,7 @@ impl<T: Storage> almadia::Storage for Place<T> {
         Ok(snapshot_to_native(snapshot))
     }
 
-    /// Some programs report a write before their storage shows it.
+    /// raft 0.7 does not stop here. `raft/writes.rs` has its rule for missing entries.
     fn acknowledged(&self, _: &almadia::Acknowledged) -> Result<(), StorageError> {
         Ok(())
     }

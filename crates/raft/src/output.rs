@@ -144,6 +144,7 @@ impl Output {
             None => RareSnapshot::default(),
         };
         let entries = convert::entries(&next.entries);
+        raft.writes.expect(self.number.own, next);
         Ready {
             number: self.number,
             ss,
@@ -318,6 +319,10 @@ impl Output {
         applied: Option<u64>,
     ) -> LightReady {
         let returned = self.returned.take();
+        if raft.lacks_entries(number.own) {
+            self.hard_states.written();
+            return LightReady::default();
+        }
         raft.forget_stored_snapshot();
         let applied = applied.filter(|&index| raft.is_news(index, true));
         self.vote = None;

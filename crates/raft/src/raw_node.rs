@@ -4,7 +4,7 @@
 //! This module contains the methods that applications call. `output.rs` converts the output of the
 //! underlying `almadia` node.
 
-use almadia::{LogIndex, NodeId, Payload};
+use almadia::{LogId, LogIndex, NodeId, Payload};
 use bytes::Bytes;
 use slog::Logger;
 
@@ -98,7 +98,9 @@ impl<T: Storage> RawNode<T> {
         let node =
             almadia::RawNode::with_logger(config.to_native(applied)?, Place::new(store), logger);
         let mut raft = Raft::new(node.map_err(Error::other)?, config, logger);
-        raft.await_entries(missing);
+        if missing != LogId::ZERO {
+            raft.await_entries(missing);
+        }
         let change = skipped
             .iter()
             .flatten()
@@ -123,11 +125,20 @@ impl<T: Storage> RawNode<T> {
     /// Gives access to the underlying node of the crate [`almadia`], which has more functions than
     /// raft 0.7.
     ///
-    /// Do not call `ready`, `advance`, `persisted` or `applied` on this node, because `RawNode`
-    /// calls them itself.
+    /// # Panics
+    ///
+    /// If `call` takes work from the node with `ready` or `drive`. Use [`ready`](Self::ready).
     pub fn native<R>(&mut self, call: impl FnOnce(&mut almadia::RawNode<Place<T>>) -> R) -> R {
         self.raft.adopt_settings();
-        let result = self.raft.call(call);
+        let result = self.raft.call(|node| {
+            let before = node.last_ready_number();
+            let result = call(node);
+            assert!(
+                node.last_ready_number() == before,
+                "the closure of `native` has taken work from the node: call `raft::RawNode::ready` instead"
+            );
+            result
+        });
         self.raft.show_requests();
         result
     }
@@ -310,7 +321,7 @@ impl<T: Storage> RawNode<T> {
         self.output.is_any(&self.raft)
     }
 
-    /// Returns the work that the application has to do now. Call this method only if
+    /// Returns the work that the application has to do now. The `Ready` is empty unless
     /// [`has_ready`](Self::has_ready) returns true.
     pub fn ready(&mut self) -> Ready {
         self.raft.adopt_fields();
@@ -351,7 +362,8 @@ impl<T: Storage> RawNode<T> {
     /// Reports that the writes of a [`Ready`] are durable, and also those of all earlier ones.
     /// `number` is the [number](Ready::number) of this `Ready`.
     ///
-    /// Report each `Ready` with [`must_sync`](Ready::must_sync), also one without entries.
+    /// Elections are faster if you also report a `Ready` that has no entries, but has
+    /// [`must_sync`](Ready::must_sync).
     pub fn on_persist_ready(&mut self, number: u64) {
         self.output.persisted(&mut self.raft, number);
     }

@@ -5,10 +5,13 @@
 //! whether the program reports such a write, and otherwise reports it for the program. An early
 //! report of a vote cannot elect a second leader, because the messages still wait for the real
 //! write.
+//!
+//! As in raft 0.7, a report has no effect if the storage lacks the entries. A run loop makes this
+//! mistake from its start, so the check ends when the storage has shown its first new entry.
 
 use std::collections::VecDeque;
 
-use almadia::RoleKind;
+use almadia::{Entries, RoleKind};
 
 use super::Raft;
 use crate::output::{Number, note_applied};
@@ -38,6 +41,14 @@ enum Habit {
     All,
 }
 
+/// The first entries that the application has received, until the storage shows one of them.
+struct FirstEntries {
+    /// The [`Number::own`] of their `Ready`.
+    number: u64,
+    index: u64,
+    has_warned: bool,
+}
+
 #[derive(Default)]
 pub(crate) struct Writes {
     /// The writes that may not be durable yet, each with the time of its beginning.
@@ -47,9 +58,29 @@ pub(crate) struct Writes {
     /// The [`Number::own`] of the last write that counts as durable.
     durable: u64,
     habit: Habit,
+    first_entries: Option<FirstEntries>,
+    /// Whether the storage has shown any entry of a `Ready`.
+    has_appended: bool,
 }
 
 impl Writes {
+    /// Notes the entries and the snapshot that the application receives to store.
+    #[inline]
+    pub(crate) fn expect(&mut self, number: u64, ready: &almadia::Ready) {
+        if self.has_appended {
+            return;
+        }
+        self.first_entries.take_if(|_| ready.snapshot.is_some());
+        if let Some(id) = ready.entries.first().and_then(Entries::first_id) {
+            let first = self.first_entries.get_or_insert(FirstEntries {
+                number,
+                index: id.index.0,
+                has_warned: false,
+            });
+            first.index = first.index.min(id.index.0);
+        }
+    }
+
     /// Notes that the writes up to this number are durable, because the application has completed a
     /// `Ready` directly.
     #[inline]
@@ -63,6 +94,37 @@ impl Writes {
 }
 
 impl<T: Storage> Raft<T> {
+    /// Returns whether the storage lacks the first entries, although the application reports the
+    /// `Ready` with this [`Number::own`].
+    #[inline]
+    pub(crate) fn lacks_entries(&mut self, own: u64) -> bool {
+        let Some(first) = self
+            .writes
+            .first_entries
+            .as_mut()
+            .filter(|it| it.number <= own)
+        else {
+            return false;
+        };
+        if self
+            .raft_log
+            .store
+            .last_index()
+            .is_ok_and(|last| last >= first.index)
+        {
+            (self.writes.first_entries, self.writes.has_appended) = (None, true);
+            return false;
+        }
+        if !std::mem::replace(&mut first.has_warned, true) {
+            slog::error!(
+                self.logger, "the storage lacks the entries of a reported `Ready`, so the node applies nothing: append \
+                              `Ready::entries` before `advance`";
+                "id" => self.id, "index" => first.index,
+            );
+        }
+        true
+    }
+
     pub(crate) fn begin_write(&mut self, write: Write) {
         if write.has_data {
             self.writes.last_with_data = self.writes.last_with_data.max(write.number.own);
@@ -148,6 +210,9 @@ impl<T: Storage> Raft<T> {
     }
 
     fn count_as_durable(&mut self, own: u64) {
+        if self.lacks_entries(own) {
+            return;
+        }
         let (writes, mut last, mut restored) = (&mut self.writes, None, None);
         while let Some((write, _)) = writes.pending.front().filter(|it| it.0.number.own <= own) {
             last = Some(write.number.native);

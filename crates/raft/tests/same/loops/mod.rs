@@ -5,6 +5,7 @@ mod elections;
 mod group;
 mod joining;
 mod losses;
+mod mistakes;
 mod overtaken;
 mod reports;
 mod starts;
