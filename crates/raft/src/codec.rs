@@ -1,8 +1,8 @@
 //! The message types of raft 0.7, and their conversion to bytes.
 //!
 //! With the feature `raft-proto`, the types come from the crate `raft-proto` 0.7, which needs
-//! `protobuf` 2. Without this feature, they come from `eraftpb.rs`, which uses `prost` 0.14 with
-//! `prost-codec`, and `prost` 0.11 otherwise.
+//! `protobuf` 2. Without this feature, they come from `eraftpb.rs`, which uses `protobuf` 2 with
+//! `protobuf-2`, `prost` 0.14 with `prost-codec`, and `prost` 0.11 otherwise.
 //!
 //! With `prost-codec`, the master branch of `raft-proto` does not use `protobuf` 2. So
 //! `almadia-raft-master` then uses only `prost`.
@@ -13,10 +13,17 @@ pub(crate) use raft_proto::ConfChangeI;
 #[cfg(not(feature = "raft-proto"))]
 pub(crate) use crate::eraftpb::ConfChangeI;
 
-/// The type of the fields `data` and `context` in `eraftpb.rs`.
-#[cfg(all(feature = "prost-codec", not(feature = "raft-proto")))]
+/// The type of the fields `data` and `context` in the messages for `prost`.
+#[cfg(all(
+    feature = "prost-codec",
+    not(any(feature = "raft-proto", feature = "protobuf-2"))
+))]
 pub(crate) type Data = bytes::Bytes;
-#[cfg(not(any(feature = "raft-proto", feature = "prost-codec")))]
+#[cfg(not(any(
+    feature = "raft-proto",
+    feature = "protobuf-2",
+    feature = "prost-codec"
+)))]
 pub(crate) type Data = Vec<u8>;
 
 /// The type to which the master branch converts commands and contexts.
@@ -27,7 +34,10 @@ pub(crate) type Data = bytes::Bytes;
 
 #[cfg(not(all(
     feature = "prost-codec",
-    any(feature = "master", not(feature = "raft-proto"))
+    any(
+        feature = "master",
+        not(any(feature = "raft-proto", feature = "protobuf-2"))
+    )
 )))]
 mod types {
     pub(crate) use protobuf::{Message as Encoded, ProtobufError as CodecError};
@@ -49,7 +59,10 @@ mod types {
 
 #[cfg(all(
     feature = "prost-codec",
-    any(feature = "master", not(feature = "raft-proto"))
+    any(
+        feature = "master",
+        not(any(feature = "raft-proto", feature = "protobuf-2"))
+    )
 ))]
 mod types {
     pub(crate) use prost::{DecodeError as CodecError, Message as Encoded};

@@ -48,13 +48,20 @@ struct Readme;
 
 #[cfg(not(any(
     feature = "raft-proto",
+    feature = "protobuf-2",
     feature = "prost-codec",
     feature = "prost-0-11"
 )))]
-compile_error!("enable one of the features `protobuf-codec`, `prost-codec` and `prost-0-11`");
+compile_error!(
+    "enable one of the features `protobuf-2`, `protobuf-codec`, `prost-codec` and `prost-0-11`"
+);
 
 // The derived code names the crate `prost`.
-#[cfg(not(any(feature = "raft-proto", feature = "prost-codec")))]
+#[cfg(not(any(
+    feature = "raft-proto",
+    feature = "protobuf-2",
+    feature = "prost-codec"
+)))]
 extern crate prost_0_11 as prost;
 
 mod codec;

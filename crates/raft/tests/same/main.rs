@@ -14,8 +14,10 @@ mod behaviour;
 mod cluster;
 mod durability;
 mod generated;
-#[cfg(feature = "protobuf-codec")]
+#[cfg(any(feature = "protobuf-2", feature = "protobuf-codec"))]
 mod loops;
+#[cfg(feature = "protobuf-2")]
+mod messages;
 mod ours;
 mod scenarios;
 mod theirs;

@@ -1,9 +1,16 @@
 //! The program with this crate.
 
 pub(crate) use ::raft;
-#[cfg(all(feature = "prost-codec", not(feature = "protobuf-codec")))]
+#[cfg(all(
+    feature = "prost-codec",
+    not(any(feature = "protobuf-2", feature = "protobuf-codec"))
+))]
 pub(crate) use prost::Message as Codec;
-#[cfg(any(feature = "protobuf-codec", not(feature = "prost-codec")))]
+#[cfg(any(
+    feature = "protobuf-2",
+    feature = "protobuf-codec",
+    not(feature = "prost-codec")
+))]
 pub(crate) use protobuf::Message as Codec;
 
 type Ids = std::collections::HashSet<u64>;
