@@ -28,6 +28,12 @@ impl<S: Storage> RawNode<S> {
         self.raft.pending_reads()
     }
 
+    /// Returns the number of the last [`Ready`] that the node has returned, or 0.
+    #[must_use]
+    pub fn last_ready_number(&self) -> u64 {
+        self.raft.core.durability.last_ready()
+    }
+
     /// Returns the results of reads that the next [`Ready`] will contain.
     #[must_use]
     pub fn completed_reads(&self) -> &[ReadState] {
@@ -134,6 +140,12 @@ impl<S: Storage> RawNode<S> {
     /// as up-to-date as `through`, and votes only for such a log.
     pub fn note_lost_entries(&mut self, through: LogId) {
         self.active().core.note_lost_entries(through);
+    }
+
+    /// Reports whether the group has a voter that the membership lacks. If so, the node does not
+    /// campaign as the only voter.
+    pub fn set_lacks_voter(&mut self, lacks_voter: bool) {
+        self.active().core.lacks_voter = lacks_voter;
     }
 
     /// Starts a read on a leader, for the node `from`, which need not be a member. The answer to

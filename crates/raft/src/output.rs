@@ -71,7 +71,11 @@ impl Output {
             applying: raft.raft_log.applied,
             soft_state: raft.soft_state(),
             number: Number::default(),
-            hard_states: HardStates::new(raft.raft_log.committed, is_repaired),
+            hard_states: HardStates::new(
+                raft.raft_log.committed,
+                raft.missing.index.0,
+                is_repaired,
+            ),
             applicable: 0,
         }
     }
@@ -140,6 +144,7 @@ impl Output {
             None => RareSnapshot::default(),
         };
         let entries = convert::entries(&next.entries);
+        raft.writes.expect(self.number.own, next);
         Ready {
             number: self.number,
             ss,
@@ -314,6 +319,10 @@ impl Output {
         applied: Option<u64>,
     ) -> LightReady {
         let returned = self.returned.take();
+        if raft.lacks_entries(number.own) {
+            self.hard_states.written();
+            return LightReady::default();
+        }
         raft.forget_stored_snapshot();
         let applied = applied.filter(|&index| raft.is_news(index, true));
         self.vote = None;
@@ -329,9 +338,7 @@ impl Output {
         });
         raft.skip_compacted();
         let mut light = self.light(raft);
-        if let Some(commit) = self.hard_states.postponed {
-            light.commit_index.get_or_insert(commit);
-        }
+        light.commit_index = self.hard_states.light(light.commit_index);
         light
     }
 

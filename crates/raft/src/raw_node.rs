@@ -4,7 +4,7 @@
 //! This module contains the methods that applications call. `output.rs` converts the output of the
 //! underlying `almadia` node.
 
-use almadia::{LogIndex, NodeId, Payload};
+use almadia::{LogId, LogIndex, NodeId, Payload};
 use bytes::Bytes;
 use slog::Logger;
 
@@ -77,15 +77,20 @@ impl<T: Storage> RawNode<T> {
     ///
     /// # Errors
     ///
-    /// Returns an error if a setting is invalid, if the storage cannot be read, or if data in the
-    /// storage is missing. Also if [`Config::applied`] is above the stored commit index, while the
-    /// log ends in an earlier term than the stored one. With such a log, a commit index beyond its
-    /// end counts as the index before its first entry.
+    /// Returns an error with the remedy in these cases:
+    ///
+    /// * A setting is invalid, the storage cannot be read, or data in the storage is missing.
+    /// * The log has removed entries after [`Config::applied`], unless that is 0.
+    /// * The node is the only voter, and its log ends before the stored commit index.
+    /// * [`Config::applied`] is above the stored commit index, and the log ends in an earlier term
+    ///   than the stored one. With such a log, a commit index beyond its end counts as the index
+    ///   before its first entry.
     pub fn new(config: &Config, store: T, logger: &Logger) -> Result<Self> {
         config.validate()?;
         let Start {
             applied,
             skipped,
+            missing,
             is_repaired,
         } = Start::of(config, &store, logger)?;
         let members = convert::conf_state_to_native(&store.initial_state()?.conf_state);
@@ -93,6 +98,9 @@ impl<T: Storage> RawNode<T> {
         let node =
             almadia::RawNode::with_logger(config.to_native(applied)?, Place::new(store), logger);
         let mut raft = Raft::new(node.map_err(Error::other)?, config, logger);
+        if missing != LogId::ZERO {
+            raft.await_entries(missing);
+        }
         let change = skipped
             .iter()
             .flatten()
@@ -117,11 +125,20 @@ impl<T: Storage> RawNode<T> {
     /// Gives access to the underlying node of the crate [`almadia`], which has more functions than
     /// raft 0.7.
     ///
-    /// Do not call `ready`, `advance`, `persisted` or `applied` on this node, because `RawNode`
-    /// calls them itself.
+    /// # Panics
+    ///
+    /// If `call` takes work from the node with `ready` or `drive`. Use [`ready`](Self::ready).
     pub fn native<R>(&mut self, call: impl FnOnce(&mut almadia::RawNode<Place<T>>) -> R) -> R {
         self.raft.adopt_settings();
-        let result = self.raft.call(call);
+        let result = self.raft.call(|node| {
+            let before = node.last_ready_number();
+            let result = call(node);
+            assert!(
+                node.last_ready_number() == before,
+                "the closure of `native` has taken work from the node: call `raft::RawNode::ready` instead"
+            );
+            result
+        });
         self.raft.show_requests();
         result
     }
@@ -143,7 +160,9 @@ impl<T: Storage> RawNode<T> {
     ///
     /// # Errors
     ///
-    /// Returns an error if the node rejects the message. In this case, the node does not change.
+    /// Returns an error if the node rejects the message. In this case, the node does not change,
+    /// unless a heartbeat shows that it has lost committed entries. Until it has them again, it
+    /// does not campaign, and votes only for a log that has them.
     pub fn step(&mut self, mut message: Message) -> Result<()> {
         match is_local_msg(message.get_msg_type()) {
             true => Err(Error::StepLocalMsg),
@@ -224,8 +243,8 @@ impl<T: Storage> RawNode<T> {
     ///   received it. So you can still apply the change after this call. The second call rejects
     ///   it, and so does the next tick, campaign or proposed change.
     ///
-    /// Never pass a change whose index is below `raft_log.first_index()`, because a snapshot has
-    /// replaced it. The call can undo later changes, and the node can then form a second quorum.
+    /// If a snapshot has replaced the entry, the call keeps the members of the snapshot. The node
+    /// recognizes such a change until you report its entry as applied.
     ///
     /// # Errors
     ///
@@ -302,7 +321,7 @@ impl<T: Storage> RawNode<T> {
         self.output.is_any(&self.raft)
     }
 
-    /// Returns the work that the application has to do now. Call this method only if
+    /// Returns the work that the application has to do now. The `Ready` is empty unless
     /// [`has_ready`](Self::has_ready) returns true.
     pub fn ready(&mut self) -> Ready {
         self.raft.adopt_fields();
@@ -343,7 +362,8 @@ impl<T: Storage> RawNode<T> {
     /// Reports that the writes of a [`Ready`] are durable, and also those of all earlier ones.
     /// `number` is the [number](Ready::number) of this `Ready`.
     ///
-    /// Report each `Ready` with [`must_sync`](Ready::must_sync), also one without entries.
+    /// Elections are faster if you also report a `Ready` that has no entries, but has
+    /// [`must_sync`](Ready::must_sync).
     pub fn on_persist_ready(&mut self, number: u64) {
         self.output.persisted(&mut self.raft, number);
     }

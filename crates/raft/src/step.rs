@@ -36,7 +36,9 @@ impl<T: Storage> Raft<T> {
     ///
     /// # Errors
     ///
-    /// Returns an error if the node rejects the message. In this case, the node does not change.
+    /// Returns an error if the node rejects the message. In this case, the node does not change,
+    /// unless a heartbeat shows that it has lost committed entries. Until it has them again, it
+    /// does not campaign, and votes only for a log that has them.
     pub fn step(&mut self, mut message: Message) -> Result<()> {
         let kind = message.get_msg_type();
         if is_local_msg(kind) {
@@ -76,6 +78,8 @@ impl<T: Storage> Raft<T> {
         }
         if is_answer && term == self.term && self.state == StateRole::Leader {
             self.activity.note(term, from);
+        } else if kind == MessageType::MsgAppend {
+            self.note_leader();
         } else if kind == MessageType::MsgSnapshot {
             self.adopt_members_of_snapshot();
         }
@@ -137,6 +141,9 @@ impl<T: Storage> Raft<T> {
             && ![MsgRequestVote, MsgRequestPreVote, MsgRequestPreVoteResponse].contains(&kind)
         {
             message.term = self.term.max(1);
+        }
+        if [MsgRequestVote, MsgRequestPreVote].contains(&kind) {
+            self.credit_commit(message);
         }
         // After a crash between its writes, a node of raft 0.7 can have an earlier term than its
         // log. It soon learns the later term.

@@ -11,11 +11,11 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use almadia::{CampaignError, ElectionKind, LogIndex, NoLeader, RoleKind, Term};
+use almadia::{CampaignError, ElectionKind, LogId, LogIndex, NoLeader, RoleKind, Term};
 
 use super::{INVALID_ID, Raft, StateRole};
 use crate::config::ticks;
-use crate::eraftpb::MessageType;
+use crate::eraftpb::{Message, MessageType};
 use crate::storage::Storage;
 
 /// An election that begins with pre-votes: see [`Raft::campaign`].
@@ -145,10 +145,27 @@ impl<T: Storage> Raft<T> {
         }
     }
 
+    /// Keeps this node from electing a log without the [`missing`](Self::missing) entries.
+    pub(crate) fn await_entries(&mut self, missing: LogId) {
+        self.missing = missing;
+        self.peek(|node| node.note_lost_entries(missing));
+    }
+
+    /// Lets a candidate that has committed the [`missing`](Self::missing) entries count as
+    /// up-to-date. Their true term can be earlier than the stored one, which then no log may have.
+    pub(crate) fn credit_commit(&self, request: &mut Message) {
+        let LogId { term, index } = self.missing;
+        let is_waiting = self.raft_log.node.last_log().index < index;
+        if is_waiting && request.commit >= index.0 && request.term >= term.0 {
+            request.log_term = request.log_term.max(term.0);
+        }
+    }
+
     /// Reports what the application has applied without a report. After a loss of power, it can
     /// even remove entries beyond the stored commit index. The node could not search these for
     /// membership changes.
     fn prepare_election(&mut self) {
+        self.explain_missing_members();
         self.report_applied_change();
         let removed = LogIndex(self.raft_log.first_stored_index().saturating_sub(1));
         if removed > self.raft_log.node.commit_index() {
@@ -267,7 +284,7 @@ impl<T: Storage> Raft<T> {
         self.elections.refused_at = waits.then(|| self.raft_log.node.last_applied());
     }
 
-    fn is_only_voter(&self) -> bool {
+    pub(super) fn is_only_voter(&self) -> bool {
         let node = &self.raft_log.node;
         node.membership().is_voter(node.id()) && node.membership().has_quorum(|it| it == node.id())
     }

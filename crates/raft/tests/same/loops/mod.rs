@@ -3,6 +3,9 @@
 
 mod elections;
 mod group;
+mod joining;
+mod losses;
+mod mistakes;
 mod overtaken;
 mod reports;
 mod starts;
