@@ -200,7 +200,7 @@ impl<E: Embedder> Cluster<E> {
         }
     }
 
-    /// Makes a follower request a snapshot. If the node accepts, its machine discards the state.
+    /// Makes a node request a snapshot. If the node accepts, its machine discards the state.
     pub(crate) fn request_snapshot_at(&mut self, at: usize) {
         if self.hosts[at].busy.is_some() {
             return;

@@ -40,9 +40,13 @@ impl<E: Embedder> Cluster<E> {
         let needs_snapshot = |peer: &Node<E::Store>| {
             peer.commit_index() < host.disk.compacted() || peer.membership().is_empty()
         };
+        // A leader keeps the request of a peer, even if that peer has restarted since.
+        let raft = node.as_almadia();
+        let is_asked = |id| raft.is_some_and(|it| it.snapshot_requested_by(id).is_some());
         let is_alone = voters.clone().next().is_none();
         has_unapplied_change
             || is_alone
+            || voters.clone().any(|it| is_asked(it.id))
             || voters.any(|it| it.lacks_state() || it.node.as_ref().is_some_and(needs_snapshot))
     }
 }

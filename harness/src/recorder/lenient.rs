@@ -109,10 +109,7 @@ pub(super) fn start<S: Storage>(config: Config, storage: S) -> Result<RawNode<S>
         storage.initial_state()?;
         return Err(error.into());
     }
-    let mut node = RawNode::new(config, storage)?;
-    // The next entries to apply do not wait for `advance`.
-    node.allow_more_committed();
-    Ok(node)
+    RawNode::new(config, storage)
 }
 
 /// Makes a recorded call with the effect that it had on a lenient node.

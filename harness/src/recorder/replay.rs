@@ -516,8 +516,7 @@ struct Eye<'a> {
 impl Eye<'_> {
     /// Has the same effect as `advance`, but does not need the `Ready`. The replay does not always
     /// have the `Ready`. The node may have returned it before the recording began, or the recorded
-    /// call may have received the `Ready` of another node. A lenient node did not check the order of
-    /// its `Ready`s, and neither does this method.
+    /// call may have received the `Ready` of another node.
     fn advance_without<S: Storage + Clone>(
         &self,
         node: &mut RawNode<Witness<S>>,
@@ -564,8 +563,12 @@ impl<S: Storage + Clone> Visitor<Witness<S>> for Eye<'_> {
     fn advance(self, node: &mut RawNode<Witness<S>>, advance: Advance) -> Came {
         let ready = self.readies.remove(&advance.number);
         let result = match ready.filter(|ready| ready.applies_to() == advance.applies_to) {
-            Some(ready) if !self.is_lenient => node.advance(ready),
-            Some(_) | None => self.advance_without(node, advance),
+            // A lenient node neither checked the order of its `Ready`s, nor withheld work for them.
+            Some(_) if self.is_lenient => node
+                .persisted(advance.number)
+                .and_then(|()| advance.applies_to.map_or(Ok(()), |it| node.applied(it))),
+            Some(ready) => node.advance(ready),
+            None => self.advance_without(node, advance),
         };
         Visitor::<Witness<S>>::see(self, result)
     }

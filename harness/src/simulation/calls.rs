@@ -35,7 +35,12 @@ impl<E: Embedder> Simulation<'_, E> {
         }
         if self.dice.chance(rates.request_snapshot) {
             let at = self.any_host();
-            self.ask(at, Request::RequestSnapshot);
+            // Mostly followers lose their state. Otherwise a group would rarely have one.
+            let node = self.cluster.hosts[at].node.as_ref();
+            let follows = node.is_some_and(|it| it.leader().is_some_and(|id| id != it.id()));
+            if follows || self.cluster.now % 16 == 0 {
+                self.ask(at, Request::RequestSnapshot);
+            }
         }
         self.operate();
         if self.profile.is_steered() {
