@@ -217,7 +217,8 @@ pub struct Config {
     /// Enable this only if the log adds every member of the group, including the first one. Each
     /// prefix of these changes must be a membership that the group has really had. So begin with
     /// one voter, and let it propose its own addition first. Otherwise a node can miss voters, and
-    /// become a second leader.
+    /// become a second leader. It notices this only if the first change adds the node itself, and
+    /// then stops.
     pub(crate) membership_from_log: bool,
     /// Whether a membership change waits until its commit index is durable (Deviation D12).
     /// Otherwise it waits only for its entry, as in raft-rs. Default: true.

@@ -7,7 +7,7 @@
 /// The calls that the embedder has used for writes, and for committed entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Reports {
-    /// Whether `advance` has reported anything.
+    /// Whether the embedder has returned any `Ready` to `advance`.
     pub(crate) has_advanced: bool,
     /// Whether `advance` has reported entries or a snapshot as applied.
     pub(crate) has_advanced_entries: bool,

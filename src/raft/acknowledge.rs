@@ -112,10 +112,10 @@ impl<S: Storage> Raft<S> {
         if ready.is_ahead {
             self.check_none_skipped(&ready)?;
         }
+        self.core.log.reports.has_advanced = true;
         self.core.next_ready.recycle(ready);
         // If nothing was waiting, the memory has been released already.
         if is_news {
-            self.core.log.reports.has_advanced = true;
             let persisted = self.note_persisted(number);
             let result = match applies_to {
                 Some(index) => {

@@ -211,6 +211,9 @@ impl<S: Storage> Raft<S> {
                 };
                 // An impossible change has no effect.
                 let membership = self.core.membership.changed(change).ok();
+                if let Some(membership) = &membership {
+                    self.core.check_knows_founder(membership)?;
+                }
                 let part = run.slice(start, at + 1);
                 let conf_state = membership.as_ref().map(Membership::to_conf_state);
                 let committed = Committed::new(slice::from_ref(&part));

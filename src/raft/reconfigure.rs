@@ -29,6 +29,18 @@ impl<S: Storage> Core<S> {
         self.membership.is_empty() && !self.config.membership_from_log
     }
 
+    /// Checks the membership after a change. A node that builds its members from the log must first
+    /// find the founder there, and not itself (Deviation D10).
+    pub(super) fn check_knows_founder(&self, after: &Membership) -> Result<(), StorageError> {
+        match self.membership.is_empty() && after.is_voter(self.id()) {
+            true => Err(StorageError::RunLoop(
+                "the log does not add the first members, so this node would lead alone; disable \
+                 membership_from_log, and start it with the first members or an empty log",
+            )),
+            false => Ok(()),
+        }
+    }
+
     /// Returns whether this node knows that the entry at `index` leads to another membership.
     pub(super) fn contradicts(&self, index: LogIndex, membership: &Membership) -> bool {
         // Storages for raft-rs return their latest members with any snapshot.
@@ -55,6 +67,9 @@ impl<S: Storage> Raft<S> {
             Call::Superseded(latest) => return Ok(latest),
             Call::Next(id, membership) => (id, membership),
         };
+        if let Err(error) = core.check_knows_founder(&membership) {
+            return Err(core.halt(error).into());
+        }
         let applied = Applied::from_parts_unchecked(id, membership.to_conf_state());
         let applied_late = core.unapplied.change_applied(&membership);
         let result = self

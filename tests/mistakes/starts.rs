@@ -240,6 +240,20 @@ fn a_pre_vote_ends_when_the_node_learns_of_its_lost_entries() {
 }
 
 #[test]
+fn a_node_that_finds_only_itself_in_the_log_does_not_lead_alone() {
+    for uses_drive in [false, true] {
+        let mut group = Group::new(3);
+        group.start(4, MemStorage::new(), Machine::empty(0));
+        let config = Config::builder(id(4)).membership_from_log(true);
+        let node = group.at(4);
+        node.raw = RawNode::new(config.build().unwrap(), MemStorage::new()).unwrap();
+        node.uses_drive = uses_drive;
+        group.change(AddVoter(id(4)), 0);
+        group.at(4).assert_stopped("membership_from_log");
+    }
+}
+
+#[test]
 fn a_seed_that_contains_the_id_gives_different_timeouts() {
     let seeds: [fn(u64) -> u64; 4] = [|_| 0, |id| id, |id| 77 ^ id, |id| 77 << 32 | id];
     for seed in seeds {

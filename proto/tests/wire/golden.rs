@@ -49,7 +49,7 @@ fn the_position_of_a_state_machine_is_the_metadata_of_a_snapshot() {
     let members = ConfState::of_voters([node(1)]);
     let applied = almadia::Applied::from_parts_unchecked(LogId::new(2, 7), members);
     let bytes = applied.encode();
-    assert_eq!(*bytes, [0x0a, 2, 0x08, 1, 0x10, 7, 0x18, 2]);
+    assert_eq!(*bytes, [0x0a, 3, 0x0a, 1, 1, 0x10, 7, 0x18, 2]);
     assert_eq!(applied.snapshot("").encode().slice(2..), bytes);
     assert_eq!(Decode::decode(bytes), Ok(applied));
 }

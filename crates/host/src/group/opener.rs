@@ -59,12 +59,7 @@ impl Opener {
         let freeze = read_recovery_freeze(&opening.log);
 
         let (storage, mut summary) = replica.open(opening)?;
-        // A recovery replaces the members without a membership change in the log.
-        let conf_state = storage
-            .initial_state()
-            .map_err(StartError::from)?
-            .conf_state;
-        let applied = Applied::from_parts_unchecked(summary.last_applied, conf_state);
+        let applied = applied(summary.last_applied, &storage)?;
         let config = config(settings, origin, applied, self.seed)?;
         let me = config.id();
         let members = Arc::clone(&summary.members);
@@ -122,6 +117,13 @@ impl Opener {
         group.is_checking = group.checks.is_some();
         Ok((Box::new(group), summary))
     }
+}
+
+/// Joins the position of a state machine with its members, which the storage has received from it.
+/// The log cannot confirm them, because a recovery replaces the members without a change.
+fn applied(last: LogId, storage: &impl Storage) -> Result<Applied, StartError> {
+    let members = storage.initial_state()?.conf_state;
+    Ok(Applied::from_parts_unchecked(last, members))
 }
 
 /// Builds the configuration of a Raft node whose state machine has reached `applied`. `origin` has

@@ -1,21 +1,54 @@
 //! Groups whose messages and writes the tests pass on by hand.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use almadia::{ConfState, Config, LogIndex};
 
 use super::*;
 use crate::clock::Tick;
+use crate::group::Work;
 use crate::log::{Batch, Directory, GroupId, Log, Options};
 use crate::machine::results::Origin;
 use crate::membership::{HostId, ReplicaId};
 use crate::storage::group::GroupStorage;
 
-fn open(me: NodeId, members: ConfState) -> Group {
+/// A group with a log of its own.
+struct Stored {
+    group: Group,
+    log: Log,
+    _directory: tempfile::TempDir,
+}
+
+impl Stored {
+    /// Takes the output of the group, and writes its changes. Does not report the write.
+    fn write_work(&mut self) -> Work {
+        let mut batch = Batch::default();
+        let work = self.group.work(&mut batch).unwrap();
+        self.log.write(&batch).unwrap();
+        work
+    }
+}
+
+impl Deref for Stored {
+    type Target = Group;
+
+    fn deref(&self) -> &Group {
+        &self.group
+    }
+}
+
+impl DerefMut for Stored {
+    fn deref_mut(&mut self) -> &mut Group {
+        &mut self.group
+    }
+}
+
+fn open(me: NodeId, members: ConfState) -> Stored {
     open_as(GroupId(2), me, members)
 }
 
-fn open_as(id: GroupId, me: NodeId, members: ConfState) -> Group {
+fn open_as(id: GroupId, me: NodeId, members: ConfState) -> Stored {
     let directory = tempfile::tempdir().unwrap();
     let log = Log::open(
         Directory::open(directory.path()).unwrap(),
@@ -27,14 +60,19 @@ fn open_as(id: GroupId, me: NodeId, members: ConfState) -> Group {
         replica: me.get(),
         start: 1,
     };
-    Group::open(
+    let group = Group::open(
         Config::builder(me).build().unwrap(),
         storage,
         origin,
         Arc::default(),
         100,
     )
-    .unwrap()
+    .unwrap();
+    Stored {
+        group,
+        log,
+        _directory: directory,
+    }
 }
 
 #[test]
@@ -44,8 +82,8 @@ fn a_chosen_successor_does_not_split_the_votes() {
     chosen.sleep.precedence = PRECEDENCE;
     chosen.campaign();
     rival.campaign();
-    let sent = |group: &mut Group, to| {
-        let mut messages = group.work(&mut Batch::default()).unwrap().messages;
+    let sent = |group: &mut Stored, to| {
+        let mut messages = group.write_work().messages;
         messages.retain(|it| it.to == to);
         messages
     };
@@ -68,7 +106,7 @@ fn the_groups_of_a_leaving_host_choose_different_successors() {
         let mut groups = ids.map(|it| open_as(id, it, ConfState::of_voters(ids)));
         groups[0].campaign();
         for from in [0, 1, 2].repeat(12) {
-            let work = groups[from].work(&mut Batch::default()).unwrap();
+            let work = groups[from].write_work();
             work.written
                 .inspect(|&it| groups[from].written(it).unwrap());
             for message in work.messages {
@@ -81,7 +119,7 @@ fn the_groups_of_a_leaving_host_choose_different_successors() {
         }
         groups[0].leave();
         groups[0].yield_leadership(&Liveness::default());
-        let sent = groups[0].work(&mut Batch::default()).unwrap().messages;
+        let sent = groups[0].write_work().messages;
         let order = sent.iter().find(|it| it.body == Body::TimeoutNow).unwrap();
         led[order.to.get() as usize - 1] += 1;
     }
@@ -130,8 +168,8 @@ fn a_replica_that_cannot_campaign_keeps_asking_all_hosts() {
 }
 
 /// Lets a replica work, and passes its messages to the other one. The third replica is absent.
-fn pass(groups: &mut [Group; 2], from: usize) {
-    let work = groups[from].work(&mut Batch::default()).unwrap();
+fn pass(groups: &mut [Stored; 2], from: usize) {
+    let work = groups[from].write_work();
     let written = work.written.into_iter();
     written.for_each(|it| groups[from].written(it).unwrap());
     let to = groups[1 - from].node.id();
@@ -139,7 +177,7 @@ fn pass(groups: &mut [Group; 2], from: usize) {
     messages.for_each(|it| groups[1 - from].step(it).unwrap());
 }
 
-fn settle(groups: &mut [Group; 2]) {
+fn settle(groups: &mut [Stored; 2]) {
     [0, 1]
         .repeat(12)
         .into_iter()
@@ -148,7 +186,7 @@ fn settle(groups: &mut [Group; 2]) {
     groups[0].applied(index, Vec::new(), &members).unwrap();
 }
 
-fn leader_and_follower() -> [Group; 2] {
+fn leader_and_follower() -> [Stored; 2] {
     let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
     let mut groups = [0, 1].map(|at| open(ids[at], ConfState::of_voters(ids)));
     groups[0].campaign();
@@ -216,7 +254,7 @@ fn the_output_of_a_follower_whose_disk_hangs_stops_growing() {
         groups[0].node.ping();
         pass(&mut groups, 0);
         groups[1].tick(1, &hosts).unwrap();
-        unwritten.extend(groups[1].work(&mut Batch::default()).unwrap().written);
+        unwritten.extend(groups[1].write_work().written);
     }
     assert!(
         (1000..1100).contains(&unwritten.len()),
