@@ -32,7 +32,7 @@ impl Alone {
 
     fn propose(&mut self) {
         let (reply, _) = Reply::new();
-        self.group.request(Request::Propose("".into()), reply);
+        self.group.request(Request::Propose("put".into()), reply);
         self.group.work(&self.outlets).unwrap();
     }
 
