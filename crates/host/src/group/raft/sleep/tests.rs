@@ -6,8 +6,8 @@ use std::sync::Arc;
 use almadia::{ConfState, Config, LogIndex};
 
 use super::*;
-use crate::Work;
 use crate::clock::Tick;
+use crate::group::raft::Work;
 use crate::log::{Batch, Directory, GroupId, Log, Options};
 use crate::machine::results::Origin;
 use crate::membership::{HostId, ReplicaId};
