@@ -197,6 +197,13 @@ pub trait Storage {
     fn acknowledged(&self, acknowledged: &Acknowledged) -> Result<(), StorageError> {
         acknowledged.check_sample(self)
     }
+
+    /// Returns whether a snapshot has other members than its position on purpose. Only
+    /// `almadia-host` does this: it replaces placeholders before it sends them.
+    #[doc(hidden)]
+    fn amends_snapshot_members(&self) -> bool {
+        false
+    }
 }
 
 impl Acknowledged {
@@ -251,6 +258,10 @@ macro_rules! forward_storage {
 
             fn acknowledged(&self, acknowledged: &Acknowledged) -> Result<(), StorageError> {
                 (**self).acknowledged(acknowledged)
+            }
+
+            fn amends_snapshot_members(&self) -> bool {
+                (**self).amends_snapshot_members()
             }
         }
     )*};

@@ -404,6 +404,7 @@ fn check_snapshot<S: Storage>(
         // A snapshot without the peer is not sent.
         Ok(members)
             if members.contains(peer)
+                && !core.log.storage().amends_snapshot_members()
                 && core.contradicts(snapshot.last_included.index, &members) =>
         {
             Err(StorageError::RunLoop(

@@ -277,6 +277,11 @@ impl<F: Files> Storage for GroupStorage<F> {
         let snapshot = snapshot.filter(|it| it.last_included.index >= request_index);
         snapshot.ok_or(StorageError::TemporarilyUnavailable)
     }
+
+    /// A placeholder names only its receiver, and a final snapshot can name it as a further learner.
+    fn amends_snapshot_members(&self) -> bool {
+        true
+    }
 }
 
 /// Adds the snapshot, the entries and the hard state of a Raft node to `batch`. Returns whether
