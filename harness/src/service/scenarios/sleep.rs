@@ -138,12 +138,16 @@ pub(super) fn steady_groups_send_less_and_miss_no_failure(world: &mut World<'_>)
     wait_for_leader(world, "followers miss a cut", group, [first, second]);
     wait_for_step_down(world, "a leader misses a cut", group, leader);
 
-    // A group with leases gets all its ticks.
-    world.wait_until_healthy();
-    (0..3).for_each(|at| world.cluster.end_process(at, false));
-    world.cluster.config.has_leases = true;
-    (0..3).for_each(|at| world.start(at));
-    let (_, usual) = write_steadily(world, group);
+    // A group with leases gets all its ticks. Its traffic differs by half from one start to the
+    // next, so this is the mean of three.
+    let mut usual = 0;
+    for _ in 0..3 {
+        world.wait_until_healthy();
+        (0..3).for_each(|at| world.cluster.end_process(at, false));
+        world.cluster.config.has_leases = true;
+        (0..3).for_each(|at| world.start(at));
+        usual += write_steadily(world, group).1 / 3;
+    }
     assert!(
         coalesced < usual * 4 / 5,
         "a coalesced group sends {coalesced} bytes, and another one {usual}"
