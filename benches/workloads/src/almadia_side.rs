@@ -171,15 +171,10 @@ impl<L: RunLoop> Library for With<L> {
     fn node(id: u64, settings: &Settings, store: MemStorage) -> Node {
         let index = store.hard_state().commit_index;
         let term = store.term(index).expect("what is committed is there");
-        let mut config = Config::builder(NodeId::new(id).expect("ids begin at 1"));
-        if index > LogIndex::ZERO {
-            let members = store.initial_state().expect("it is in memory").conf_state;
-            config = config.applied(Applied::from_parts_unchecked(
-                LogId { term, index },
-                members,
-            ));
-        }
-        let config = config
+        let members = store.initial_state().expect("it is in memory").conf_state;
+        let applied = Applied::from_parts_unchecked(LogId { term, index }, members);
+        let config = Config::builder(NodeId::new(id).expect("ids begin at 1"))
+            .applied(applied)
             .max_message_bytes(MAX_MESSAGE_BYTES)
             .max_inflight_messages(settings.max_inflight)
             .heartbeat_interval_ticks(settings.heartbeat)
