@@ -87,6 +87,7 @@ impl Applied {
     /// [forced](crate::RawNode::force_unsafe_conf_change) a change, or because a leader of raft-rs
     /// has appended an impossible one.
     #[must_use]
+    #[inline]
     pub fn from_parts_unchecked(id: LogId, conf_state: ConfState) -> Self {
         let conf_state = Arc::new(conf_state);
         Self { id, conf_state }
@@ -108,6 +109,11 @@ impl Applied {
     #[must_use]
     pub fn conf_state(&self) -> &ConfState {
         &self.conf_state
+    }
+
+    #[inline]
+    pub(crate) fn into_conf_state(self) -> ConfState {
+        Arc::unwrap_or_clone(self.conf_state)
     }
 
     /// Moves the position to the next entry. Call this for every committed entry, before you store

@@ -522,6 +522,7 @@ impl ConfigBuilder {
     ///
     /// A node whose log has entries does not start without this value. If the state machine begins
     /// empty again, pass [`Applied::empty`]. [`Config::applied`] has the details.
+    #[inline]
     pub fn applied(mut self, applied: Applied) -> Self {
         self.config.applied = Some(Box::new(applied));
         self
@@ -542,6 +543,7 @@ impl ConfigBuilder {
     /// # Errors
     ///
     /// Returns a [`ConfigError`] for the first invalid setting.
+    #[inline]
     pub fn build(self) -> Result<Config, ConfigError> {
         let config = self.config;
         if config.heartbeat_interval_ticks == 0 {

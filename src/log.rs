@@ -173,6 +173,11 @@ impl<S: Storage> Log<S> {
         self.incoming.is_some()
     }
 
+    /// Returns whether the embedder has yet to receive a snapshot that has replaced the log.
+    pub(crate) fn has_waiting_snapshot(&self) -> bool {
+        self.incoming.as_ref().is_some_and(|it| !it.is_handed_out())
+    }
+
     /// Returns the last index of the latest received snapshot, or the start of the opened log.
     pub(crate) const fn begins_after(&self) -> LogIndex {
         self.before_first.index

@@ -71,15 +71,13 @@ impl<S: Storage> RawNode<S> {
         Self::open(config, storage, ObserverHandle::default())
     }
 
-    // The node is large. It is built first and changed last, so that it is copied only once.
+    // The node is large. Without a change after its creation, it is built in its final place.
     #[inline(always)]
     fn open(config: Config, storage: S, observer: ObserverHandle) -> Result<Self, StartError> {
-        let mut node = Self {
+        Ok(Self {
             raft: Raft::open(config, storage, observer)?,
             quiet: Quiet::NONE,
-        };
-        node.raft.core.start_clock();
-        Ok(node)
+        })
     }
 
     /// Starts a node like [`new`](Self::new), with an observer that receives its events.
@@ -310,6 +308,7 @@ impl<S: Storage> RawNode<S> {
     /// After a crash, the node then begins with the snapshot and the entries of its own log. If the
     /// log is compacted and keeps no snapshot, call this method again directly after the start.
     /// Report the entries that you have already received as applied, also if you skip them.
+    /// A snapshot that you have already received does not count as the replacement.
     ///
     /// The node sends the request as soon as its log contains an entry from the leader's term. It
     /// repeats the request until it has received a snapshot that covers its whole log. Until then,
@@ -319,9 +318,10 @@ impl<S: Storage> RawNode<S> {
     /// nor sends a snapshot of its own. It may have the only electable log, so it can still become
     /// the leader. As the leader, it accepts no proposals, and hands over to a voter that has its whole log.
     ///
-    /// If no snapshot arrives within several election timeouts, start the node again with the empty
-    /// state. Without a state, it can neither apply a membership change nor help a voter that needs
-    /// a snapshot. So the group can remain without a leader that commits.
+    /// If no snapshot arrives within several election timeouts, start the node again from the
+    /// snapshot of its own log, or with the empty state if the log is complete. Without a state, it
+    /// can neither apply a membership change nor help a voter that needs a snapshot. So the group can
+    /// remain without a leader that commits. The only voter of a group always needs this restart.
     ///
     /// # Errors
     ///

@@ -163,6 +163,9 @@ pub struct Ready {
     /// durable. The hard state also contains the vote, which must survive every crash.
     pub must_sync: bool,
     /// Messages to send when the writes of this `Ready` and of all earlier ones are durable.
+    ///
+    /// Until you first call `persisted`, the node cannot tell a write in progress from a dropped one.
+    /// So it returns a message that waits for an earlier write in `messages` of a later `Ready`.
     pub messages_after_persist: Vec<Message>,
     /// Entries to apply in order, as runs of consecutive entries. They need not wait for any write.
     /// Empty if there is a `snapshot`.

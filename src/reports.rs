@@ -7,8 +7,6 @@
 /// The calls that the embedder has used for writes, and for committed entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Reports {
-    /// Whether the embedder has returned any `Ready` to `advance`.
-    pub(crate) has_advanced: bool,
     /// Whether `advance` has reported entries or a snapshot as applied.
     pub(crate) has_advanced_entries: bool,
     /// Whether the embedder has kept a write apart from its `Ready`.
@@ -18,11 +16,6 @@ pub(crate) struct Reports {
 }
 
 impl Reports {
-    /// Returns whether only `advance` reports writes.
-    pub(crate) const fn advances_writes(self) -> bool {
-        self.has_advanced && !self.has_separate_writes
-    }
-
     /// Returns whether only `advance` reports committed entries.
     pub(crate) const fn advances_entries(self) -> bool {
         self.has_advanced_entries && !self.has_separate_entries

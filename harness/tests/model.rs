@@ -34,7 +34,7 @@ fn small_explorations_run_to_their_ends() {
     let losing = with(|it| (it.crashes, it.in_flight) = (1, 2), until(3, 1));
     let twice = with(|it| (it.changes, it.crashes) = (2, 1), until(1, 0));
     let explorations = [
-        ("elections", crashing, 993),
+        ("elections", crashing, 1089),
         ("pre-votes", until(1, 1), 63),
         (
             "replication",
@@ -45,8 +45,8 @@ fn small_explorations_run_to_their_ends() {
         ("heartbeats", with(|it| it.pings = 1, until(3, 1)), 27522),
         ("unpersisted", writing, 87),
         ("figure-8", until(3, 1), 549),
-        ("overwrites", until(2, 1), 759),
-        ("lost-overwrites", losing, 9348),
+        ("overwrites", until(2, 1), 889),
+        ("lost-overwrites", losing, 9408),
         ("membership", changing, 514),
         ("membership-later", changing, 615),
         ("reads", with(|it| it.reads = 1, until(2, 1)), 62470),

@@ -12,13 +12,33 @@ impl TryFrom<&ConfState> for Membership {
     type Error = MembershipError;
 
     fn try_from(state: &ConfState) -> Result<Self, MembershipError> {
+        Self::checked(state.clone())
+    }
+}
+
+impl Membership {
+    /// Checks `state`, and keeps the memory of its lists.
+    #[inline]
+    pub(crate) fn checked(state: ConfState) -> Result<Self, MembershipError> {
+        let others = state.learners.len() | state.voters_outgoing.len() | state.learners_next.len();
+        if others > 0 || state.auto_leave {
+            return Self::checked_with_others(state);
+        }
+        Ok(Self {
+            incoming: distinct(state.voters)?,
+            ..Self::default()
+        })
+    }
+
+    /// Checks a state that has more than voters.
+    fn checked_with_others(state: ConfState) -> Result<Self, MembershipError> {
         let leaving = Leaving {
-            outgoing: distinct(&state.voters_outgoing)?,
-            learners_next: distinct(&state.learners_next)?,
+            outgoing: distinct(state.voters_outgoing)?,
+            learners_next: distinct(state.learners_next)?,
             auto_leave: state.auto_leave,
         };
-        let incoming = distinct(&state.voters)?;
-        let learners = distinct(&state.learners)?;
+        let incoming = distinct(state.voters)?;
+        let learners = distinct(state.learners)?;
         let has_others = !learners.is_empty() || !leaving.outgoing.is_empty();
         if incoming.is_empty() && has_others {
             return Err(MembershipError::NoVoters);
@@ -48,22 +68,17 @@ impl TryFrom<&ConfState> for Membership {
     }
 }
 
-impl Membership {
-    /// Like `try_from`, but reuses the memory of the usual state, which has only sorted voters.
-    pub(crate) fn of_owned(mut state: ConfState) -> Result<Self, MembershipError> {
-        let others = state.learners.len() | state.voters_outgoing.len() | state.learners_next.len();
-        if others > 0 || state.auto_leave || !state.voters.is_sorted_by(|a, b| a < b) {
-            return Self::try_from(&state);
-        }
-        state.voters.shrink_to_fit();
-        Ok(Self {
-            incoming: state.voters,
-            ..Self::default()
-        })
+/// Sorts a list that has no duplicates. A node returns its lists sorted, so most need no work.
+#[inline]
+fn distinct(ids: Vec<NodeId>) -> Result<Vec<NodeId>, MembershipError> {
+    match ids.len() == ids.capacity() && ids.is_sorted_by(|a, b| a < b) {
+        true => Ok(ids),
+        false => sorted_copy(&ids),
     }
 }
 
-fn distinct(ids: &[NodeId]) -> Result<Vec<NodeId>, MembershipError> {
+#[cold]
+fn sorted_copy(ids: &[NodeId]) -> Result<Vec<NodeId>, MembershipError> {
     let mut distinct = Vec::with_capacity(ids.len());
     for &id in ids {
         if has(&distinct, id) {

@@ -55,10 +55,6 @@ impl<S: Storage> Core<S> {
     #[cold]
     fn note_reported(&mut self, index: LogIndex) -> LogIndex {
         self.restored_through(index);
-        // A report for entries that the embedder had received before the snapshot proves no restore.
-        if !self.log.is_installing_snapshot() && !self.log.awaits_from(index) {
-            self.unapplied.state_replaced(index);
-        }
         let timeout_ticks = self.config.election_timeout_ticks;
         self.unapplied
             .reported(index, &self.membership, timeout_ticks)
@@ -112,7 +108,6 @@ impl<S: Storage> Raft<S> {
         if ready.is_ahead {
             self.check_none_skipped(&ready)?;
         }
-        self.core.log.reports.has_advanced = true;
         self.core.next_ready.recycle(ready);
         // If nothing was waiting, the memory has been released already.
         if is_news {
@@ -217,7 +212,10 @@ impl<S: Storage> Raft<S> {
             return Err(AcknowledgeError::NotPersisted(index));
         }
         let counted = match self.core.unapplied.is_any() {
-            true => self.core.note_reported(index),
+            true => {
+                self.note_new_state(index)?;
+                self.core.note_reported(index)
+            }
             false => index,
         };
         self.core.log.free_outstanding(index);
@@ -225,11 +223,27 @@ impl<S: Storage> Raft<S> {
         Ok(result.map_err(|error| Halted { error })?)
     }
 
+    /// Ends the wait for a discarded state, if a report of `index` proves the restore of its
+    /// replacement.
+    #[cold]
+    fn note_new_state(&mut self, index: LogIndex) -> Result<(), Halted> {
+        let core = &mut self.core;
+        if core.log.is_installing_snapshot() || !core.unapplied.state_replaced(index) {
+            return Ok(());
+        }
+        // The report may cover only entries that the embedder had received before the snapshot. No
+        // further report need follow, so the node asks for another snapshot.
+        match core.log.awaits_from(index) {
+            true => self.replace_state(),
+            false => Ok(()),
+        }
+    }
+
     /// Counts all entries up to `index` as applied. The membership changes among them must already
     /// be in effect.
     pub(super) fn count_as_applied(&mut self, index: LogIndex) -> Result<(), StorageError> {
         self.core.log.applied_to(index);
-        if self.core.unapplied.has_reads() {
+        if self.core.unapplied.reads() > 0 {
             self.core.release_reads();
         }
         let next = match &mut self.role {

@@ -16,6 +16,7 @@ use crate::error::{Halted, ReadDropped};
 use crate::event::Event;
 use crate::message::{AppendEntriesResponse, Body, Message};
 use crate::storage::{Storage, StorageError};
+use crate::types::Term;
 
 /// Spreads the bits of a seed. It is odd, so different seeds stay different.
 const SEED_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -169,7 +170,7 @@ impl<S: Storage> Core<S> {
         if let Some(index) = self.unapplied.skip(1) {
             self.emit(&Event::ChangeOverdue { index });
         }
-        if self.unapplied.has_reads() {
+        if self.unapplied.reads() > 0 {
             for read in self.unapplied.take_reads(|_, ticks_left| ticks_left == 0) {
                 self.end_read(read.context, Err(ReadDropped::TimedOut));
             }
@@ -231,21 +232,11 @@ impl<S: Storage> Core<S> {
             .saturating_sub(self.election_elapsed)
     }
 
-    /// Returns the number of ticks for which priorities influence votes after the node has heard
-    /// from a leader: three times the longest election timeout. If no node of high priority has won
-    /// an election during this time, probably none of them can win.
-    const fn priority_ticks(&self) -> u32 {
-        const ROUNDS: u32 = 3;
-        self.config
-            .max_election_timeout_ticks
-            .saturating_mul(ROUNDS)
-    }
-
     /// Returns the number of ticks for which this node must not vote, because it may have confirmed
     /// the lease of a leader. It may have done so even before a restart.
     pub(crate) const fn lease_ticks_left(&self) -> u32 {
         if self.config.lease_reads {
-            let since_leader = self.priority_ticks() - self.priority_ticks_left();
+            let since_leader = priority_ticks(&self.config) - self.priority_ticks_left();
             self.config
                 .election_timeout_ticks
                 .saturating_sub(since_leader)
@@ -260,25 +251,12 @@ impl<S: Storage> Core<S> {
     pub(crate) fn restart_election_clock(&mut self) {
         self.restart_clock();
         self.retry = CampaignRetry::AfterFetch;
-        let Config {
-            election_timeout_ticks: low,
-            max_election_timeout_ticks: high,
-            ..
-        } = self.config;
-        let extra = self.draw(self.failed_rounds.into()) % u64::from(high - low);
-        self.randomized_election_timeout = low
-            .saturating_add(u32::try_from(extra).unwrap_or(0))
-            .saturating_add(self.config.campaign_delay_ticks);
+        self.randomized_election_timeout =
+            election_timeout(&self.config, self.current_term, self.failed_rounds);
     }
 
     pub(super) fn draw(&self, round: u64) -> u64 {
-        // Without this factor, a seed that contains the id would cancel it out.
-        let seed = self.config.seed.wrapping_mul(SEED_FACTOR);
-        [self.config.id.get(), self.current_term.0, round]
-            .iter()
-            .fold(seed, |seed, part| {
-                Xoshiro256PlusPlus::seed_from_u64(seed ^ part).next_u64()
-            })
+        draw(&self.config, self.current_term, round)
     }
 
     /// Returns the election timeout for slow disks. The extension has a random number of its own,
@@ -345,16 +323,39 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Starts the first election timeout. The node may have answered a leader just before it stopped.
-    pub(crate) fn start_clock(&mut self) {
-        self.heard_from_leader();
-        self.restart_election_clock();
-    }
-
     /// Notes that this node has heard from a leader.
     pub(crate) const fn heard_from_leader(&mut self) {
-        self.priorities_count_until = self.priority_ticks();
+        self.priorities_count_until = priority_ticks(&self.config);
         self.election_elapsed = 0;
         self.failed_rounds = 0;
     }
+}
+
+/// Returns the number of ticks for which priorities influence votes after a node has heard from a
+/// leader: three times the longest election timeout. If no node of high priority has won an
+/// election during this time, probably none of them can win.
+pub(super) const fn priority_ticks(config: &Config) -> u32 {
+    const ROUNDS: u32 = 3;
+    config.max_election_timeout_ticks.saturating_mul(ROUNDS)
+}
+
+/// Returns the random election timeout of a node in this term (Raft 5.2).
+#[inline]
+pub(super) fn election_timeout(config: &Config, term: Term, failed_rounds: u32) -> u32 {
+    let low = config.election_timeout_ticks;
+    let range = u64::from(config.max_election_timeout_ticks - low);
+    let extra = draw(config, term, failed_rounds.into()) % range;
+    low.saturating_add(u32::try_from(extra).unwrap_or(0))
+        .saturating_add(config.campaign_delay_ticks)
+}
+
+#[inline]
+fn draw(config: &Config, term: Term, round: u64) -> u64 {
+    // Without this factor, a seed that contains the id would cancel it out.
+    let seed = config.seed.wrapping_mul(SEED_FACTOR);
+    [config.id.get(), term.0, round]
+        .iter()
+        .fold(seed, |seed, part| {
+            Xoshiro256PlusPlus::seed_from_u64(seed ^ part).next_u64()
+        })
 }

@@ -184,7 +184,7 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn replace_state(&mut self) -> Result<(), Halted> {
         self.core.check_running()?;
         self.core.discard_state();
-        if self.core.log.is_installing_snapshot() {
+        if self.core.log.has_waiting_snapshot() {
             return Ok(());
         }
         if self.core.snapshot_request == SnapshotRequest::None {

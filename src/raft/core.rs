@@ -10,6 +10,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::adaptive_timeout::AdaptiveTimeout;
+use super::clock::{election_timeout, priority_ticks};
 use super::durability::{Durability, Samples, Vote};
 use super::past_members::PastMembers;
 use super::pending_changes::{CampaignRetry, PendingChanges};
@@ -119,7 +120,7 @@ pub(crate) struct Core<S> {
 }
 
 impl<S: Storage> Core<S> {
-    /// Reads the state of a node. The caller must then [start its clock](Self::start_clock).
+    /// Reads the state of a node, and starts its clock.
     #[inline(always)]
     pub(crate) fn open(
         mut config: Config,
@@ -131,8 +132,8 @@ impl<S: Storage> Core<S> {
         if hard_state.current_term > Term::MAX {
             return Err(StorageError::Contract("the hard state's term is out of range").into());
         }
-        let applied = config.applied.take();
-        let position = applied.as_deref().map_or(LogId::ZERO, Applied::id);
+        let applied = config.applied.take().map(|it| *it);
+        let position = applied.as_ref().map_or(LogId::ZERO, Applied::id);
         let may_apply_unpersisted = config.max_apply_unpersisted_entries > 0;
         let log = Log::open(
             storage,
@@ -142,7 +143,7 @@ impl<S: Storage> Core<S> {
             config.witness,
         )?;
         let (stored, range) = (initial.conf_state, (log.last_applied(), log.last_index()));
-        let membership = first_membership(&config, applied.as_deref(), stored, &hard_state, range)?;
+        let membership = first_membership(&config, applied, stored, &hard_state, range)?;
         // A node without a membership joins the group through a snapshot, which contains the
         // membership.
         let snapshot_request = if membership.is_empty() && !config.membership_from_log {
@@ -158,6 +159,9 @@ impl<S: Storage> Core<S> {
         }
         let (current_term, voted_for) = vote;
         Ok(Self {
+            randomized_election_timeout: election_timeout(&config, current_term, 0),
+            // The node may have answered a leader just before it stopped.
+            priorities_count_until: priority_ticks(&config),
             config,
             past_members: PastMembers::since(log.last_applied()),
             log,
@@ -175,10 +179,8 @@ impl<S: Storage> Core<S> {
             next_ready: NextReady::default(),
             origin: Origin::new(),
             election_elapsed: 0,
-            randomized_election_timeout: 0,
             failed_rounds: 0,
             adaptive_timeout: AdaptiveTimeout::default(),
-            priorities_count_until: 0,
             reads: Reads::default(),
             transfers: Transfers::default(),
             snapshot_request,
@@ -449,6 +451,10 @@ impl<S: Storage> Core<S> {
     fn ask_for_snapshot_from(&mut self, leader: NodeId, request_index: LogIndex) {
         let last_log = self.log.last();
         if last_log.term < self.current_term && !self.must_join() {
+            return;
+        }
+        // The log cannot tell the writes of two snapshots with the same index apart.
+        if self.log.is_installing_snapshot() {
             return;
         }
         let request_index = request_index.max(LogIndex::ZERO.next());

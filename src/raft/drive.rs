@@ -339,8 +339,8 @@ impl<S: Storage> Core<S> {
         duties: &mut (impl Duties<S> + ?Sized),
     ) -> Result<(), StorageError> {
         let applied = self.log.last_applied();
-        let mut reads = take(&mut self.next_ready().read_states);
-        self.withhold_early_reads(&mut reads);
+        self.withhold_next_reads();
+        let reads = take(&mut self.next_ready().read_states);
         reads.into_iter().for_each(|read| duties.answer_read(read));
         for outcome in take(&mut self.next_ready().transfer_outcomes) {
             self.report_transfer(&outcome);

@@ -176,7 +176,7 @@ impl<S: Storage> Core<S> {
     /// It would send them before the next `advance` shows this.
     #[cold]
     fn hold_messages(&mut self, ready: &mut Ready) {
-        if self.log.reports.advances_writes() && self.durability.awaits_earlier(ready.number) {
+        if !self.log.reports.has_separate_writes && self.durability.awaits_earlier(ready.number) {
             for message in ready.messages_after_persist.drain(..) {
                 self.unapplied.hold_message(ready.number, message);
             }

@@ -55,16 +55,22 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Notes that the embedder has discarded its state. Takes back all work that depends on it.
-    pub(super) fn discard_state(&mut self) {
-        let replacement = self
-            .log
-            .is_installing_snapshot()
-            .then(|| self.log.begins_after());
-        self.unapplied.discard_state(replacement);
+    /// Keeps the reads of the next `Ready` that the embedder cannot answer yet.
+    pub(super) fn withhold_next_reads(&mut self) {
         let mut reads = take(&mut self.next_ready().read_states);
         self.withhold_early_reads(&mut reads);
-        let ready = self.next_ready();
-        (ready.read_states, ready.snapshot_wanted) = (reads, None);
+        self.next_ready().read_states = reads;
+    }
+
+    /// Notes that the embedder has discarded its state. Takes back all work that depends on it.
+    ///
+    /// A snapshot that the embedder has already received is no replacement, because its restore may
+    /// be what has failed.
+    pub(super) fn discard_state(&mut self) {
+        let log = &self.log;
+        let replacement = log.has_waiting_snapshot().then(|| log.begins_after());
+        self.unapplied.discard_state(replacement);
+        self.withhold_next_reads();
+        self.next_ready().snapshot_wanted = None;
     }
 }

@@ -34,8 +34,9 @@ impl<S: Storage> Core<S> {
     pub(super) fn check_knows_founder(&self, after: &Membership) -> Result<(), StorageError> {
         match self.membership.is_empty() && after.is_voter(self.id()) {
             true => Err(StorageError::RunLoop(
-                "the log does not add the first members, so this node would lead alone; disable \
-                 membership_from_log, and start it with the first members or an empty log",
+                "a node without members has found itself as the first voter in the log, so it would \
+                 lead alone; discard its state, and start it with the first members of the group, \
+                 in its storage and in Applied::empty",
             )),
             false => Ok(()),
         }

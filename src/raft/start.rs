@@ -15,7 +15,7 @@ use crate::types::{HardState, LogId, LogIndex, Term};
 #[inline]
 pub(super) fn first_membership(
     config: &Config,
-    applied: Option<&Applied>,
+    applied: Option<Applied>,
     stored: ConfState,
     hard_state: &HardState,
     (begins_after, last_index): (LogIndex, LogIndex),
@@ -27,18 +27,30 @@ pub(super) fn first_membership(
         if last_index > begins_after || may_be_ahead {
             return Err(StartError::AppliedMissing);
         }
-        return Ok(Membership::of_owned(stored)?);
+        return Ok(Membership::checked(stored)?);
     };
-    let own = Membership::try_from(applied.conf_state())?;
-    let is_behind_log = applied.index() < begins_after;
-    let is_at_beginning = applied.id() == LogId::ZERO && !is_behind_log;
-    if (is_behind_log || is_at_beginning) && stored != ConfState::default() {
-        let stored = Membership::of_owned(stored)?;
-        if is_at_beginning && stored != own {
-            let applied = applied.id();
-            return Err(StartError::MembersDiffer { applied });
-        }
-        return Ok(stored);
+    let id = applied.id();
+    let own = applied.into_conf_state();
+    let is_behind_log = id.index < begins_after;
+    let needs_stored = is_behind_log || id == LogId::ZERO;
+    if needs_stored && stored != own && stored != ConfState::default() {
+        return stored_membership(&stored, &own, is_behind_log);
     }
-    Ok(own)
+    Ok(Membership::checked(own)?)
+}
+
+/// Returns the members of the storage for a state that has applied none of its entries. An empty
+/// state before the first entry must have the same members, in any order.
+#[cold]
+fn stored_membership(
+    stored: &ConfState,
+    own: &ConfState,
+    is_behind_log: bool,
+) -> Result<Membership, StartError> {
+    let (own, stored) = (Membership::try_from(own)?, Membership::try_from(stored)?);
+    if !is_behind_log && stored != own {
+        let applied = LogId::ZERO;
+        return Err(StartError::MembersDiffer { applied });
+    }
+    Ok(stored)
 }

@@ -19,6 +19,10 @@ use crate::message::Message;
 use crate::ready::ReadState;
 use crate::types::{LogId, LogIndex};
 
+/// The limit for held messages, which pile up while a write hangs. Raft tolerates the loss of the
+/// oldest ones, and a later acknowledgement covers the earlier ones.
+const MAX_HELD_MESSAGES: usize = 1024;
+
 /// Everything that waits for the embedder to apply or restore something. Boxed to save memory,
 /// because usually nothing waits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -59,7 +63,7 @@ struct Waiting {
     is_older_than_log: bool,
     discarded: Option<Discarded>,
     /// Messages that wait until the embedder has returned the `Ready` with this number.
-    messages: Vec<(u64, Message)>,
+    messages: VecDeque<(u64, Message)>,
 }
 
 /// The progress of replacing a state that the embedder has discarded.
@@ -251,13 +255,14 @@ impl Unapplied {
         discarded == Some(Discarded::AwaitsSnapshot)
     }
 
-    /// Notes that the embedder has restored every accepted snapshot up to `index`.
-    pub(super) fn state_replaced(&mut self, index: LogIndex) {
-        if let Some(waiting) = &mut self.0 {
-            let discarded = &mut waiting.discarded;
-            discarded.take_if(|it| matches!(*it, Discarded::AwaitsRestore(at) if at <= index));
-        }
+    /// Notes that the embedder has restored every accepted snapshot up to `index`. Returns whether
+    /// this replaces a discarded state.
+    pub(super) fn state_replaced(&mut self, index: LogIndex) -> bool {
+        let is_restored = |it: &mut _| matches!(*it, Discarded::AwaitsRestore(at) if at <= index);
+        let waiting = self.0.as_mut();
+        let replaced = waiting.and_then(|it| it.discarded.take_if(is_restored));
         self.forget_if_empty();
+        replaced.is_some()
     }
 
     /// Returns whether any change, snapshot or read waits.
@@ -290,12 +295,6 @@ impl Unapplied {
         self.0.as_ref().map_or(0, |it| it.reads.len())
     }
 
-    /// Returns whether reads wait for their index to be applied.
-    #[inline]
-    pub(super) fn has_reads(&self) -> bool {
-        self.0.as_ref().is_some_and(|it| !it.reads.is_empty())
-    }
-
     /// Keeps a read until its index is applied. After `max_ticks`, the read times out.
     pub(super) fn keep_read(&mut self, read: ReadState, max_ticks: u32) {
         let waiting = self.0.get_or_insert_default();
@@ -322,11 +321,13 @@ impl Unapplied {
         taken
     }
 
+    /// Keeps a message until the write of the `Ready` with this number is durable.
     pub(super) fn hold_message(&mut self, number: u64, message: Message) {
-        self.0
-            .get_or_insert_default()
-            .messages
-            .push((number, message));
+        let messages = &mut self.0.get_or_insert_default().messages;
+        if messages.len() == MAX_HELD_MESSAGES {
+            messages.pop_front();
+        }
+        messages.push_back((number, message));
     }
 
     /// Removes the oldest held messages, as long as `is_due` returns true for their number.

@@ -136,6 +136,12 @@ impl<S: Storage> RawNode<S> {
         self.advance(ready)
     }
 
+    /// Reports that the program never passes a write to `advance`. The node then holds back no
+    /// message, even before the first call of `persisted`.
+    pub fn expect_persisted(&mut self) {
+        self.active().core.log.reports.has_separate_writes = true;
+    }
+
     /// Reports that the log has lost committed entries. The node does not campaign until its log is
     /// as up-to-date as `through`, and votes only for such a log.
     pub fn note_lost_entries(&mut self, through: LogId) {

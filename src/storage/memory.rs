@@ -58,6 +58,7 @@ impl From<ConfState> for CompactConfState {
 }
 
 impl CompactConfState {
+    #[inline]
     fn expanded(&self) -> ConfState {
         match self {
             Self::Voters(voters) => ConfState {
@@ -356,6 +357,7 @@ impl Hash for MemStorage {
 }
 
 impl Storage for MemStorage {
+    #[inline]
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         Ok(InitialState {
             hard_state: self.hard_state,
@@ -388,6 +390,7 @@ impl Storage for MemStorage {
         Ok(Entries::joined(&runs))
     }
 
+    #[inline]
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
         if index == self.before_first.index {
             return Ok(self.before_first.term);

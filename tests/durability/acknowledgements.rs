@@ -9,6 +9,7 @@ use crate::durability::kinds;
 #[test]
 fn an_append_acknowledgement_waits_for_the_entries() {
     let mut node = follower(1, 3, &[1]);
+    node.expect_persisted();
     node.step(message(2, 1, 1, append((1, 1), &[1], 0)))
         .unwrap();
     let ready = take(&mut node);
@@ -54,6 +55,7 @@ fn an_acknowledgement_of_durable_entries_does_not_wait() {
 #[test]
 fn an_acknowledgement_up_to_the_commit_index_waits_for_it() {
     let mut node = follower(1, 3, &[]);
+    node.expect_persisted();
     node.step(message(2, 1, 1, append((0, 0), &[1, 1], 2)))
         .unwrap();
     let write = take(&mut node);

@@ -44,6 +44,7 @@ fn a_vote_waits_for_the_disk() {
 #[test]
 fn a_repeated_vote_waits_for_the_first_write() {
     let mut node = follower(1, 3, &[]);
+    node.expect_persisted();
     node.step(message(2, 1, 1, request_vote((0, 0)))).unwrap();
     let first = take(&mut node);
     node.step(message(2, 1, 1, request_vote((0, 0)))).unwrap();
@@ -154,6 +155,7 @@ fn b02_request_vote_waits_for_its_term() {
 #[test]
 fn b02_request_vote_waits_for_the_log_that_it_names() {
     let mut node = follower(1, 3, &[]);
+    node.expect_persisted();
     node.step(message(2, 1, 1, append((0, 0), &[1], 0)))
         .unwrap();
     let entries = take(&mut node);

@@ -181,6 +181,7 @@ fn no_entry_overtakes_a_snapshot_that_waits_for_its_write() {
 #[test]
 fn a_ready_without_a_write_can_have_to_wait_for_an_earlier_one() {
     let mut node = follower(1, 3, &[1]);
+    node.expect_persisted();
     let [first, repeated] = [(); 2].map(|()| {
         node.step(message(2, 1, 1, append((1, 1), &[1], 0)))
             .unwrap();

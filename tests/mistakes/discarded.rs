@@ -171,10 +171,31 @@ fn a_late_report_of_entries_does_not_count_as_the_restore() {
     node.step(nodes::message(1, 2, 1, body)).unwrap();
     let ready = nodes::take(&mut node);
     nodes::persist(&mut node, &ready);
-    for expected in [Err(ReadError::StateDiscarded), Ok(())] {
-        node.applied(nodes::index(2)).unwrap();
-        assert_eq!(node.read_index(""), expected);
-    }
+    node.applied(nodes::index(2)).unwrap();
+    assert_eq!(node.read_index(""), Err(ReadError::StateDiscarded));
+
+    // That report may also have covered the restore, so the node waits for no second one.
+    assert_eq!(node.requested_snapshot(), Some(nodes::index(2)));
+    let body = Body::InstallSnapshot(Box::new(nodes::snapshot((1, 2), 3)));
+    nodes::tell(&mut node, 1, 1, body);
+    assert_eq!(node.read_index(""), Ok(()));
+}
+
+#[test]
+fn a_snapshot_whose_restore_has_failed_is_requested_again() {
+    let snapshot = || Body::InstallSnapshot(Box::new(nodes::snapshot((1, 5), 3)));
+    let mut node = nodes::follower(2, 3, &[1]);
+    node.step(nodes::message(1, 2, 1, snapshot())).unwrap();
+    let ready = nodes::take(&mut node);
+    nodes::write(&mut node, &ready);
+    node.request_snapshot().unwrap();
+    node.advance(ready).unwrap();
+    assert_eq!(node.read_index(""), Err(ReadError::StateDiscarded));
+
+    nodes::tell(&mut node, 1, 1, nodes::heartbeat(5));
+    assert_eq!(node.requested_snapshot(), Some(nodes::index(5)));
+    nodes::tell(&mut node, 1, 1, snapshot());
+    assert_eq!(node.read_index(""), Ok(()));
 }
 
 #[test]

@@ -72,6 +72,34 @@ fn no_entry_of_a_dropped_write_is_acknowledged() {
     }
 }
 
+/// The node does not know yet with which call this program reports its writes.
+#[test]
+fn no_entry_of_a_dropped_first_write_is_acknowledged() {
+    let mut node = follower(2, 3, &[]);
+    let [_, second] = [(); 2].map(|()| {
+        node.step(message(1, 2, 1, append((0, 0), &[1], 0)))
+            .unwrap();
+        nodes::take(&mut node)
+    });
+    assert!(second.messages.is_empty() && second.messages_after_persist.is_empty());
+    assert_faulty_loop(node.advance(second), "was dropped");
+}
+
+#[test]
+fn a_write_that_hangs_keeps_only_the_latest_messages() {
+    let mut node = follower(2, 3, &[]);
+    let waiting = (0..5000).map(|_| {
+        node.step(message(1, 2, 1, append((0, 0), &[1], 0)))
+            .unwrap();
+        nodes::take(&mut node)
+    });
+    for ready in Vec::from_iter(waiting) {
+        nodes::write(&mut node, &ready);
+        node.advance(ready).unwrap();
+    }
+    assert_eq!(nodes::settle(&mut node).messages.len(), 1024);
+}
+
 #[test]
 fn a_loop_can_begin_to_pass_its_entries_to_a_thread() {
     let mut node = follower(2, 3, &[1, 1]);

@@ -249,7 +249,7 @@ fn a_node_that_finds_only_itself_in_the_log_does_not_lead_alone() {
         node.raw = RawNode::new(config.build().unwrap(), MemStorage::new()).unwrap();
         node.uses_drive = uses_drive;
         group.change(AddVoter(id(4)), 0);
-        group.at(4).assert_stopped("membership_from_log");
+        group.at(4).assert_stopped("it would lead alone");
     }
 }
 

@@ -204,7 +204,7 @@ pub(crate) const BUGS: &[Bug] = &[
         ("log.rs", "            if found == applied {\n", "            if found == applied || crate::bug(\"E12\") {\n"),
     ]),
     bug!("E72", "a restarted node votes within the lease that it may have promised", Some("leases-crashes"), ["leases-restarts"], [
-        ("raft/clock.rs", "fn start_clock(&mut self) {\n        self.heard_from_leader();", "fn start_clock(&mut self) {\n        if !crate::bug(\"E72\") { self.heard_from_leader(); }"),
+        ("raft/core.rs", "priorities_count_until: priority_ticks(&config),", "priorities_count_until: if crate::bug(\"E72\") { 0 } else { priority_ticks(&config) },"),
     ]),
     bug!("K1", "RequestVote does not wait for its term", None, ["elections"], [
         ("raft/votes.rs", "self.next_ready().messages_after_persist.extend(messages);", "if crate::bug(\"K1\") && self.log.last_index() <= self.durability.log() { self.next_ready().messages.extend(messages); return Ok(()); }\n        self.next_ready().messages_after_persist.extend(messages);"),

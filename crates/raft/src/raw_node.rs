@@ -97,7 +97,9 @@ impl<T: Storage> RawNode<T> {
         let applied = almadia::Applied::from_parts_unchecked(applied, members);
         let node =
             almadia::RawNode::with_logger(config.to_native(applied)?, Place::new(store), logger);
-        let mut raft = Raft::new(node.map_err(Error::other)?, config, logger);
+        let mut node = node.map_err(Error::other)?;
+        node.expect_persisted();
+        let mut raft = Raft::new(node, config, logger);
         if missing != LogId::ZERO {
             raft.await_entries(missing);
         }
@@ -131,10 +133,14 @@ impl<T: Storage> RawNode<T> {
     pub fn native<R>(&mut self, call: impl FnOnce(&mut almadia::RawNode<Place<T>>) -> R) -> R {
         self.raft.adopt_settings();
         let result = self.raft.call(|node| {
-            let before = node.last_ready_number();
+            // `drive` takes no `Ready`, but finishes its writes and its entries.
+            let work = |it: &almadia::RawNode<Place<T>>| {
+                (it.last_ready_number(), it.persisted_index(), it.last_applied())
+            };
+            let before = work(node);
             let result = call(node);
             assert!(
-                node.last_ready_number() == before,
+                work(node) <= before,
                 "the closure of `native` has taken work from the node: call `raft::RawNode::ready` instead"
             );
             result

@@ -109,7 +109,9 @@ pub(super) fn start<S: Storage>(config: Config, storage: S) -> Result<RawNode<S>
         storage.initial_state()?;
         return Err(error.into());
     }
-    RawNode::new(config, storage)
+    let mut node = RawNode::new(config, storage)?;
+    node.expect_persisted();
+    Ok(node)
 }
 
 /// Makes a recorded call with the effect that it had on a lenient node.

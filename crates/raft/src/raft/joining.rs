@@ -1,7 +1,7 @@
 //! A node that starts without members, and builds them from the changes in the log.
 //!
-//! If no entry adds the first members, the node can seem to be the only voter. Its leader proves
-//! the opposite, if no change has ever named that leader. The node then does not campaign alone.
+//! If no entry adds the first members, the node can seem to be the only voter. A leader proves
+//! the opposite, if no change has ever named it. The node then does not campaign alone.
 //!
 //! Further known voters may be a true majority, so their elections continue as in raft 0.7.
 
@@ -15,14 +15,16 @@ use crate::storage::Storage;
 pub(super) struct Joining {
     /// The nodes that the application has added or removed.
     named: Vec<u64>,
-    /// The last leader that has sent an append.
-    leader: u64,
+    /// The leaders that have sent an append.
+    leaders: Vec<u64>,
     has_warned: bool,
 }
 
 impl Joining {
-    fn lacks_leader(&self) -> bool {
-        self.leader != INVALID_ID && !self.named.contains(&self.leader)
+    /// Returns a leader that no change has named.
+    fn unnamed_leader(&self) -> Option<u64> {
+        let mut leaders = self.leaders.iter().copied();
+        leaders.find(|it| !self.named.contains(it))
     }
 }
 
@@ -31,9 +33,9 @@ impl<T: Storage> Raft<T> {
     #[inline]
     pub(crate) fn note_leader(&mut self) {
         let leader = self.leader_id;
-        let is_new = |it: &&mut Box<Joining>| it.leader != leader && leader != INVALID_ID;
+        let is_new = |it: &&mut Box<Joining>| !it.leaders.contains(&leader) && leader != INVALID_ID;
         if let Some(joining) = self.joining.as_mut().filter(is_new) {
-            joining.leader = leader;
+            joining.leaders.push(leader);
             self.check_leader();
         }
     }
@@ -58,20 +60,25 @@ impl<T: Storage> Raft<T> {
     /// Logs once why the election that is due does not begin.
     pub(super) fn explain_missing_members(&mut self) {
         let is_alone = self.joining.is_some() && self.is_only_voter();
-        let is_due = |it: &&mut Box<Joining>| is_alone && it.lacks_leader() && !it.has_warned;
+        let is_due =
+            |it: &&mut Box<Joining>| is_alone && it.unnamed_leader().is_some() && !it.has_warned;
         if let Some(joining) = self.joining.as_mut().filter(is_due) {
             joining.has_warned = true;
             slog::warn!(
                 self.logger, "the node does not campaign as the only voter, because no membership change has added its leader: \
                               call `request_snapshot`, and store the first members on each new node";
-                "id" => self.id, "leader" => joining.leader,
+                "id" => self.id, "leader" => joining.unnamed_leader(),
             );
         }
     }
 
     #[cold]
     fn check_leader(&mut self) {
-        let lacks_voter = self.joining.as_ref().is_some_and(|it| it.lacks_leader());
+        let lacks_voter = self
+            .joining
+            .as_ref()
+            .and_then(|it| it.unnamed_leader())
+            .is_some();
         self.peek(|node| node.set_lacks_voter(lacks_voter));
     }
 }

@@ -62,7 +62,8 @@ impl Node {
             Some(_) => MemStorage::with_snapshot(state.clone()),
         };
         let config = config(id, settings, state.applied())?;
-        let raft = RawNode::new(config, storage).map_err(|error| error.to_string())?;
+        let mut raft = RawNode::new(config, storage).map_err(|error| error.to_string())?;
+        raft.expect_persisted();
         let mut node = Self {
             is_async: settings.async_storage_writes,
             clock: Clock::new(&raft),

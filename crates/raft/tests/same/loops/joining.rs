@@ -40,6 +40,21 @@ fn a_new_node_leads_alone_after_the_removal_of_its_leader() {
 }
 
 #[test]
+fn a_new_node_remembers_an_earlier_leader_that_no_change_names() {
+    let mut group = Group::new(3);
+    join(&mut group, 4);
+    group.at(1).raw.transfer_leader(2);
+    group.tick(3);
+    group.at(2).change(b"", &[(RemoveNode, 2)]);
+    group.settle();
+    group.apart = vec![4];
+    assert_eq!(group.at(4).voters(), [4]);
+    group.at(4).raw.campaign().unwrap();
+    group.settle();
+    assert!(!group.at(4).leads());
+}
+
+#[test]
 fn two_new_nodes_replace_their_founder() {
     let mut group = Group::new(1);
     join(&mut group, 2);

@@ -43,3 +43,34 @@ fn the_native_node_gives_no_work_away() {
     node.put("a");
     node.raw.native(|it| drop(it.ready()));
 }
+
+#[test]
+#[should_panic = "call `raft::RawNode::ready` instead"]
+fn the_native_node_is_not_driven() {
+    use almadia::{Committed, LogWrite, ReadState, StorageError};
+
+    struct Idle;
+    impl<S> almadia::Duties<S> for Idle {
+        fn send(&mut self, _: &mut Vec<almadia::Message>) {}
+        fn persist(&mut self, _: &mut S, _: LogWrite<'_>) -> Result<(), StorageError> {
+            Ok(())
+        }
+        fn restore(&mut self, _: &mut S, _: &almadia::Snapshot) -> Result<(), StorageError> {
+            Ok(())
+        }
+        fn apply(
+            &mut self,
+            _: &mut S,
+            _: &Committed<'_>,
+            _: Option<&almadia::ConfState>,
+        ) -> Result<(), StorageError> {
+            Ok(())
+        }
+        fn answer_read(&mut self, _: ReadState) {}
+        fn create_snapshot(&mut self, _: &mut S, _: almadia::Snapshot) {}
+    }
+    let mut node = single_voter();
+    while node.pass() {}
+    node.put("a");
+    node.raw.native(|it| drop(it.drive(&mut Idle)));
+}
