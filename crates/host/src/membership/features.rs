@@ -70,13 +70,17 @@ impl Features {
     pub(crate) const SINGLE_RELEASES: Self = Self(33554432);
     /// `Frame::ReportRequest`, `Frame::FlowReport` and `Frame::Notes`.
     pub(crate) const REPORTS: Self = Self(67108864);
+    /// The entries with which replicas enforce the safe defaults of 0.2, and their results in
+    /// snapshots.
+    pub(crate) const SAFE_DEFAULTS: Self = Self(134217728);
     /// The stored formats that begin only with the record that ends an upgrade.
-    pub(crate) const FORMATS: Self = Self::FORMATS_OF_0_1_3
+    pub(crate) const FORMATS: Self = Self::FORMATS_OF_0_1_4.with(Self::SAFE_DEFAULTS);
+    const FORMATS_OF_0_1_4: Self = Self::FORMATS_OF_0_1_3
         .with(Self::RETIREMENTS)
         .with(Self::SINGLE_RELEASES);
     const FORMATS_OF_0_1_3: Self = Self::BOUNDS.with(Self::TRANSACTIONS);
     /// All features of this release.
-    pub const ALL: Self = Self(134217727);
+    pub const ALL: Self = Self(268435455);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f, 39292e2f,
@@ -103,6 +107,7 @@ impl Features {
         match release {
             "0.1.2" | "c0cd8d3b" => Some(Self::NONE),
             "0.1.3" | "220a3bf7" => Some(Self::FORMATS_OF_0_1_3),
+            "0.1.4" | "09dc7a3e" => Some(Self::FORMATS_OF_0_1_4),
             _ => None,
         }
     }
