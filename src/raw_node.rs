@@ -307,8 +307,8 @@ impl<S: Storage> RawNode<S> {
     /// First, durably replace the state with an empty one and [`Applied::empty`](crate::Applied).
     /// After a crash, the node then begins with the snapshot and the entries of its own log. If the
     /// log is compacted and keeps no snapshot, call this method again directly after the start.
-    /// Report the entries that you have already received as applied, also if you skip them.
-    /// A snapshot that you have already received does not count as the replacement.
+    /// Report the entries and the snapshot that you have already received as applied, also if you
+    /// skip them. That snapshot does not count as the replacement.
     ///
     /// The node sends the request as soon as its log contains an entry from the leader's term. It
     /// repeats the request until it has received a snapshot that covers its whole log. Until then,

@@ -226,15 +226,26 @@ impl<S: Storage> Raft<S> {
     /// Ends the wait for a discarded state, if a report of `index` proves the restore of its
     /// replacement.
     #[cold]
-    fn note_new_state(&mut self, index: LogIndex) -> Result<(), Halted> {
+    fn note_new_state(&mut self, index: LogIndex) -> Result<(), AcknowledgeError> {
         let core = &mut self.core;
-        if core.log.is_installing_snapshot() || !core.unapplied.state_replaced(index) {
+        if core.log.is_installing_snapshot() {
+            // A snapshot can end with an applied entry, so the log alone would accept this report.
+            let is_restore = core.unapplied.lacks_state()
+                && !core.log.has_waiting_snapshot()
+                && index >= core.log.begins_after()
+                && !core.log.awaits_from(index);
+            return match is_restore {
+                true => Err(AcknowledgeError::NotPersisted(index)),
+                false => Ok(()),
+            };
+        }
+        if !core.unapplied.state_replaced(index) {
             return Ok(());
         }
-        // The report may cover only entries that the embedder had received before the snapshot. No
+        // The report may cover only work that the embedder had received before the snapshot. No
         // further report need follow, so the node asks for another snapshot.
         match core.log.awaits_from(index) {
-            true => self.replace_state(),
+            true => Ok(self.replace_state()?),
             false => Ok(()),
         }
     }

@@ -67,8 +67,13 @@ impl<S: Storage> Core<S> {
     /// A snapshot that the embedder has already received is no replacement, because its restore may
     /// be what has failed.
     pub(super) fn discard_state(&mut self) {
-        let log = &self.log;
-        let replacement = log.has_waiting_snapshot().then(|| log.begins_after());
+        let index = self.log.begins_after();
+        let replacement = self.log.has_waiting_snapshot().then_some(index);
+        if replacement.is_none() && self.unapplied.awaits_restore() && !self.log.awaits_from(index)
+        {
+            // Its report can still arrive, and must not count for the next snapshot.
+            self.log.await_applied(index, 0);
+        }
         self.unapplied.discard_state(replacement);
         self.withhold_next_reads();
         self.next_ready().snapshot_wanted = None;

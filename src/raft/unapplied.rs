@@ -265,6 +265,13 @@ impl Unapplied {
         replaced.is_some()
     }
 
+    /// Returns whether the embedder has yet to report the restore of an accepted snapshot.
+    pub(super) fn awaits_restore(&self) -> bool {
+        self.0.as_deref().is_some_and(|it| {
+            it.restoring.is_some() || matches!(it.discarded, Some(Discarded::AwaitsRestore(_)))
+        })
+    }
+
     /// Returns whether any change, snapshot or read waits.
     pub(super) const fn is_any(&self) -> bool {
         self.0.is_some()

@@ -1,7 +1,10 @@
 //! A node that has discarded its state, and waits for a snapshot.
 
 use almadia::MemberChange::AddLearner;
-use almadia::{Body, MembershipChange, ProposeError, ReadError, RoleKind};
+use almadia::{
+    AcknowledgeError, Body, MemStorage, MembershipChange, ProposeError, RawNode, ReadError, Ready,
+    RoleKind,
+};
 
 use super::group::*;
 use crate::common::nodes;
@@ -195,6 +198,42 @@ fn a_snapshot_whose_restore_has_failed_is_requested_again() {
     nodes::tell(&mut node, 1, 1, nodes::heartbeat(5));
     assert_eq!(node.requested_snapshot(), Some(nodes::index(5)));
     nodes::tell(&mut node, 1, 1, snapshot());
+    assert_eq!(node.read_index(""), Ok(()));
+}
+
+/// Passes a snapshot that ends at `index` to the node, and takes its `Ready`.
+fn receive_snapshot(node: &mut RawNode<MemStorage>, index: u64) -> Box<Ready> {
+    let body = Body::InstallSnapshot(Box::new(nodes::snapshot((1, index), 3)));
+    node.step(nodes::message(1, 2, 1, body)).unwrap();
+    nodes::take(node)
+}
+
+#[test]
+fn a_late_report_of_an_earlier_snapshot_does_not_count_as_the_restore() {
+    let mut node = nodes::follower(2, 3, &[1]);
+    let first = receive_snapshot(&mut node, 5);
+    nodes::persist(&mut node, &first);
+    node.request_snapshot().unwrap();
+    for expected in [Err(ReadError::StateDiscarded), Ok(())] {
+        let next = receive_snapshot(&mut node, 5);
+        nodes::persist(&mut node, &next);
+        node.applied(nodes::index(5)).unwrap();
+        assert_eq!(node.read_index(""), expected);
+    }
+}
+
+#[test]
+fn a_restore_is_refused_before_its_write() {
+    let mut node = nodes::follower(2, 3, &[1, 1]);
+    nodes::tell(&mut node, 1, 1, nodes::heartbeat(2));
+    node.request_snapshot().unwrap();
+    let (ready, index) = (receive_snapshot(&mut node, 2), nodes::index(2));
+    assert_eq!(
+        node.applied(index),
+        Err(AcknowledgeError::NotPersisted(index))
+    );
+    nodes::persist(&mut node, &ready);
+    node.applied(index).unwrap();
     assert_eq!(node.read_index(""), Ok(()));
 }
 

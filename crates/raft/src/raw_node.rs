@@ -129,7 +129,8 @@ impl<T: Storage> RawNode<T> {
     ///
     /// # Panics
     ///
-    /// If `call` takes work from the node with `ready` or `drive`. Use [`ready`](Self::ready).
+    /// If `call` takes a `Ready` from the node, or stores or applies entries through it, as `drive`
+    /// does. Use [`ready`](Self::ready).
     pub fn native<R>(&mut self, call: impl FnOnce(&mut almadia::RawNode<Place<T>>) -> R) -> R {
         self.raft.adopt_settings();
         let result = self.raft.call(|node| {
