@@ -3,7 +3,6 @@
 //! `cargo test -p almadia-host-tests log::` runs the tests of one module.
 
 mod cluster;
-mod engine;
 mod log;
 #[cfg(target_os = "linux")]
 mod power;

@@ -36,7 +36,7 @@ usage: cargo xtask mutants [--jobs N] [--only TEXT]
        cargo xtask instructions [--only TEXT] [--record]
        cargo xtask package
        cargo xtask spec [--seeds N] [--from S] [--harness PROGRAM]
-       cargo xtask upgrade [--only COMMIT]
+       cargo xtask upgrade
 
 spec
 Checks the proofs in spec/ with Lean, and replays runs of the simulator against the specification.
@@ -98,8 +98,6 @@ upgrade
 Builds almadia-host of 0.1.4 (commit 09dc7a3e) below target/upgrade. Upgrades a cluster of it one host
 at a time under load, with placed groups, moves, backups and a rollback, and checks that each write is
 applied once. Needs the Git history.
-
-  --only COMMIT   start from 220a3bf7, c0cd8d3b or 39292e2f instead
 ";
 
 const COMMANDS: [&str; 9] = [
@@ -162,7 +160,7 @@ fn main() -> ExitCode {
         "lockstep" => lockstep::run(&root, &only),
         "figure" => figure::run(&root),
         "package" => package::run(&root),
-        "upgrade" => upgrade::run(&root, &only),
+        "upgrade" => upgrade::run(&root),
         "spec" => spec::run(&root, &sample, harness),
         "instructions" => instructions::run(&root, &only, record),
         _ => mutants::run(&root, jobs, &only),

@@ -181,7 +181,7 @@ pub enum OpenError {
     /// [`compatible_with`](crate::HostBuilder::compatible_with) names no release to which a cluster
     /// can be downgraded.
     #[error(
-        "a cluster cannot stay compatible with {0:?}. Set `compatible_with` to \"0.1.3\" or \"0.1.2\". To allow a downgrade to an earlier release, do not upgrade the last member"
+        "a cluster cannot stay compatible with {0:?}. Set `compatible_with` to \"0.1.4\", \"0.1.3\" or \"0.1.2\", or remove the setting"
     )]
     UnknownRelease(String),
     /// [`connect_with`](crate::HostBuilder::connect_with) does not fit the other settings, or its
@@ -242,11 +242,10 @@ pub enum WriteError {
         "not applied: this group does not exist, or is the first group. `groups` lists the other groups"
     )]
     NoSuchGroup,
-    /// A member runs a release that does not know this request, or has not connected to this host
-    /// since its upgrade. A transaction also gets this error while
-    /// [`compatible_with`](crate::HostBuilder::compatible_with) prevents the end of an upgrade.
+    /// The cluster has not begun the format of this request, because it has not ended an upgrade:
+    /// see [`compatible_with`](crate::HostBuilder::compatible_with).
     #[error(
-        "not applied: not all members run a release that knows this request. Upgrade them, and try again"
+        "not applied: the cluster has not ended its upgrade. Start all members with this release and without `compatible_with`, and try again"
     )]
     NeedsUpgrade,
     /// The replica on this host is [paused](crate::State::Paused).

@@ -61,13 +61,11 @@ pub(crate) enum Message {
     CatalogAt(u64),
     /// The answer of a host whose catalog has this higher index.
     CatalogAhead(u64),
-    /// Only small packets pass between the sender and this host. Earlier releases ignore this
-    /// message.
+    /// Only small packets pass between the sender and this host.
     Blocked(HostId),
-    /// The sender has put the receiver on probation. Needs `Features::PROBATION`.
+    /// The sender has put the receiver on probation.
     Probation(Probation),
-    /// The name of the receiver, and the address of the running member that has it. Needs
-    /// `Features::PROBATION`.
+    /// The name of the receiver, and the address of the running member that has it.
     NameTaken(String, String),
 }
 
@@ -85,7 +83,6 @@ pub(crate) enum HealthRequest {
         Sender<Result<ProbeStep, UnreadyGroup>>,
     ),
     Verify(GroupId, Sender<Result<Verification, WriteError>>),
-    MayCompareChecksums(Sender<Result<(), String>>),
 }
 
 #[derive(Default)]

@@ -21,7 +21,6 @@ mod api;
 mod backup;
 mod clock;
 mod cluster;
-mod compat;
 mod error;
 mod escape;
 mod event_log;
@@ -62,8 +61,6 @@ pub use backup::format::{BackupSummary, GroupBackup};
 pub use backup::saving::BackupProgress;
 #[doc(no_inline)]
 pub use bytes::Bytes;
-#[expect(deprecated, reason = "it is released")]
-pub use compat::engine;
 pub use error::backup::BackupError;
 pub use error::recovery::RecoveryError;
 pub use error::replica::ReplicaError;

@@ -54,6 +54,9 @@ pub struct Limits {
     pub receiving: usize,
     /// The number of timers with the same time that fire without a pause.
     pub equal_timers: u64,
+    /// Whether the host reports sizes, loads and its room to the catalog. Without them, the planner
+    /// balances only numbers.
+    pub has_weights: bool,
     /// The period in which a leader measures sizes and loads, in ticks.
     pub meter_ticks: u64,
     /// The longest probation of a host that keeps failing, in ticks.
@@ -84,6 +87,7 @@ impl Default for Limits {
             accepted: 1024,
             receiving: 16,
             equal_timers: 100_000,
+            has_weights: true,
             meter_ticks: 2 * ELECTION_TICKS,
             probation_ticks: MAX_PROBATION_TICKS,
             suspicion_ticks: FIRST_SUSPICION_TICKS,

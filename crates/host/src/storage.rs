@@ -25,9 +25,7 @@ use std::time::Duration;
 use almadia::{LogId, LogIndex};
 use metrics::{counter, gauge, histogram};
 
-pub(crate) use self::extent::{
-    EntryId, LogExtent, entries_from, later_entries, reaches, take_over,
-};
+pub(crate) use self::extent::{EntryId, LogExtent, entries_from, take_over};
 pub(crate) use self::freeze::{RecoveryFreeze, read_recovery_freeze, write_recovery_freeze};
 pub(crate) use self::group::{
     GroupStorage, PLACED, has_state, is_placed, is_temporary, is_to_recover, read_diverged,
@@ -145,9 +143,6 @@ pub(crate) struct Storage {
     /// A higher limit because of large snapshots, and whether cleaning begins before the limit.
     grown_bytes: u64,
     cleans_early: bool,
-    /// Whether writes wait for room. False if they would wait forever, because the entries of stuck
-    /// groups cannot be moved.
-    pub(crate) is_limited: bool,
     peer_records: PeerRecordWriter,
     jobs: Vec<LogJob>,
     now: Tick,
@@ -214,7 +209,6 @@ impl Storage {
             unwritten: VecDeque::new(),
             unwritten_bytes: 0,
             accepted_bytes: 0,
-            is_limited: true,
             peer_records: PeerRecordWriter::default(),
             jobs: Vec::new(),
             now: Tick::START,

@@ -1,6 +1,7 @@
 //! What the tests of single parts share: the lower parts of a host that forms a cluster with only
 //! itself.
 
+mod engine;
 mod examples;
 pub(crate) mod samples;
 
@@ -155,7 +156,7 @@ impl Parts {
             transport,
             ..
         } = &mut *self;
-        for id in groups.begin_tick(HostHealth::Good, false, transport) {
+        for id in groups.begin_tick(HostHealth::Good, false) {
             if let Some(ticked) = groups.tick(id, (1, true), hosts, storage, transport) {
                 groups.end_tick(id, &ticked, hosts);
                 groups.touch(id);

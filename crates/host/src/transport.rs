@@ -16,8 +16,7 @@
 //!
 //! The way of a frame:
 //!
-//! 1. [`Transport::send`] omits what the release of the peer does not know, and encodes the frame
-//!    into a `Channel` (`channel`, `wire`).
+//! 1. [`Transport::send`] encodes the frame into a `Channel` (`channel`, `wire`).
 //! 2. [`Transport::actions`] passes the bytes to the link. Without one, it first dials the peer and
 //!    sends a `Hello` (`dialing`, `connections`, `names`).
 //! 3. On the peer, [`Transport::handle`] buffers the bytes. `Transport::answer` admits the link or
@@ -33,13 +32,12 @@
 //! it accepts no connections (`one_way`).
 //!
 //! The other links carry snapshots (`transfers`, `sending`, `streams`, `receiving`), the requests
-//! of recoveries and backups (`asking`, and `comparing` for earlier releases), and greetings before
-//! the start (`discovery`). `traffic` records the metrics.
+//! of recoveries and backups (`asking`), and greetings before the start (`discovery`). `traffic`
+//! records the metrics.
 
 mod admission;
 mod asking;
 mod channel;
-mod comparing;
 mod connections;
 mod dialing;
 mod discovery;
@@ -69,7 +67,6 @@ use bytes::Bytes;
 use self::admission::Inbound;
 use self::asking::RequestStream;
 use self::channel::{Channel, ChannelKind};
-use self::comparing::{Comparing, ComparisonStep};
 use self::connections::{Connections, LinkEvent};
 use self::one_way::OneWay;
 use self::paths::PathTest;
@@ -84,8 +81,8 @@ use crate::flow::Budget;
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
 use crate::membership::{
-    ClusterId, FIRST_GROUP, Features, Greeting, HostFence, HostId, Identity, Member, Members,
-    ReplicaId, Start, Starts, known_host,
+    ClusterId, Features, Greeting, HostFence, HostId, Identity, Member, Members, ReplicaId, Start,
+    Starts, known_host,
 };
 use crate::settings::Settings;
 use crate::small::SortedMap;
@@ -93,7 +90,6 @@ use crate::status::problem::Problem;
 use crate::storage::HostDirectory;
 use crate::tuning::{FOREIGN_HOST_TIME, MAX_CHUNK_BYTES, PROBLEM_TIME, RELOAD_INTERVAL};
 
-pub(crate) use self::asking::NoReply;
 pub(crate) use self::discovery::Discovery;
 pub(crate) use self::net::{ConnectionId, Link, NetAction, NetEvent};
 pub(crate) use self::receiving::{Accepts, Announcement};
@@ -129,8 +125,8 @@ pub(crate) enum TransportEvent {
     Fenced,
     /// Another host waits for a [reply](Transport::reply) to this request.
     Asked(Link, Bytes),
-    /// The outcome of [`Transport::ask`].
-    Replied(Link, Result<Bytes, NoReply>),
+    /// The reply to [`Transport::ask`], or `None` if the link has ended without one.
+    Replied(Link, Option<Bytes>),
 }
 
 /// The result of a job.
@@ -141,7 +137,6 @@ enum TransferJobResult {
     Produced(Produced),
     StreamDropped(GroupId),
     Appended(Appended),
-    Compared(ComparisonStep),
 }
 
 type TransportJob = TypedJob<TransportResult>;
@@ -161,7 +156,6 @@ enum Role {
     Asked(RequestStream),
     Inbound(Inbound),
     Receiving,
-    Comparing,
 }
 
 #[derive(Default)]
@@ -222,7 +216,6 @@ pub(crate) struct Transport {
     pub(crate) instant: Option<Instant>,
     sending: Sending,
     receiving: Receiving,
-    comparing: Comparing,
     /// The failed transfers that were not reported yet, and the time for their report.
     failed: VecDeque<(Duration, Transferred)>,
     /// The last error of the transfers with each replica, and its time.
@@ -274,7 +267,6 @@ impl Transport {
                 directory.start.count,
             ),
             receiving: Receiving::new(snapshots(), buffer_bytes, settings.limits.receiving),
-            comparing: Comparing::new(directory.log.group(FIRST_GROUP)),
             failed: VecDeque::new(),
             transfer_errors: SortedMap::new(),
             next_reload: settings.has_tls.then_some(RELOAD_INTERVAL),
@@ -314,19 +306,9 @@ impl Transport {
         peers.filter_map(|(&id, it)| Some((id, it.address.as_ref()?)))
     }
 
-    /// Returns whether this host and all these hosts have announced a feature.
-    pub(crate) fn all_have(&self, hosts: &[HostId], feature: Features) -> bool {
-        let has = |id: HostId| {
-            id == self.identity().replica
-                || self.features.get(&id).is_some_and(|it| it.has(feature))
-        };
-        self.own_features.has(feature) && hosts.iter().copied().all(has)
-    }
-
-    /// Returns whether another host has announced its features without this one.
-    pub(crate) fn is_known_to_lack(&self, host: HostId, feature: Features) -> bool {
-        let features = self.features.get(&host);
-        host != self.identity().replica && features.is_some_and(|it| !it.has(feature))
+    /// Returns whether a host has announced these features.
+    pub(crate) fn has_announced(&self, host: HostId, features: Features) -> bool {
+        self.features.get(&host).is_some_and(|it| it.has(features))
     }
 
     /// Returns the host on which a replica runs.
@@ -345,19 +327,11 @@ impl Transport {
         self.send(self.host_of(to), frame);
     }
 
-    /// Queues a frame for a host. Omits frames and flags that its release does not understand.
-    /// Drops the frame if the path is blocked or the queue is full.
-    pub(crate) fn send(&mut self, to: HostId, mut frame: Frame) {
+    /// Queues a frame for a host. Drops the frame if the path is blocked or the queue is full.
+    pub(crate) fn send(&mut self, to: HostId, frame: Frame) {
         let to = self.resolve_host(to.member());
         if to == self.identity().replica {
             // A new replica can still know an earlier incarnation on its own host as a member.
-            return;
-        }
-        let lacks = |feature| !self.all_have(&[to], feature);
-        if matches!(frame, Frame::Note(..)) && lacks(Features::NOTES)
-            || matches!(frame, Frame::SleepSignal(..) | Frame::Epoch(_)) && lacks(Features::SLEEP)
-            || matches!(frame, Frame::HealthCheck(_)) && lacks(Features::HEALTH_CHECK)
-        {
             return;
         }
         let kind = ChannelKind::of(&frame);
@@ -373,21 +347,7 @@ impl Transport {
         // An ack request before the frame can measure the round trip of an empty channel.
         peer.request_ack(ack_time, Budget::takes_probe);
         let channel = &mut peer.channels[kind as usize];
-        // The next link can lead to an earlier release, which would close it.
-        if matches!(frame, Frame::Clock(_) | Frame::Saving(..)) && !channel.has(Features::QUIET)
-            || matches!(frame, Frame::SyncTime(_) | Frame::ApplyLag(_))
-                && !channel.has(Features::FLOW)
-            || matches!(frame, Frame::ReportRequest(..) | Frame::FlowReport(..))
-                && !channel.has(Features::REPORTS)
-        {
-            return;
-        }
-        if let Frame::Alive(keepalive) = &mut frame {
-            keepalive.is_ineligible &= channel.has(Features::SUPERVISION);
-            keepalive.is_behind &= channel.has(Features::QUIET);
-        } else if matches!(frame, Frame::Ineligible(_) | Frame::Needed(..))
-            && !channel.has(Features::SUPERVISION)
-        {
+        if frame.is_momentary() && !channel.is_open() {
             return;
         }
         if !channel.push(&frame, &self.connections) {
@@ -468,9 +428,6 @@ impl Transport {
             TransferJobResult::Appended(appended) => {
                 self.receiving.was_written(appended, &mut self.connections)
             }
-            TransferJobResult::Compared(compared) => {
-                self.comparing.was_read(compared, &mut self.connections)
-            }
         }
     }
 
@@ -485,7 +442,7 @@ impl Transport {
             let has_lost = std::mem::take(&mut peer.has_lost);
             peer.losses = peer.losses.wrapping_add(has_lost.into());
             for channel in &mut peer.channels {
-                channel.tick(&mut self.connections, peer.heard);
+                channel.tick(&mut self.connections);
             }
         }
         self.expire_path_tests();
@@ -507,7 +464,6 @@ impl Transport {
         }
         self.sending.tick(elapsed, &mut self.connections);
         self.receiving.tick(is_open, &mut self.connections);
-        self.comparing.tick(&mut self.connections);
         while self.failed.front().is_some_and(|(due, _)| *due <= now) {
             if let Some((_, transfer)) = self.failed.pop_front() {
                 self.events
@@ -556,7 +512,6 @@ impl Transport {
             }
             Some(Role::Sending(_)) => self.sending.received(link, connections),
             Some(Role::Receiving) => self.receiving.received(link, accepts, connections),
-            Some(Role::Comparing) => self.comparing.received(link, connections),
             Some(Role::Asking(..) | Role::Asked(_)) => self.receive_exchange(link),
             Some(Role::Greeting(_)) | None => {}
         }
@@ -567,13 +522,11 @@ impl Transport {
     fn sent(&mut self, link: Link) {
         match self.roles.get_mut(&link) {
             Some(&mut Role::Channel(peer, kind)) => {
-                self.channel(peer, kind).drained = self.connections.now;
                 if self.connections.unsent_bytes(link) == 0 {
                     self.note_working(peer, kind);
                 }
             }
-            Some(Role::Sending(_)) => self.sending.sent(link, &mut self.connections),
-            Some(Role::Comparing) => self.comparing.sent(link, &mut self.connections),
+            Some(Role::Sending(_)) => self.sending.continue_all(&mut self.connections),
             Some(Role::Asking(_, exchange) | Role::Asked(exchange)) => {
                 exchange.progress(self.connections.now)
             }
@@ -602,12 +555,9 @@ impl Transport {
                 self.sending.ended(link, &mut self.connections);
             }
             Some(Role::Receiving) => self.receiving.ended(link, now),
-            Some(Role::Comparing) => self.comparing.ended(link),
             // A spare link has had its reply, and was only kept for a further request.
             Some(Role::Asking(_, exchange)) if exchange.is_spare => {}
-            Some(Role::Asking(..)) => self
-                .events
-                .push_back(TransportEvent::Replied(link, Err(NoReply::Silence))),
+            Some(Role::Asking(..)) => self.events.push_back(TransportEvent::Replied(link, None)),
             Some(Role::Channel(..) | Role::Greeting(_) | Role::Inbound(_) | Role::Asked(_))
             | None => {}
         }
@@ -644,14 +594,12 @@ impl Transport {
         self.connections.actions.drain(..)
     }
 
-    /// Takes the new background jobs, which read and write snapshots, or read entries for a
-    /// recovery.
+    /// Takes the new background jobs, which read and write snapshots.
     pub(crate) fn jobs(&mut self) -> impl Iterator<Item = TypedJob<TransportResult>> {
         let reads = self.sending.jobs.drain(..);
         reads
             .chain(self.sending.streams.jobs.drain(..))
             .chain(self.receiving.jobs.drain(..))
-            .chain(self.comparing.jobs.drain(..))
     }
 
     /// Returns why connections to this address fail, although a host may run there.

@@ -108,10 +108,8 @@ pub(crate) const TRANSFER_BACKOFF: Duration = Duration::from_millis(500);
 /// The maximum number of addresses that a new host remembers of the hosts that connect to it.
 pub(crate) const MAX_CALLERS: usize = 16;
 
-/// A link on which nothing arrives for this time is closed. The first time applies to senders that
-/// test their idle channels.
+/// A link on which nothing arrives for this time is closed.
 pub(crate) const INBOUND_SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
-pub(crate) const UNTESTED_SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The timeout for connecting to one address and for the handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -131,13 +129,8 @@ pub(crate) const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 /// A channel counts as dead if its bytes are not confirmed within this time.
 pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A host of the first release confirms nothing. Its channel is replaced if nothing arrives from it
-/// for this time.
+/// A peer counts as silent if nothing arrives from it for this time.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// A channel to a host of the first release is replaced after this time, because it may be dead
-/// without any sign.
-pub(crate) const UNCONFIRMED_LIFETIME: Duration = Duration::from_secs(10);
 
 /// A channel without frames is tested after this time.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);

@@ -26,7 +26,7 @@ const OUTSIDE_WORLD: [&str; 13] = [
 
 /// The modules at the top of the crate, and the exports for the simulator. Each one uses only those
 /// before it.
-const LAYERS: [&str; 31] = [
+const LAYERS: [&str; 30] = [
     "planted",
     "situations",
     "small",
@@ -56,7 +56,6 @@ const LAYERS: [&str; 31] = [
     "host_engine",
     "runtime",
     "api",
-    "compat",
     "host_engine::exports",
 ];
 

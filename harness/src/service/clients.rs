@@ -243,9 +243,8 @@ impl Clients {
             .chance(300)
             .then(|| key(console.next_number(), KEY_TIME, u64::MAX));
         // A retry has the same command, so a strict call must never fail.
-        let is_strict = !console.settings().lacks_features();
         let key = key.map(|it| Key {
-            is_strict: is_strict && it.name.len() % 2 == 0,
+            is_strict: it.name.len() % 2 == 0,
             ..it
         });
         let (bytes, text) =

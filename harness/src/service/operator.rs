@@ -305,7 +305,6 @@ impl Operator {
             Task::CloseGroup if group != FIRST => self.close_group(console, at, group, None),
             Task::DeleteGroup
                 if console.handle(at, group).is_some()
-                    && self.has_release(console)
                     && !self.placed.adopting.contains(&group) =>
             {
                 self.delete_group(group)
@@ -314,7 +313,7 @@ impl Operator {
             Task::BackUp => self.back_up(console, at, group),
             Task::BackUpCluster => self.back_up_cluster(console, at),
             Task::Verify if self.dice.chance(200) => self.query_host(console, at),
-            Task::Verify if console.settings().has_checksums() && self.dice.chance(600) => {
+            Task::Verify if console.settings().is_database && self.dice.chance(600) => {
                 self.compare_checksums(console, at)
             }
             Task::Verify if console.settings().is_compared || self.dice.chance(100) => {

@@ -6,8 +6,6 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use almadia_host::host_engine::Features;
-
 use super::cluster::{ClusterConfig, SECOND};
 use super::code::{Sort, Upgrade};
 use super::faults::Fault;
@@ -269,9 +267,7 @@ impl Plan {
         }
         match (aim.operation, aim.sort) {
             ("upgrade" | "rollback", Sort::Service) => config.upgrade = Upgrade::Declared,
-            ("upgrade" | "rollback", _) => config.begin_with_release(
-                Features::RELEASED[1 + dice.position(Features::RELEASED.len() - 1)],
-            ),
+            ("upgrade" | "rollback", _) => config.has_old_release = true,
             _ => config.has_background_clients = dice.chance(300),
         }
         plan
@@ -322,10 +318,6 @@ impl Plan {
         if dice.chance(200) {
             config.lower_limits(dice, plan.machines);
         }
-        // The first release has no services.
-        if dice.chance(180) && !sorts.contains(&Sort::Service) {
-            config.begin_with_release(Features::NONE);
-        }
         plan.sorts = sorts;
         if has_placement {
             plan.draw_placement(dice, hosts);
@@ -343,17 +335,13 @@ impl Plan {
     fn draw_extras(&mut self, dice: &mut Dice) {
         let config = &mut self.config;
         self.has_timeouts = dice.chance(400);
-        let later = &Features::RELEASED[1..];
-        if dice.chance(200) && !config.has_old_release {
-            config.begin_with_release(later[dice.position(later.len())]);
-        }
+        config.has_old_release = dice.chance(250);
         if dice.chance(200) && self.permanent.is_empty() {
             let count = 2 + dice.below(2);
             self.permanent = (0..count).map(|_| self.any_lasting(dice)).collect();
         }
-        self.config.has_background_clients = dice.chance(300) && !self.config.lacks_features();
-        // The first release confirms no bytes, so it cannot notice this fault.
-        self.has_broken_path = dice.chance(300) && !self.config.has_old_release;
+        self.config.has_background_clients = dice.chance(300);
+        self.has_broken_path = dice.chance(300);
         self.has_returning_hosts = dice.chance(700);
         self.config.may_poll = dice.chance(500);
         self.has_late_hosts = dice.chance(400);

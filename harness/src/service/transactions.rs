@@ -15,7 +15,7 @@ use super::checks::{CallId, Record};
 use super::cluster::{Console, FIRST, MILLISECOND, Signal, Time};
 use super::code::{Request, Sort};
 use super::history::{Point, Transaction};
-use super::operator::{Operator, Rollout, find_placed};
+use super::operator::{Operator, find_placed};
 use crate::Dice;
 
 /// The kind of the reads that need the replica on their own host.
@@ -293,16 +293,7 @@ pub(crate) fn commit(
         if !result.as_ref().is_err_and(WriteError::may_be_applied) {
             database.0.borrow_mut().locks.remove(&(group, fence.term()));
         }
-        Signal::then(move |operator, console| {
-            // From now on, the manual demands the new release also for a host that joins.
-            let is_enabled = matches!(result, Ok(_) | Err(WriteError::Fenced))
-                || result.as_ref().is_err_and(WriteError::may_be_applied);
-            if is_enabled
-                && console.settings().lacks_features()
-                && operator.rollout == Rollout::Gradual
-            {
-                operator.rollout = Rollout::Forward;
-            }
+        Signal::then(move |_, console| {
             console.totals().fenced_writes += u64::from(result.is_ok());
             console.totals().fenced_refusals += u64::from(result == Err(WriteError::Fenced));
             if result == Err(WriteError::Fenced) {

@@ -2,16 +2,12 @@
 //!
 //! Those of commit 2f2ccf8 have five groups, those of 9f77f3f have services in placed groups, those
 //! of c0cd8d3b have key ranges on the disk, and those of 220a3bf7 have transactions and the bounds
-//! of keys. Those of 09dc7a3e have a retirement and single releases of results. A running cluster of
-//! the first two commits is upgraded one host at a time.
+//! of keys. Those of 09dc7a3e have a retirement and single releases of results.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -218,101 +214,4 @@ fn released_services_keep_their_states_keys_and_timers() {
     assert_eq!(hosts[0].ask("write 12"), TOTAL);
     drop(hosts);
     check(&mut start_all(SERVICES, &data), TOTAL + 12);
-}
-
-/// Lets all these hosts write before, while and after `meanwhile` runs. Returns the number of their writes.
-fn under_load<'a>(
-    hosts: impl Iterator<Item = &'a mut Host>,
-    line: &str,
-    meanwhile: impl FnOnce(),
-) -> u64 {
-    let is_done = &AtomicBool::new(false);
-    thread::scope(|scope| {
-        let write = |host: &'a mut Host| {
-            scope.spawn(move || {
-                (0..)
-                    .take_while(|_| !is_done.load(Relaxed))
-                    .inspect(|_| _ = host.ask(line))
-                    .count()
-            })
-        };
-        let writers: Vec<_> = hosts.map(write).collect();
-        thread::sleep(Duration::from_secs(1));
-        let outcome = catch_unwind(AssertUnwindSafe(meanwhile));
-        thread::sleep(Duration::from_secs(1));
-        is_done.store(true, Relaxed);
-        outcome.unwrap();
-        writers
-            .into_iter()
-            .map(|it| it.join().unwrap() as u64)
-            .sum()
-    })
-}
-
-/// `docs/testing.md` shows how to build the released program.
-#[test]
-#[ignore = "needs the path of this program, built with commit 2f2ccf8, in RELEASED_PROGRAM"]
-fn a_released_cluster_is_upgraded_under_load() {
-    let path = &*std::env::var("RELEASED_PROGRAM").expect("RELEASED_PROGRAM is set");
-    let released = Program { path, ..GROUPS };
-    let directory = TempDir::new().unwrap();
-    let mut hosts = Vec::from(start_all(released, directory.path()));
-    let mut writes = 0;
-    // The first two hosts also go back, which is possible until the last one is upgraded.
-    let steps = [(0, GROUPS), (1, GROUPS), (0, released), (1, released)];
-    for (at, program) in steps.into_iter().chain((0..3).map(|at| (at, GROUPS))) {
-        let (old, mut new) = (hosts.remove(at), None);
-        writes += under_load(hosts.iter_mut(), "write", || {
-            drop(old);
-            thread::sleep(Duration::from_secs(2));
-            let host = new.insert(Host::start(program, directory.path(), at as u16 + 1));
-            assert_eq!(host.answer(), "open");
-            host.ask("write");
-        }) + 1;
-        hosts.insert(at, new.unwrap());
-        for host in &mut hosts {
-            assert_eq!(host.ask("read"), writes * ADDED);
-        }
-    }
-    println!("{writes} writes to each of 5 groups");
-}
-
-#[test]
-#[ignore = "needs the path of this program, built with commit 9f77f3f, in RELEASED_SERVICES"]
-fn released_services_are_upgraded_under_load() {
-    const NOTES: u64 = 10_000;
-    let path = &*std::env::var("RELEASED_SERVICES").expect("RELEASED_SERVICES is set");
-    let (released, directory) = (Program { path, ..SERVICES }, TempDir::new().unwrap());
-    let mut hosts = Vec::from(start_all(released, directory.path()));
-    for line in ["create 12", "fill 10000", "once 12", "note 12", "alarm 12"] {
-        hosts[0].ask(line);
-    }
-    let (began, mut writes) = (Instant::now(), 0);
-    let steps = [(0, SERVICES), (1, SERVICES), (0, released), (1, released)];
-    for (at, program) in steps.into_iter().chain((0..3).map(|at| (at, SERVICES))) {
-        let (old, mut new) = (hosts.remove(at), None);
-        writes += under_load(hosts.iter_mut(), "write 12", || {
-            drop(old);
-            let host = new.insert(Host::start(program, directory.path(), at as u16 + 1));
-            host.ask("write 12");
-        }) + 1;
-        hosts.insert(at, new.unwrap());
-        // This fills the logs, so that each program reads snapshots of the other one.
-        hosts[at].ask("note 12");
-        for host in &mut hosts {
-            assert_eq!((host.ask("size"), host.ask("once 12")), (NOTES, 12 * 7));
-        }
-    }
-    assert!(
-        began.elapsed() < Duration::from_secs(60),
-        "the timers have fired too early to show anything"
-    );
-    // Each group has one note, the call with the key, the writes, and its timer.
-    let total = 12 * (1 + 7 + writes + 1000);
-    assert_eq!(hosts[0].ask("read 12"), total - 12_000);
-    for host in &mut hosts {
-        host.wait_for("read 12", total);
-        assert_eq!(host.tell("problems"), "[]");
-    }
-    println!("{writes} writes to each of 12 groups");
 }

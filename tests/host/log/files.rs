@@ -9,7 +9,7 @@ use almadia::{
     Storage as _, StorageError, Term,
 };
 use almadia_harness::storage::{Place, SimDisk, SimFile};
-use almadia_host::engine::storage::GroupStorage;
+use almadia_host::host_engine::GroupStorage;
 use almadia_host::log::{Batch, Directory, Files, GroupId, Log, LogError};
 
 use super::subject::options;

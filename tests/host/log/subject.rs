@@ -1,13 +1,11 @@
 //! A log store with one group, as the storage suite uses it.
 
-#![expect(deprecated, reason = "only this path of `GroupStorage` is public")]
-
 use almadia::{
     ConfState, Entries, EntriesRequest, InitialState, LogId, LogIndex, NodeId, Snapshot, Storage,
     StorageError, Term,
 };
 use almadia_harness::storage::{SimDisk, StoreError, Subject, Write};
-use almadia_host::engine::storage::{self, GroupStorage};
+use almadia_host::host_engine::{GroupStorage, write_ready, write_snapshot};
 use almadia_host::log::{Batch, GroupId, Log, Options};
 
 const GROUP: GroupId = GroupId(7);
@@ -76,7 +74,7 @@ impl Subject for LogSubject {
     fn write(&self, store: &mut Store, write: &Write) -> Result<(), StoreError> {
         let mut batch = Batch::default();
         let snapshot = write.snapshot.as_ref();
-        storage::write(
+        write_ready(
             &mut batch,
             GROUP,
             snapshot,
@@ -90,7 +88,7 @@ impl Subject for LogSubject {
         let mut batch = Batch::default();
         // Nothing is removed yet.
         let unneeded = store.log.group(GROUP).begins_after();
-        storage::write_snapshot(&mut batch, GROUP, snapshot, unneeded);
+        write_snapshot(&mut batch, GROUP, snapshot, unneeded);
         store.write(&batch)
     }
 

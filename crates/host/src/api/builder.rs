@@ -180,8 +180,7 @@ impl HostBuilder {
 
     /// Enables lease reads: the leader answers reads immediately, without asking the other hosts. A
     /// host uses no lease while another one lacks this setting or has a shorter election timeout,
-    /// and reports [`Notice::NoLeases`](crate::Notice::NoLeases). Hosts of commit c0cd8d3b and
-    /// earlier do not check this, so change neither setting beside them.
+    /// and reports [`Notice::NoLeases`](crate::Notice::NoLeases).
     ///
     /// Lease reads are safe only under two conditions. The clocks of all hosts must run at the same
     /// speed, to within 5 percent. And a running host must never be suspended, or moved to another
@@ -261,13 +260,14 @@ impl HostBuilder {
     }
 
     /// Keeps the stored data of the cluster readable for an earlier release of this crate, so that
-    /// you can upgrade all hosts and still downgrade. The names are `0.1.3` and `0.1.2`, or their
-    /// commits `220a3bf7` and `c0cd8d3b`. Set it on every host: it counts only while such a host is
-    /// a member. To end the upgrade, restart the hosts without it.
+    /// you can upgrade all hosts and still downgrade. The names are `0.1.4`, `0.1.3` and
+    /// `0.1.2`, or their commits `09dc7a3e`, `220a3bf7` and `c0cd8d3b`. A downgrade to a release
+    /// before 0.1.4 needs a stop of all hosts. Set it on every host: it counts only while such a
+    /// host is a member. To end the upgrade, restart the hosts without it.
     ///
     /// Without the setting, the upgrade ends as soon as all members run this release. The cluster
     /// then admits no earlier one, and the setting causes
-    /// [`Problem::UpgradeEnded`](crate::Problem::UpgradeEnded). Until then, only the call of
+    /// [`Problem::UpgradeEnded`](crate::Problem::UpgradeEnded). With `0.1.3`, only the call of
     /// [`delete`](crate::Placement::delete) waits for a deleted group, and other users of its name
     /// do not. With `0.1.2`, replicas also cannot refuse a [call](Replicated::call_once) that has
     /// waited for longer than its key is kept.

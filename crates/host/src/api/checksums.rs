@@ -35,9 +35,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// If the group does not exist, does not work or is not compared. Also while a member runs a
-    /// release without `data_to_verify`, which would compare snapshots, and could report equal
-    /// replicas as diverged.
+    /// If the group does not exist, does not work or is not compared.
     pub async fn checksums(
         &self,
         group: u64,
@@ -63,13 +61,9 @@ impl Admin {
         })
     }
 
-    /// Compares the replicas of a group. Returns a reason instead if checksums cannot be compared
-    /// now, if the group stops answering reads, or if its state machine supplies no data.
+    /// Compares the replicas of a group. Returns a reason instead if the group stops answering
+    /// reads, or if its state machine supplies no data.
     async fn compare_if_possible(&self, group: ComparedGroup<'_>) -> Result<Verification, String> {
-        // The engine refuses if it knows no leader, or if a member runs a release without
-        // checksums.
-        let obstacle = self.ask_health(HealthRequest::MayCompareChecksums).await;
-        obstacle.map_err(|_| "this host has stopped")??;
         let found = race(self.compare(group), async {
             Err(self.wait_for_read_failure(group).await)
         })

@@ -114,8 +114,8 @@ impl<'a> ClusterBackup<'a> {
     ///
     /// # Errors
     ///
-    /// If a group is unavailable or being restored, if a host runs an older release, or if `out`
-    /// fails. The stream is then incomplete.
+    /// If a group is unavailable or being restored, or if `out` fails. The stream is then
+    /// incomplete.
     pub fn write_to(self, out: impl Write) -> Result<BackupSummary, BackupError> {
         block_on(self.write_async(out))
     }

@@ -158,13 +158,9 @@ impl<M: Machine> Replicated<M> {
     /// Like [`write`](Self::write), but the replicas apply the command only if its [`Fence`] is
     /// still valid.
     ///
-    /// After the first fenced write, no host of the cluster can be downgraded to a release without
-    /// them.
-    ///
     /// # Errors
     ///
-    /// [`WriteError::Fenced`], [`WriteError::NeedsUpgrade`], and the errors of
-    /// [`write`](Self::write).
+    /// [`WriteError::Fenced`], and the errors of [`write`](Self::write).
     pub async fn write_fenced(
         &self,
         fence: Fence,
@@ -220,8 +216,7 @@ impl<M: Machine + Placeable> Placed<M> {
     ///
     /// # Errors
     ///
-    /// [`WriteError::Fenced`], [`WriteError::NeedsUpgrade`], and the errors of
-    /// [`write`](Self::write).
+    /// [`WriteError::Fenced`], and the errors of [`write`](Self::write).
     pub async fn write_fenced(
         &self,
         fence: Fence,

@@ -189,8 +189,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// # Errors
     ///
-    /// If there never was such a group, if a member runs a release that cannot delete groups, or if
-    /// this host stops.
+    /// If there never was such a group, or if this host stops.
     pub async fn delete_group(&self, id: u64) -> Result<(), WriteError> {
         self.host
             .request(|caller| CallerRequest::Delete(GroupId(id), caller))

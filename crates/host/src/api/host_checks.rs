@@ -73,8 +73,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// If a name is unknown, if a member runs a release without this call, or if this host takes no
-    /// part in a cluster.
+    /// If a name is unknown, or if this host takes no part in a cluster.
     pub async fn can_stop(
         &self,
         members: impl IntoIterator<Item = impl Into<String>>,
@@ -203,7 +202,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// If this host compares no group or stops, or if a member runs a release without `verify`.
+    /// If this host compares no group or stops.
     #[doc(alias = "consistency_check")]
     pub async fn verify_all(&self) -> Result<HostVerification, WriteError> {
         let mut unready = VecDeque::new();
@@ -245,8 +244,7 @@ impl Admin {
     }
 
     /// Waits for the comparison of one group, and adds it to `found` as compared or as not ready.
-    /// Skips a group that is not compared or has left this host. Fails only if the host has stopped
-    /// or the cluster needs an upgrade.
+    /// Skips a group that is not compared or has left this host. Fails only if the host has stopped.
     async fn collect_verification(
         &self,
         mut group: Inspected,
@@ -267,7 +265,6 @@ impl Admin {
                 result,
             }),
             Err(WriteError::NotCompared) => {}
-            Err(WriteError::NeedsUpgrade) => return Err(WriteError::NeedsUpgrade),
             // A new inspection finds the cause. A result without a read has a known fault, which
             // its reason describes.
             Err(error) => match self.inspect(InspectionScope::Only(vec![id])).await?.pop() {

@@ -35,9 +35,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// The same errors as [`add_member`](Self::add_member). Also if the member already votes, or if
-    /// a member runs a release without learners. After this call, no host can be downgraded to such
-    /// a release.
+    /// The same errors as [`add_member`](Self::add_member). Also if the member already votes.
     pub async fn add_learner(&self, name: impl Into<String>) -> Result<(), WriteError> {
         self.change_role(RoleChange {
             name: name.into(),
@@ -67,8 +65,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// The same errors as [`promote_member`](Self::promote_member). Also if it is the last voter,
-    /// or if a member runs a release without learners.
+    /// The same errors as [`promote_member`](Self::promote_member). Also if it is the last voter.
     pub async fn demote_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
         self.change_role(RoleChange {
             name: name.into(),
@@ -91,8 +88,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// If the number is 0, if this host stops, or if a member runs a release without this call.
-    /// After this call, no host can be downgraded to such a release.
+    /// If the number is 0, or if this host stops.
     pub async fn keep_voters(&self, count: impl Into<Option<usize>>) -> Result<(), WriteError> {
         let count = count.into();
         self.client

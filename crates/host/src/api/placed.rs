@@ -263,8 +263,7 @@ impl<M: Machine + Placeable> Placed<M> {
     }
 
     /// Waits until this host reaches a leader of the group that has a majority, and has applied
-    /// everything that was committed before the call. It also waits while the leader runs a release
-    /// without this call.
+    /// everything that was committed before the call.
     ///
     /// # Errors
     ///
@@ -275,7 +274,7 @@ impl<M: Machine + Placeable> Placed<M> {
 
     /// Like [`Replicated::verify`](crate::Replicated::verify). The leader compares its state with
     /// those of the other replicas, and is the first member in [`same`](Verification::same), unless
-    /// it cannot read its data. The call waits while the leader runs a release without it.
+    /// it cannot read its data.
     ///
     /// # Errors
     ///
@@ -458,8 +457,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         self.call_with_key(command, key, None).await
     }
 
-    /// Like [`Replicated::call_again`](crate::Replicated::call_again). It waits while the leader
-    /// runs a release without this call.
+    /// Like [`Replicated::call_again`](crate::Replicated::call_again).
     ///
     /// # Errors
     ///

@@ -151,12 +151,11 @@ impl Placement {
     /// Enables placement for the whole cluster. Returns at once if it is enabled already, so each
     /// host can call this at its start.
     ///
-    /// Groups on all hosts continue as before. Afterwards, no host can be downgraded to a release
-    /// without placement.
+    /// Groups on all hosts continue as before.
     ///
     /// # Errors
     ///
-    /// If a member runs a release without placement, or if a group has an id that placement needs.
+    /// If a group has an id that placement needs.
     pub async fn enable(&self) -> Result<(), PlacementError> {
         self.client.within_timeout(self.client.enable()).await
     }
@@ -533,8 +532,7 @@ impl Placement {
     ///
     /// # Errors
     ///
-    /// If placement is not enabled, if a member runs a release without this call, or if this host
-    /// stops.
+    /// If placement is not enabled, or if this host stops.
     pub async fn set_balancing(&self, is_on: bool) -> Result<(), PlacementError> {
         self.submit(Order::Balance(is_on)).await
     }
@@ -588,12 +586,7 @@ impl Placement {
                 .ask(|caller| PlacementRequest::IsInert(content, caller))
                 .await?
             {
-                // The copy of an inert group must run no timers and no effects either. Only
-                // releases that know reservations of names can record this, so all members need
-                // one.
-                if !self.client.ask(PlacementRequest::CanReserve).await? {
-                    return Err(PlacementError::NeedsUpgrade);
-                }
+                // The copy of an inert group must run no timers and no effects either.
                 description.origin = Some(RestoreOrigin::INERT);
             }
             self.client.wait_for_version(&description).await?;

@@ -85,8 +85,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// If a name is unknown, if a listed host answers, or if another member does not answer or runs
-    /// an older release.
+    /// If a name is unknown, if a listed host answers, or if another member does not answer.
     #[doc(alias = "unsafe_recovery", alias = "quorum_loss")]
     pub async fn plan_recovery(
         &self,

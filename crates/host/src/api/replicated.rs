@@ -303,8 +303,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// # Errors
     ///
-    /// If this host does not compare replicas, is paused or stops, or if a member runs a release
-    /// without this call.
+    /// If this host does not compare replicas, is paused or stops.
     #[doc(alias = "consistency_check")]
     pub async fn verify(&self) -> Result<Verification, WriteError> {
         let verified = self

@@ -136,7 +136,6 @@ impl Admin {
                 Err(PlacementError::NotEnabled) => return Ok(0),
                 read => read?,
             }
-            // Earlier releases do not know the command.
             if self
                 .client
                 .inspect(|context| context.view.catalog.reserved.is_empty())
@@ -211,7 +210,6 @@ impl<'a> Restore<'a> {
 
     /// Enables placement, and restores the groups. Returns when each of them is durable on a
     /// majority of its replicas. The planner adds the other replicas when their hosts work.
-    /// Afterwards, no host can be downgraded to a release without this call.
     ///
     /// # Errors
     ///
@@ -373,14 +371,6 @@ impl<'a> RestoreJob<'a> {
                     refused(error)
                 }
             })?;
-        }
-        // All members must run a release that can reserve names in the catalog.
-        if !client
-            .ask(PlacementRequest::CanReserve)
-            .await
-            .map_err(refused)?
-        {
-            return Err(BackupError::Refused("a member runs an earlier release, or has not answered yet. Upgrade all hosts first".to_owned()));
         }
         let purpose = self.prepare(client, &groups).await.map_err(refused)?;
         let skipped = self.reserve(client, purpose).await?;

@@ -108,8 +108,7 @@ impl<M: Machine + Placeable> Watch<M> {
 }
 
 impl<M: Machine + Placeable> Placed<M> {
-    /// Returns a watch for the [answer](Placeable::answer) to a query. It waits while the leader
-    /// runs a release without watches.
+    /// Returns a watch for the [answer](Placeable::answer) to a query.
     pub fn watch(&self, question: M::Question) -> Watch<M> {
         Watch::new(WatchedGroup::Placed(self.clone()), &question)
     }

@@ -3,13 +3,13 @@
 
 use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::log::GroupId;
-use crate::membership::{FIRST_GROUP, Features, HostId, Member};
+use crate::membership::{FIRST_GROUP, HostId, Member};
 use crate::small::SortedMap;
 use crate::storage::{Storage, read_first_voters};
 use crate::transport::{Frame, Transport};
 
 /// Handles the request of a host to join: passes it to the leader of each group on all hosts that
-/// may lack its replica. Does not admit a host whose release lacks a feature that the cluster uses.
+/// may lack its replica. Does not admit a host whose release lacks a format that the cluster uses.
 pub(crate) fn asked(
     host: HostId,
     member: &Member,
@@ -26,16 +26,8 @@ pub(crate) fn asked(
         report_needed(host, groups, storage, transport);
     }
     let on_all_hosts = || groups.all().filter(|it| !it.is_placed());
-    let wanted = groups.wanted();
-    let lacks = |feature| !transport.all_have(&[host], feature);
-    // `roles` exists once the cluster has used learners or placement, and its `voters` after
-    // `keep_voters`.
-    if wanted.roles.is_some() && lacks(Features::PLACEMENT)
-        || wanted.roles().voters.is_some() && lacks(Features::HEALTH_CHECK)
-        || !storage.metadata.formats.is_empty() && lacks(storage.metadata.formats)
-    {
-        // An older release would ignore the learners and the placed groups, or could not follow the
-        // later entries. So it is not admitted, but it can have missed its removal.
+    if !transport.has_announced(host, storage.metadata.formats) {
+        // It could not follow the log. So it is not admitted, but it can have missed its removal.
         for group in on_all_hosts().filter(|it| it.has_removed(host, &member.name)) {
             transport.send(host, Frame::Removed(group.id()));
         }

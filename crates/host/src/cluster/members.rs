@@ -22,11 +22,8 @@ use crate::group::{
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Output, Waiter};
-use crate::membership::{
-    ClusterChange, FIRST_GROUP, Features, Members, NamesChange, RoleChange, Wanted,
-};
+use crate::membership::{ClusterChange, FIRST_GROUP, Members, NamesChange, RoleChange, Wanted};
 use crate::situations::situation;
-use crate::transport::Transport;
 use crate::tuning::{FEW_RESULTS, MAX_OWN_REQUESTS};
 
 /// What a change of the members has to know about placed groups.
@@ -176,20 +173,12 @@ impl MemberChanges {
         }
     }
 
-    /// Returns whether all members know fenced writes, and lets the first group record this.
-    pub(crate) fn enable_fenced_writes(
-        &mut self,
-        groups: &GroupsView,
-        transport: &Transport,
-    ) -> bool {
-        if groups.wanted().roles().has_fenced_writes {
-            return true;
-        }
-        let are_known = groups.all_members_have(Features::FENCED_WRITES, transport);
-        if are_known {
+    /// Lets the first group record that all members know fenced writes. A host with 0.1.4 needs
+    /// this record if it joins while a member is lost.
+    pub(crate) fn enable_fenced_writes(&mut self, groups: &GroupsView) {
+        if !groups.wanted().roles().has_fenced_writes {
             self.request_once(ClusterChange::EnableFencedWrites);
         }
-        are_known
     }
 
     /// Begins a call that adds, removes or replaces a member. A change that seems impossible is
@@ -212,57 +201,22 @@ impl MemberChanges {
         });
     }
 
-    /// Begins a call that makes a member a voter or a learner. Refuses it while some member may not
-    /// know learners.
-    pub(crate) fn change_role(
-        &mut self,
-        change: RoleChange,
-        caller: Waiter,
-        groups: &GroupsView,
-        transport: &Transport,
-    ) {
+    /// Begins a call that makes a member a voter or a learner.
+    pub(crate) fn change_role(&mut self, change: RoleChange, caller: Waiter) {
         if change.name.is_empty() {
             reply(caller, Err(WriteError::NoSuchMember));
-        } else if groups.wanted().roles.is_some()
-            || groups.all_members_have(Features::PLACEMENT, transport)
-        {
+        } else {
             self.request(OwnRequest::Role(change, caller));
-        } else if groups.contains(FIRST_GROUP) {
-            reply(caller, Err(WriteError::NeedsUpgrade));
         }
     }
 
     /// Begins a call that sets the number of voters that the cluster maintains automatically.
     /// `None` turns this off.
-    pub(crate) fn keep_voters(
-        &mut self,
-        count: Option<usize>,
-        caller: Waiter,
-        groups: &GroupsView,
-        transport: &Transport,
-    ) {
+    pub(crate) fn keep_voters(&mut self, count: Option<usize>, caller: Waiter) {
         if count == Some(0) {
             reply(caller, Err(WriteError::NoSuchMember));
-        } else if groups.all_members_have(Features::HEALTH_CHECK, transport) {
+        } else {
             self.request(OwnRequest::KeepVoters(count, caller));
-        } else if groups.contains(FIRST_GROUP) {
-            reply(caller, Err(WriteError::NeedsUpgrade));
-        }
-    }
-
-    /// Begins a call that deletes a group on all hosts. Refuses it while some member may not know
-    /// this command.
-    pub(crate) fn delete_group(
-        &mut self,
-        id: GroupId,
-        caller: Waiter,
-        groups: &GroupsView,
-        transport: &Transport,
-    ) {
-        if groups.all_members_have(Features::DELETION, transport) {
-            self.request(OwnRequest::Delete(id, caller));
-        } else if groups.contains(FIRST_GROUP) {
-            reply(caller, Err(WriteError::NeedsUpgrade));
         }
     }
 

@@ -147,16 +147,9 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         }
     }
 
-    /// Sets what holds for calls without a report. `latency` estimates their latency without a
-    /// queue. `do_all_ask` means that all hosts follow the reports of the leaders.
-    pub(crate) const fn set_defaults(&mut self, latency: Duration, do_all_ask: bool) {
+    /// Sets the estimated latency without a queue, for calls without a report.
+    pub(crate) const fn set_default_latency(&mut self, latency: Duration) {
         self.rules.default_latency = latency;
-        self.rules.do_all_ask = do_all_ask;
-    }
-
-    /// Returns whether all hosts admit their reads, and follow the reports.
-    pub(crate) const fn do_all_ask(&self) -> bool {
-        self.rules.do_all_ask
     }
 
     /// Follows the leaders, frees the shares of calls that will get no result, sheds late calls,

@@ -92,9 +92,6 @@ pub(crate) struct Compaction {
     demands: SortedMap<GroupId, Demand>,
     /// The groups that retain entries for other replicas.
     retaining: BTreeSet<GroupId>,
-    /// Whether the log may use kept files. With them, a host cannot be downgraded to the first
-    /// release.
-    pub(crate) may_keep: bool,
     saves: Saves,
     room: RoomWaiters,
     repairs: Repairs,
@@ -110,7 +107,6 @@ impl Compaction {
             settings,
             demands: SortedMap::new(),
             retaining: BTreeSet::new(),
-            may_keep: false,
             saves: Saves::default(),
             room: RoomWaiters::default(),
             repairs: Repairs::default(),
@@ -131,11 +127,8 @@ impl Compaction {
     /// its old files. These groups have not removed their entries in time, or keep them on purpose.
     ///
     /// With `can_wait`, a group is left out while its large save is worth waiting for. Pass false
-    /// if other groups need the room. The result is empty while kept files are not allowed.
+    /// if other groups need the room.
     pub(crate) fn stuck(&self, now: Tick, can_wait: bool) -> BTreeSet<GroupId> {
-        if !self.may_keep {
-            return BTreeSet::new();
-        }
         let is_awaited = |id| can_wait && self.is_worth_waiting(id, now);
         let stuck = self.demands.iter().filter(|(_, it)| it.is_stuck(now));
         let moved = stuck.map(|(id, _)| id).filter(|&&id| !is_awaited(id));
@@ -181,7 +174,7 @@ impl Compaction {
     }
 
     /// Starts the transfer for an `InstallSnapshot` message, and keeps the later entries for its
-    /// receiver if that is allowed. A snapshot with placeholder data has no file, so its state is
+    /// receiver. A snapshot with placeholder data has no file, so its state is
     /// streamed from the state machine.
     fn send_snapshot(
         &mut self,
@@ -194,10 +187,8 @@ impl Compaction {
         else {
             return;
         };
-        if self.may_keep {
-            group.retain_for(message.to, snapshot.last_included.index);
-            self.retaining.insert(id);
-        }
+        group.retain_for(message.to, snapshot.last_included.index);
+        self.retaining.insert(id);
         if snapshot.data != PLACEHOLDER {
             return transport.send_snapshot(group.key(), message, group.raft.last_child());
         }
@@ -342,7 +333,7 @@ impl Compaction {
         // Votes and changes of the members never wait for room, and each restart of the host begins
         // the waiting time again. So a log above 1.75 times its limit does not wait for a group
         // that does not run.
-        let is_overfull = self.may_keep && storage.used_bytes() / 7 > storage.max_bytes() / 4;
+        let is_overfull = storage.used_bytes() / 7 > storage.max_bytes() / 4;
         let mut goals = SortedMap::new();
         let all = kept.iter().map(|it| (it, it.bytes));
         for (&NeededEntries { group, last, .. }, kept_bytes) in
@@ -366,10 +357,6 @@ impl Compaction {
             let goal = goals.entry(group).or_insert(last);
             *goal = last.max(*goal);
         }
-        let is_stuck = |need: &NeededEntries| self.demands[&need.group].is_stuck(now);
-        // Writes stop waiting for room if they would wait forever: a stuck group blocks the log,
-        // and its entries cannot be moved.
-        storage.is_limited = self.may_keep || !blocking.iter().any(is_stuck);
         self.review_histories(groups);
         goals.retain(|id, _| !self.histories.keeping.contains_key(id));
         for (id, goal) in goals {
@@ -512,7 +499,7 @@ impl Compaction {
     pub(crate) fn check_invariants(&self, groups: &Groups) {
         self.saves.check_invariants(groups);
         for group in groups.all().filter(|it| it.is_retaining()) {
-            let is_kept = self.may_keep && self.retaining.contains(&group.id());
+            let is_kept = self.retaining.contains(&group.id());
             assert!(is_kept, "a group retains entries in the shared log");
         }
     }

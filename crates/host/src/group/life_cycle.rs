@@ -139,10 +139,10 @@ impl LifeCycle {
         planted!(GroupsUnlisted => let stored = Vec::new());
         published.groups.lock().extend(stored);
         Self {
+            attempts: Attempts::new(storage, settings.limits.listed_groups),
             settings,
             published,
             first_replica,
-            attempts: Attempts::new(storage),
             closing: SortedMap::new(),
             ended: SortedMap::new(),
             removals: Removals::default(),

@@ -7,7 +7,7 @@ use crate::log::GroupId;
 
 /// The event log of one group.
 #[derive(Debug)]
-pub(super) struct GroupEventLog {
+pub(crate) struct GroupEventLog {
     pub(super) id: GroupId,
     pub(super) event_log: EventLog,
 }

@@ -14,7 +14,7 @@ use super::running::RunningGroup;
 use crate::clock::Tick;
 use crate::error::OpenError;
 use crate::machine::{AnyReplica, Applier, Callers, Opening, Origin, StateSource, StateSummary};
-use crate::membership::{Directed, FIRST_GROUP, Features, ReplicaKey};
+use crate::membership::{Directed, FIRST_GROUP, ReplicaKey};
 use crate::service::{Checks, KindVersion};
 use crate::settings::Settings;
 use crate::status::published::GroupStatus;
@@ -67,7 +67,7 @@ impl Opener {
             id: key.group,
             event_log: settings.event_log.clone(),
         });
-        let mut raft = Group::open_with(
+        let mut raft = Group::open(
             config,
             storage,
             origin,
@@ -89,7 +89,6 @@ impl Opener {
         }
         // So a host that restarts knows its replicas and its routes without a leader.
         raft.stores_commits = is_catalog;
-        raft.writing.omits_unapplied_retries = settings.features.has(Features::FLOW);
         // If the log records a recovery from the loss of a quorum, the replica enters its term and
         // waits for it. The term 0 has no effect.
         raft.freeze_for_recovery(Term(freeze.map_or(0, |it| it.term)));

@@ -22,18 +22,18 @@ const MAX_UNWRITTEN: u64 = 1024;
 
 /// The work that a host has to do for a group, in addition to writing the changes of the log.
 #[derive(Debug, Default)]
-pub struct Work {
+pub(crate) struct Work {
     /// Messages to send now, in this order.
     pub messages: Vec<Message>,
     /// Commands of callers on this host, and the leader to which they have to be sent. The leader
-    /// passes them to [`Group::propose`](crate::group::raft::Group::propose).
+    /// passes them to `Group::forward`.
     pub forwarded: Vec<(NodeId, Vec<Bytes>)>,
     /// Tasks for the state machine. Carry them out in this order, after all tasks from earlier
     /// calls.
     pub tasks: Vec<Task>,
     /// The numbers of the reads that can be answered from the state machine now.
     pub reads: Vec<u64>,
-    /// The number to pass to [`Group::written`](crate::group::raft::Group::written) when the
+    /// The number to pass to `Group::finish_write` when the
     /// changes of the log are durable. `None` if no other work waits for these changes.
     pub written: Option<u64>,
     /// Whether the host has to create a snapshot of the state machine, because another replica

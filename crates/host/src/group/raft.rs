@@ -51,7 +51,7 @@ use crate::tuning::{AWAKE_TICKS, REQUESTED_TICKS};
 // Each tick and each write read the fields up to `node`, of thousands of groups. So they are next
 // to each other.
 #[repr(C)]
-pub struct Group<F: Files = Directory> {
+pub(crate) struct Group<F: Files = Directory> {
     /// The number of ticks since this group was opened.
     now: Tick,
     applied: LogIndex,
@@ -90,24 +90,12 @@ impl<F: Files> Group<F> {
     ///
     /// `members` are the members in the replicated state of the group. `origin` identifies this
     /// start of the host, so each start needs a different one. A member can be replaced after it
-    /// has sent nothing for `replace_after` ticks.
+    /// has sent nothing for `replace_after` ticks. `event_log` receives the events of the node.
     ///
     /// # Errors
     ///
     /// If the storage cannot be read, or if its data is inconsistent.
-    pub fn open(
-        config: Config,
-        storage: GroupStorage<F>,
-        origin: Origin,
-        members: Arc<Members>,
-        replace_after: u64,
-    ) -> Result<Self, StartError> {
-        Self::open_with(config, storage, origin, members, replace_after, None)
-    }
-
-    /// Like `open`. If there is a `event_log`, it receives the events of the Raft node as log
-    /// lines.
-    pub(super) fn open_with(
+    pub(crate) fn open(
         config: Config,
         storage: GroupStorage<F>,
         origin: Origin,
@@ -158,7 +146,7 @@ impl<F: Files> Group<F> {
     /// All hosts of the group must have the same setting. Otherwise the rare heartbeats of an idle
     /// leader come too late for the followers.
     #[must_use]
-    pub const fn resting_when_idle(mut self) -> Self {
+    pub(crate) const fn resting_when_idle(mut self) -> Self {
         self.sleep.slows_when_idle = true;
         self
     }
@@ -168,19 +156,19 @@ impl<F: Files> Group<F> {
     /// A host with an empty log lacks this state, so it must not become the leader. This host
     /// therefore ignores vote requests from such a host.
     #[must_use]
-    pub const fn with_first_state(mut self) -> Self {
+    pub(crate) const fn with_first_state(mut self) -> Self {
         self.has_first_state = true;
         self
     }
 
     /// Returns the Raft node, so that the caller can read its status.
-    pub const fn node(&self) -> &RawNode<GroupStorage<F>> {
+    pub(crate) const fn node(&self) -> &RawNode<GroupStorage<F>> {
         &self.node
     }
 
     /// Returns the number of ticks since this group was opened.
     #[must_use]
-    pub const fn now(&self) -> u64 {
+    pub(crate) const fn now(&self) -> u64 {
         self.now.since_start()
     }
 
@@ -191,7 +179,7 @@ impl<F: Files> Group<F> {
     /// Returns whether the group is idle: for some time, it has had no requests and no messages
     /// except heartbeats.
     #[must_use]
-    pub const fn is_idle(&self) -> bool {
+    pub(crate) const fn is_idle(&self) -> bool {
         self.sleep.idle_clock.is_idle(self.now)
     }
 
@@ -218,20 +206,20 @@ impl<F: Files> Group<F> {
     ///
     /// While it is full, this host accepts no new commands, but its Raft node still votes and
     /// answers reads.
-    pub const fn set_disk_full(&mut self, is_disk_full: bool) {
+    pub(crate) const fn set_disk_full(&mut self, is_disk_full: bool) {
         self.disks.is_full = is_disk_full;
     }
 
     /// Returns whether the disk of this host is full.
     #[must_use]
-    pub const fn is_disk_full(&self) -> bool {
+    pub(crate) const fn is_disk_full(&self) -> bool {
         self.disks.is_full
     }
 
     /// Returns the index of the last entry that was removed from the log, or 0 if no entry was
     /// removed.
     #[must_use]
-    pub fn log_start(&self) -> u64 {
+    pub(crate) fn log_start(&self) -> u64 {
         let first = self.node.storage().first_index();
         first.map_or(0, |first| first.previous().0)
     }
@@ -248,7 +236,7 @@ impl<F: Files> Group<F> {
     /// # Errors
     ///
     /// If the storage cannot be read.
-    pub fn tick(&mut self, ticks: u32, hosts: &Liveness) -> Result<bool, Halted> {
+    pub(crate) fn tick(&mut self, ticks: u32, hosts: &Liveness) -> Result<bool, Halted> {
         self.now += u64::from(ticks);
         self.disks.is_leader_full = self.node.leader().is_some_and(|it| hosts.is_full(it));
         if self.awaits_disk() || !self.is_due(hosts) {
@@ -371,7 +359,7 @@ impl<F: Files> Group<F> {
     /// # Errors
     ///
     /// If the storage cannot be read. A rejected message changes nothing, and is not an error.
-    pub fn step(&mut self, message: Message) -> Result<(), Halted> {
+    pub(crate) fn step(&mut self, message: Message) -> Result<(), Halted> {
         if self.is_from_before_recovery(&message) || self.awaits_disk() {
             return Ok(());
         }
@@ -429,7 +417,7 @@ impl<F: Files> Group<F> {
 
     /// Records whether the node `to` has received a snapshot. The leader sends no entries to that
     /// node until this call, or until the node itself acknowledges the snapshot.
-    pub fn snapshot_sent(&mut self, to: NodeId, status: SnapshotStatus) {
+    pub(crate) fn snapshot_sent(&mut self, to: NodeId, status: SnapshotStatus) {
         self.node.report_snapshot(to, status);
     }
 
@@ -443,7 +431,7 @@ impl<F: Files> Group<F> {
     }
 
     /// Records that messages to this node cannot be delivered now.
-    pub fn unreachable(&mut self, node: NodeId) {
+    pub(crate) fn unreachable(&mut self, node: NodeId) {
         self.node.report_unreachable(node);
     }
 
@@ -457,7 +445,7 @@ impl<F: Files> Group<F> {
     ///
     /// If the Raft node has not returned the entry at `index` yet, or if the storage cannot be
     /// read.
-    pub fn applied(
+    pub(crate) fn applied(
         &mut self,
         index: LogIndex,
         writes: Vec<Applied>,

@@ -267,13 +267,18 @@ mod tests {
     }
 
     fn write(id: RequestId, oldest: u64) -> Bytes {
-        LogCommand::write(&mut BytesMut::new(), id, oldest, b"x")
+        LogCommand::write_in(None, &mut BytesMut::new(), id, oldest, b"x")
     }
 
     fn sent(writes: &mut Writes) -> Vec<u64> {
         let mut numbers = Vec::new();
         writes.send(|_, command| {
-            numbers.push(LogCommand::decode(command.clone()).unwrap().id.number);
+            numbers.push(
+                crate::machine::command::Decoded::of(command)
+                    .unwrap()
+                    .id
+                    .number,
+            );
             true
         });
         numbers

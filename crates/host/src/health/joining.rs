@@ -4,7 +4,7 @@
 use super::Message;
 use crate::clock::Tick;
 use crate::group::GroupsView;
-use crate::membership::{Features, HostId, Liveness, Member};
+use crate::membership::{HostId, Liveness, Member};
 use crate::small::SortedMap;
 use crate::status::problem::Problem;
 use crate::transport::Transport;
@@ -61,7 +61,8 @@ impl DuplicateNames {
         });
         claim.last = now;
         let address = transport.address(owner).cloned().unwrap_or_default();
-        (claim.has_lasted() && transport.all_have(&[host], Features::PROBATION))
+        claim
+            .has_lasted()
             .then(|| Message::NameTaken(candidate.name.clone(), address))
     }
 

@@ -4,15 +4,12 @@
 //! not reach this host. So while the replica is awake, the host sends its index to the others. Only
 //! those with a higher index answer.
 
-use almadia::LogIndex;
-
 use super::{HealthOutbox, Message};
 use crate::clock::Tick;
 use crate::group::GroupsView;
-use crate::membership::{CATALOG, Features, HostId, Liveness};
+use crate::membership::{CATALOG, HostId, Liveness};
 use crate::placement::CatalogCopy;
 use crate::small::SortedMap;
-use crate::transport::Transport;
 use crate::tuning::{ELECTION_TICKS, SCATTER_GATHER_TICKS};
 
 /// An index that another host has, and this one lacks.
@@ -28,9 +25,6 @@ pub(crate) struct CatalogLag {
     hosts_ahead: SortedMap<HostId, HigherIndex>,
     /// The tick since which this host has asked all others.
     asks_since: Option<Tick>,
-    /// A committed entry that the replica has not applied, and the tick since which it knows this.
-    /// Older releases tell no more.
-    unapplied: Option<(LogIndex, Tick)>,
 }
 
 impl CatalogLag {
@@ -60,15 +54,11 @@ impl CatalogLag {
     /// Asks the other hosts whether their catalogs are ahead, and records in `copy` whether the
     /// local one is outdated. It is outdated if another host has been ahead for an election
     /// timeout.
-    ///
-    /// Hosts of older releases cannot be asked. While one of them runs, the copy also counts as
-    /// outdated if the local replica makes no progress in applying its entries.
     pub(crate) fn tick(
         &mut self,
         copy: &mut CatalogCopy,
         groups: &GroupsView,
         hosts: &Liveness,
-        transport: &Transport,
         outbox: &mut HealthOutbox,
     ) {
         let index = copy.catalog().index();
@@ -81,26 +71,8 @@ impl CatalogLag {
             .hosts_ahead
             .values()
             .any(|it| now - it.since >= ELECTION_TICKS);
-        let Some(replica) = awake else {
-            self.unapplied = None;
-            return;
-        };
-        // This keeps the remembered commit index and its tick until that entry is applied, and then
-        // takes the current one.
-        let mut entries = self
-            .unapplied
-            .into_iter()
-            .chain([(replica.committed(), now)]);
-        self.unapplied = entries.find(|&(committed, _)| committed > replica.applied);
-        let is_stuck = self
-            .unapplied
-            .is_some_and(|(_, since)| now - since >= ELECTION_TICKS);
-        for host in hosts.running() {
-            if transport.all_have(&[host], Features::CATALOG_INDEX) {
-                outbox.push((host, Message::CatalogAt(index)));
-            } else {
-                copy.is_outdated |= is_stuck || !replica.makes_progress();
-            }
+        if awake.is_some() {
+            outbox.extend(hosts.running().map(|it| (it, Message::CatalogAt(index))));
         }
     }
 }

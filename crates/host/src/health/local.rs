@@ -14,12 +14,11 @@ use crate::escape::Escaped;
 use crate::group::{Groups, GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::machine::Delivery;
-use crate::membership::{CATALOG, FIRST_GROUP, Features, HostId};
+use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::placement::{CatalogCopy, Reconciler, Record};
 use crate::status::problem::Label;
 use crate::status::{State, Verification};
 use crate::storage::Storage;
-use crate::transport::Transport;
 use crate::tuning::MAX_NAMED;
 
 pub(super) const REBUILDING: &str = "the restore of this cluster is unfinished";
@@ -175,28 +174,6 @@ fn obstacle_of_running(group: &RunningGroup) -> Option<Cow<'static, str>> {
             state.to_string().into()
         }
     })
-}
-
-/// Fails with the reason if this host knows no leader, or if a member is known to run a release
-/// without checksums. Hosts without checksums would compare their snapshots with each other, and
-/// could report equal replicas as diverged.
-pub(crate) fn may_compare_checksums(
-    first: Option<&RunningGroup>,
-    transport: &Transport,
-) -> Result<(), String> {
-    // A host learns the releases of the others only when it reaches them.
-    let first = first
-        .filter(|it| it.leader().is_some())
-        .ok_or("this host knows no leader")?;
-    let mut members = first.members().members().into_iter();
-    match members.find(|&it| transport.is_known_to_lack(HostId::of_member(it), Features::CHECKSUMS))
-    {
-        Some(old) => Err(format!(
-            "the member {} runs an older release. Finish the upgrade first",
-            first.name(old).unwrap_or_default()
-        )),
-        None => Ok(()),
-    }
 }
 
 impl Inspector<'_> {

@@ -71,8 +71,6 @@ pub(crate) struct Prober<'a> {
     pub(crate) router: &'a mut Router,
     pub(crate) hosts: &'a Liveness,
     pub(crate) lag: &'a CatalogLag,
-    /// Whether all members know [`ReadRequest::Ready`].
-    pub(crate) has_watches: bool,
 }
 
 /// Builds the reason for a failed probe. Callers pass `FIRST_GROUP` for a fault of the whole host.
@@ -310,16 +308,10 @@ impl Prober<'_> {
             self.groups.touch_target(Some(key))?.read(true, reader);
             return Some(ProbeCall::Local(read));
         }
-        let request = if self.has_watches {
-            ReadRequest::Ready
-        } else {
-            // The leader refuses the empty query after its read, which proves as much.
-            ReadRequest::Confirmed(Bytes::new())
-        };
         let (caller, answer) = oneshot::channel();
         self.router.ask(
             id,
-            request,
+            ReadRequest::Ready,
             caller,
             self.parts.catalog,
             self.hosts,

@@ -8,6 +8,7 @@ use tokio::sync::oneshot::Sender;
 use super::Engine;
 use super::admission::{HostCall, StreamKey};
 use super::event::{CallerRequest, Destination};
+use crate::cluster::OwnRequest;
 use crate::error::WriteError;
 use crate::jobs::reply;
 use crate::machine::{Caller, Guard};
@@ -53,22 +54,15 @@ impl Engine {
                 }
             }
             CallerRequest::Verify(target, caller) => {
-                // Verification compares the states of the replicas, for which all members must know
-                // the messages.
-                let is_known = groups.all_members_have(Features::NOTES, transport);
                 if let Some(group) = groups.touch_target(target) {
-                    group.verify(is_known, caller);
+                    group.verify(caller);
                 }
             }
             CallerRequest::ChangeMembers(change, caller) => {
                 members.change_names(change, caller, groups.wanted(), &self.placement.catalog)
             }
-            CallerRequest::ChangeRole(change, caller) => {
-                members.change_role(change, caller, groups, transport)
-            }
-            CallerRequest::KeepVoters(count, it) => {
-                members.keep_voters(count, it, groups, transport)
-            }
+            CallerRequest::ChangeRole(change, caller) => members.change_role(change, caller),
+            CallerRequest::KeepVoters(count, it) => members.keep_voters(count, it),
             CallerRequest::HealthCheck(request) => self.serve_health_request(*request),
             CallerRequest::CallHost(address) => transport.call(address),
             CallerRequest::Open(request) => life_cycle.open(*request, groups, &mut self.storage),
@@ -80,9 +74,7 @@ impl Engine {
             }
             CallerRequest::Close(id, caller) => life_cycle.close(id, caller, groups),
             CallerRequest::Abandon(key, caller) => life_cycle.abandon(key, caller, groups),
-            CallerRequest::Delete(id, caller) => {
-                members.delete_group(id, caller, groups, transport)
-            }
+            CallerRequest::Delete(id, caller) => members.request(OwnRequest::Delete(id, caller)),
             CallerRequest::Place(request) => self.serve_placement_request(*request),
             CallerRequest::ReadLocal(read) => self.read_local(*read),
             CallerRequest::Listen(it) => parts.leaderships.add(it, &parts.catalog, groups),
@@ -97,26 +89,22 @@ impl Engine {
         }
     }
 
-    /// Passes a write to admission control. Refuses a fenced write or a transaction while some
-    /// member may not understand its entry.
+    /// Passes a write to admission control. Refuses a transaction before the cluster has begun its
+    /// format.
     fn write(&mut self, to: Destination, command: Bytes, caller: Caller) {
-        let is_known = match caller.guard.as_deref() {
-            None => true,
-            // The first group records that all members know fenced writes.
-            Some(Guard::Fence(_)) => self
-                .members
-                .enable_fenced_writes(&self.groups, &self.transport),
+        match caller.guard.as_deref() {
+            Some(Guard::Fence(_)) => self.members.enable_fenced_writes(&self.groups),
             // Only a transaction has this guard.
-            Some(Guard::Latches) => self.storage.metadata.formats.has(Features::TRANSACTIONS),
-        };
-        if !is_known {
-            // A failed host knows no members, and an upgrade would not help it.
-            let error = if self.life_cycle.has_stopped(FIRST_GROUP) {
-                WriteError::Stopped
-            } else {
-                WriteError::NeedsUpgrade
-            };
-            return reply(caller.result, Err(error));
+            Some(Guard::Latches) if !self.storage.metadata.formats.has(Features::TRANSACTIONS) => {
+                // An upgrade would not help a failed host.
+                let error = if self.life_cycle.has_stopped(FIRST_GROUP) {
+                    WriteError::Stopped
+                } else {
+                    WriteError::NeedsUpgrade
+                };
+                return reply(caller.result, Err(error));
+            }
+            Some(Guard::Latches) | None => {}
         }
         // A round can wait briefly for the writes that it expects, so each one is counted.
         self.linger.write_arrived();

@@ -28,6 +28,7 @@ pub use crate::runtime::mailbox::Mailbox;
 pub use crate::service::{Bounds, Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
 pub use crate::settings::{Divergence, Limits, Settings};
 pub use crate::situations::{situation, with_situations};
+pub use crate::storage::group::{GroupStorage, write as write_ready, write_snapshot};
 pub use crate::transport::net::{ConnectionId, NetAction, NetEvent};
 
 /// The decisions of a bootstrap.

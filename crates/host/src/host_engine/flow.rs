@@ -3,7 +3,6 @@
 use super::Engine;
 use super::admission::AdmissionParts;
 use crate::flow::{Bottlenecks, PeerDisks, ReportTable, Resource, Sender};
-use crate::membership::Features;
 use crate::settings::Settings;
 use crate::status::problem::Bottleneck;
 use crate::tuning::ELECTION_TICKS;
@@ -70,8 +69,7 @@ impl Engine {
             self.flow.reporter.review(now);
         }
         let latency = self.default_latency();
-        let do_all_ask = (self.groups).all_members_have(Features::REPORTS, &self.transport);
-        (self.flow.admission.control).set_defaults(latency, do_all_ask);
+        (self.flow.admission.control).set_default_latency(latency);
         let leaders = self.tick_admission().into_iter();
         let flow = &mut self.flow;
         let storage = &self.storage;
@@ -101,14 +99,8 @@ impl Engine {
         let disks = &mut self.flow.disks;
         let hosts = &mut self.neighbors.hosts;
         let own = self.storage.pace.sync_time();
-        // Only peers with this feature announce a slow disk, so only their silence means a fast
-        // one.
-        let announcing = || {
-            hosts
-                .running()
-                .filter(|&it| self.transport.all_have(&[it], Features::FLOW))
-                .collect()
-        };
+        // Peers announce a slow disk, so their silence means a fast one.
+        let announcing = || hosts.running().collect();
         hosts.faster = disks.faster(own, announcing, self.groups.now());
         for host in std::mem::replace(&mut hosts.slower, disks.slower(own)) {
             if !self.neighbors.hosts.is_host_slower(host) {

@@ -2,13 +2,12 @@
 
 use super::Engine;
 use super::event::CallerRequest;
-use crate::error::WriteError;
 use crate::event_log::LogLine;
-use crate::health::local::{Inspector, may_compare_checksums};
+use crate::health::local::Inspector;
 use crate::health::serving::Prober;
 use crate::health::{self, HealthOutbox, HealthRequest, Message, joining, stopping};
 use crate::jobs::reply;
-use crate::membership::{Features, HostId, Member, Probation};
+use crate::membership::{HostId, Member, Probation};
 use crate::placement::machine::decode;
 use crate::transport::report_undecodable;
 use crate::tuning::PROBE_TICKS;
@@ -29,12 +28,8 @@ impl Engine {
         match request {
             // This host is no member. Dropping the request ends the call.
             HealthRequest::CollectReplicas(_)
-                if groups.first().is_none_or(|it| it.is_removed()) => {}
-            HealthRequest::CollectReplicas(caller)
-                if !groups.all_members_have(Features::HEALTH_CHECK, &self.transport) =>
-            {
-                reply(caller, Err(WriteError::NeedsUpgrade))
-            }
+                if groups.first().is_none_or(|it| it.is_removed())
+                    || groups.member_ids().is_empty() => {}
             HealthRequest::CollectReplicas(caller) => {
                 let calls = self.health.stop_checks.begin(
                     caller,
@@ -51,7 +46,6 @@ impl Engine {
             }
             HealthRequest::ProbeStep(sample, last_responder, caller) => {
                 let mut prober = Prober {
-                    has_watches: groups.all_members_have(Features::WATCHES, &self.transport),
                     parts: inspector,
                     groups,
                     router: &mut parts.router,
@@ -62,10 +56,6 @@ impl Engine {
                 sampler.last_responder = last_responder.or(sampler.last_responder);
                 reply(caller, prober.step(sample, sampler));
             }
-            HealthRequest::MayCompareChecksums(caller) => reply(
-                caller,
-                may_compare_checksums(groups.first(), &self.transport),
-            ),
             HealthRequest::Verify(id, caller) => {
                 if let Some(key) = groups.get(id).map(|it| it.key()) {
                     self.call(CallerRequest::Verify(Some(key), caller));
@@ -152,9 +142,7 @@ impl Engine {
         // The message is repeated, because it can get lost, and a restart forgets it.
         if now % PROBE_TICKS == 0 {
             for (host, probation) in hosts.probations.others(now) {
-                if self.transport.all_have(&[host], Features::PROBATION) {
-                    outbox.push((host, Message::Probation(probation)));
-                }
+                outbox.push((host, Message::Probation(probation)));
             }
         }
         health::send(outbox, &mut self.transport);
@@ -206,8 +194,7 @@ impl Engine {
             groups.wake_leaders(|_| true);
         }
         let copy = &mut self.placement.catalog;
-        part.lag
-            .tick(copy, groups, hosts, &self.transport, &mut outbox);
+        part.lag.tick(copy, groups, hosts, &mut outbox);
         let is_host_healthy = groups.is_host_eligible(&self.storage);
         if let Some(change) = part
             .voters

@@ -15,21 +15,20 @@ use super::event::Destination;
 use crate::cluster::OwnRequest;
 use crate::cluster::scatter_gather::RpcId;
 use crate::flow::Sender as LinkSender;
-use crate::group::GroupsView;
 use crate::jobs::reply;
 use crate::log::GroupId;
-use crate::membership::{CATALOG, Features, HostId};
+use crate::membership::{CATALOG, HostId};
 use crate::placement::collector::ResponsePart;
 use crate::placement::machine::{decode, encode};
 use crate::placement::{
     Announcer, BackupToken, CallAddress, CatalogCopy, Coordinator, Kinds, Leaderships, LocalRead,
-    Meter, Order, PlacedReplica, PlacementError, PlacementRequest, ReadRequest, Reconciler,
+    Meter, PlacedReplica, PlacementError, PlacementRequest, ReadRequest, Reconciler,
     ReconcilerContext, Relay, RelayOutbox, Replies, Retirements, Router, Server, StatusCollector,
     Transactions, collector, local_replicas, read_replica_metadata, sender_of,
 };
 use crate::status::published::Published;
 use crate::storage::Storage;
-use crate::transport::{Transport, report_undecodable};
+use crate::transport::report_undecodable;
 
 pub(super) struct PlacementParts {
     pub(super) catalog: CatalogCopy,
@@ -75,13 +74,6 @@ impl PlacementParts {
     pub(super) fn has_work(&self) -> bool {
         self.catalog.is_enabled() && (self.router.has_work() || !self.loopback.is_empty())
     }
-}
-
-/// Returns whether the catalog may record sizes and loads for balancing, which every member must
-/// understand. A lost member announces no features, so it is enough that the catalog already uses
-/// them.
-fn may_weigh(catalog: &CatalogCopy, groups: &GroupsView, transport: &Transport) -> bool {
-    catalog.catalog().uses_weights() || groups.all_members_have(Features::BALANCE, transport)
 }
 
 impl Engine {
@@ -157,19 +149,6 @@ impl Engine {
                 }
             }
             PlacementRequest::Watch(watcher) => catalog.watch(watcher, now, groups),
-            // Members with an earlier release do not know the field `kept`, so the result of the
-            // recovery omits it.
-            PlacementRequest::Order(Order::AmendUnfenced(mut amendment), caller)
-                if !groups.all_members_have(Features::KEPT_ENTRY, &self.transport) =>
-            {
-                amendment.groups.iter_mut().for_each(|it| it.kept = None);
-                catalog.order(Order::AmendUnfenced(amendment), caller);
-            }
-            PlacementRequest::Order(Order::Balance(_), caller)
-                if !may_weigh(catalog, groups, &self.transport) =>
-            {
-                reply(caller, Err(PlacementError::NeedsUpgrade))
-            }
             PlacementRequest::Order(order, caller) => catalog.order(order, caller),
             PlacementRequest::Restore(order, backup, restorer, caller) => {
                 // The backup stays on this host. The catalog records only the token, by which the
@@ -178,19 +157,12 @@ impl Engine {
                 reconciler.keep_backup(token, backup, restorer);
                 catalog.order(order(self.storage.me(), token), caller);
             }
-            PlacementRequest::CanReserve(caller) => reply(
-                caller,
-                groups.all_members_have(Features::RESTORES, &self.transport),
-            ),
             PlacementRequest::Adopt(description, id, caller) => {
                 if let Some(group) = groups.get(id) {
                     catalog.adopt(description, group, caller);
                 }
             }
-            PlacementRequest::Status(of, caller) => {
-                let is_known = groups.all_members_have(Features::WATCHES, &self.transport);
-                collector.begin(of, is_known, caller, catalog, outbox)
-            }
+            PlacementRequest::Status(of, caller) => collector.begin(of, caller, catalog, outbox),
             PlacementRequest::Report(status, caller) => collector.report(status, caller, catalog),
             PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
             PlacementRequest::Retire(id, asked, caller) => {
@@ -209,17 +181,10 @@ impl Engine {
         }
     }
 
-    /// Asks the first group to enable placement, unless it has done so, or a member does not
-    /// support it.
+    /// Asks the first group to enable placement, unless it has done so.
     fn request_placement(&mut self, caller: Sender<Result<(), PlacementError>>) {
         if self.groups.wanted().roles().has_placement {
             return reply(caller, Ok(()));
-        }
-        if !self
-            .groups
-            .all_members_have(Features::PLACEMENT, &self.transport)
-        {
-            return reply(caller, Err(PlacementError::NeedsUpgrade));
         }
         let answer = |is_done: bool| {
             let result = if is_done {
@@ -431,8 +396,6 @@ impl Engine {
         let Some(to) = host.non_zero().filter(|&to| to != me) else {
             return self.placement.loopback.push((id, relay));
         };
-        // An earlier release does not limit its reads, so their answers would pile up.
-        let sender = sender.filter(|_| self.flow.admission.control.do_all_ask());
         if let Some(other) = self.neighbors.hosts.relay_for(to) {
             let relay = Relay::Via(me, host, encode(&relay).into());
             self.transport.send(other, relay.to_frame(id));
@@ -460,7 +423,7 @@ impl Engine {
         parts.retirements.lead(local, &self.neighbors.hosts);
         parts
             .retirements
-            .advance(local, reconciler, &self.transport, &mut parts.outbox);
+            .advance(local, reconciler, &mut parts.outbox);
         // These groups may run effects from now on, so the runners of effects have to learn of
         // them.
         for id in mem::take(&mut reconciler.activated) {
@@ -521,7 +484,7 @@ impl Engine {
                 .tick(catalog, hosts, is_full, &self.transport, now);
             // On a full disk, the catalog needs its reserve for the commands that free the space.
             let may_report = |it: &CatalogCopy| {
-                may_weigh(it, groups, &self.transport) && !it.storing_hosts().any(is_full)
+                self.settings.limits.has_weights && !it.storing_hosts().any(is_full)
             };
             parts
                 .meter

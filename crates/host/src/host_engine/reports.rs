@@ -18,8 +18,7 @@ impl Engine {
             return Some(PathTimes::default());
         }
         let timeout = self.settings.election_timeout;
-        // A peer with an earlier release has no measured round trip.
-        let mut link = self.transport.link_times(host, timeout / 4)?;
+        let mut link = self.transport.link_times(host)?;
         link.latency = link.latency.min(timeout / 3);
         Some(link)
     }
@@ -47,7 +46,7 @@ impl Engine {
     /// follower needs two round trips, and each disk can have to finish an earlier write first.
     pub(super) fn default_latency(&self) -> Duration {
         let timeout = self.settings.election_timeout;
-        let round_trip = self.transport.longest_round_trip(timeout / 4);
+        let round_trip = self.transport.longest_round_trip();
         let sync_time = self.storage.pace.sync_time();
         2 * round_trip.min(timeout / 3) + 2 * sync_time.max(self.flow.disks.slowest()).min(timeout)
     }

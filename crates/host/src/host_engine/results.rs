@@ -12,7 +12,7 @@ use crate::cluster::{OwnRequest, upgrade};
 use crate::group::{FinishedTask, GroupDone, LifeEvent};
 use crate::jobs::reply;
 use crate::machine::{MachineReport, StateSummary};
-use crate::membership::{CATALOG, FIRST_GROUP, Features, Wanted};
+use crate::membership::{CATALOG, FIRST_GROUP, Wanted};
 use crate::placement::{Relay, send_results};
 use crate::status::State;
 use crate::storage::{LogReport, StorageEvent, Written};
@@ -257,7 +257,6 @@ impl Engine {
                 summary
                     .into_iter()
                     .for_each(|it| self.follow_first_group(it));
-                self.allow_kept_files();
                 // The openings of other groups have waited for the first one.
                 self.life_cycle.begin();
                 // These calls end with an error if the group could not be opened.
@@ -297,27 +296,5 @@ impl Engine {
             &self.storage,
             &self.transport,
         );
-    }
-
-    /// Allows compaction to move entries out of the shared WAL into kept files. Old releases cannot
-    /// read these files, so this waits until no member can need such a release.
-    ///
-    /// The permission is never revoked. Without kept files, a stuck group lets the WAL grow beyond
-    /// its limit. A new member with unknown features, or a failure of the first group, must not
-    /// cause that.
-    pub(super) fn allow_kept_files(&mut self) {
-        let (groups, transport) = (&self.groups, &self.transport);
-        // After a recovery, and with placement, no host can go back. Lost members never announce
-        // their features.
-        let are_known = || {
-            transport.fence().is_some()
-                || self.placement.catalog.is_enabled()
-                || groups.all_members_have(Features::KEPT_FILES, transport)
-        };
-        if !self.compaction.may_keep && are_known() {
-            self.compaction.may_keep = true;
-            // The first group may now also keep a long list of groups in a file.
-            self.life_cycle.allow_group_file();
-        }
     }
 }

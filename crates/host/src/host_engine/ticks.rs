@@ -99,7 +99,6 @@ impl Engine {
         self.tick_members();
         self.end_upgrade();
         self.with_agent(|agent, host, _| agent.tick(host));
-        self.allow_kept_files();
         let (groups, storage, transport) =
             (&mut self.groups, &mut self.storage, &mut self.transport);
         self.compaction.tick(groups, storage, transport);
@@ -156,8 +155,7 @@ impl Engine {
             HostHealth::Good
         };
         let has_placement = catalog.is_enabled();
-        let transport = &self.transport;
-        for id in self.groups.begin_tick(health, has_placement, transport) {
+        for id in self.groups.begin_tick(health, has_placement) {
             self.tick_group(id, ticks, knows_members);
         }
         // `suspect` advances the clocks of all groups, so they must have had their tick.

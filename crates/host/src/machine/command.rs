@@ -60,31 +60,10 @@ const HEADER_BYTES: usize = 1 + 8 + 4 + 8 + 4;
 /// allocations.
 const BLOCK_BYTES: usize = 4096;
 
+/// Encodes the content of log entries.
+pub(crate) struct LogCommand;
+
 /// The content of a log entry: a request of a caller, and the data that identifies it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogCommand {
-    /// The id of the request. It stays the same if the host has to send the request again.
-    pub id: RequestId,
-    /// The number of the oldest request that had no result yet when the host encoded this command.
-    /// The results of requests with lower numbers are no longer needed.
-    pub oldest: u64,
-    /// The request itself.
-    pub request: Request,
-}
-
-/// A request that a caller sends to a group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
-    /// Apply this command to the state machine.
-    Write(Bytes),
-    /// Add a member to the cluster, remove a member, or replace one.
-    ChangeNames(NamesChange),
-    /// Create the group with this id. Its first voters are the current voters of the group that
-    /// receives this request. If the group exists already, its first voters stay the same.
-    CreateGroup(GroupId),
-}
-
-/// The content of a log entry of any kind. [`Request`] is released, and cannot get further kinds.
 pub(crate) struct Decoded {
     pub(crate) id: RequestId,
     pub(crate) oldest: u64,
@@ -288,12 +267,8 @@ impl LogCommand {
     /// `oldest` is the number of the oldest unfinished request of this host. This can be the write
     /// itself, so `oldest` is at most `id.number`. `chunk` is a block of memory that several small
     /// commands share.
-    #[must_use]
-    pub fn write(chunk: &mut BytesMut, id: RequestId, oldest: u64, data: &[u8]) -> Bytes {
-        Self::write_in(None, chunk, id, oldest, data)
-    }
-
-    /// Encodes a write like [`write`](Self::write). `Guard::Fence` makes it a fenced write.
+    ///
+    /// `Guard::Fence` makes it a fenced write.
     /// `Guard::Latches` makes it the request of a transaction, which the leader still has to
     /// evaluate.
     pub(crate) fn write_in(
@@ -323,7 +298,7 @@ impl LogCommand {
         reason = "text can always be written as JSON"
     )]
     #[must_use]
-    pub fn change_names(id: RequestId, oldest: u64, change: &NamesChange) -> Bytes {
+    pub(crate) fn change_names(id: RequestId, oldest: u64, change: &NamesChange) -> Bytes {
         let json = serde_json::to_vec(change).expect("it is text");
         Self::encode(&mut BytesMut::new(), CHANGE_NAMES, id, oldest, &json)
     }
@@ -333,7 +308,7 @@ impl LogCommand {
     /// `oldest` is the number of the oldest unfinished request of this host. This can be the new
     /// request itself, so `oldest` is at most `id.number`.
     #[must_use]
-    pub fn create_group(id: RequestId, oldest: u64, group: GroupId) -> Bytes {
+    pub(crate) fn create_group(id: RequestId, oldest: u64, group: GroupId) -> Bytes {
         Self::encode_group_id(CREATE_GROUP, id, oldest, group)
     }
 
@@ -448,32 +423,6 @@ impl LogCommand {
             chunk.split().freeze()
         }
     }
-
-    /// Decodes the data of a log entry. Returns `None` if [`Request`] has no variant for the entry,
-    /// for example because a later release has written it.
-    #[must_use]
-    pub fn decode(mut bytes: Bytes) -> Option<Self> {
-        let decoded = Decoded::of(&bytes)?;
-        let request = match decoded.content {
-            Content::Write => Request::Write(bytes.split_off(HEADER_BYTES)),
-            Content::ChangeNames(change) => Request::ChangeNames(change),
-            Content::CreateGroup(group) => Request::CreateGroup(group),
-            Content::DeleteGroup(_)
-            | Content::FencedWrite(_)
-            | Content::Response(_)
-            | Content::Verify
-            | Content::ChangeCluster(_)
-            | Content::Directive(_)
-            | Content::Reset(_)
-            | Content::Release
-            | Content::CompleteSplit => return None,
-        };
-        Some(Self {
-            id: decoded.id,
-            oldest: decoded.oldest,
-            request,
-        })
-    }
 }
 
 impl Content {
@@ -540,7 +489,7 @@ fn the_released_bytes_stay() {
         request,
         transaction.to_entry(period, b"yes", Some(b"data")),
         transaction.to_entry(period, b"no", None),
-        LogCommand::write(&mut BytesMut::new(), id, 3, b"data"),
+        LogCommand::write_in(None, &mut BytesMut::new(), id, 3, b"data"),
         LogCommand::write_in(
             Some(&Guard::Fence(period)),
             &mut BytesMut::new(),
@@ -583,17 +532,14 @@ mod tests {
         };
         for (number, oldest, data) in [(0, 0, ""), (9, 4, "a command"), (u64::MAX, u64::MAX, "x")] {
             let id = RequestId { origin, number };
-            let bytes = LogCommand::write(&mut BytesMut::new(), id, oldest, data.as_bytes());
-            let data = Bytes::from_static(data.as_bytes());
-            let request = Request::Write(data);
-            let command = LogCommand {
-                id,
-                oldest,
-                request,
-            };
-            assert_eq!(LogCommand::decode(bytes.clone()), Some(command));
+            let bytes =
+                LogCommand::write_in(None, &mut BytesMut::new(), id, oldest, data.as_bytes());
+            let decoded = Decoded::of(&bytes).unwrap();
+            assert_eq!((decoded.id, decoded.oldest), (id, oldest));
+            assert!(matches!(decoded.content, Content::Write));
+            assert_eq!(&bytes[HEADER_BYTES..], data.as_bytes());
             for length in 0..HEADER_BYTES {
-                assert_eq!(LogCommand::decode(bytes.slice(..length)), None);
+                assert!(Decoded::of(&bytes[..length]).is_none());
             }
         }
         let id = RequestId { origin, number: 1 };
@@ -601,14 +547,14 @@ mod tests {
             add: Some("new".to_owned()),
             remove: None,
         };
-        let command = LogCommand::decode(LogCommand::change_names(id, 1, &change)).unwrap();
-        assert_eq!(command.request, Request::ChangeNames(change));
-        let command = LogCommand::decode(LogCommand::create_group(id, 1, GroupId(7))).unwrap();
-        assert_eq!(command.request, Request::CreateGroup(GroupId(7)));
+        let decoded = Decoded::of(&LogCommand::change_names(id, 1, &change)).unwrap();
+        assert!(matches!(decoded.content, Content::ChangeNames(it) if it == change));
+        let decoded = Decoded::of(&LogCommand::create_group(id, 1, GroupId(7))).unwrap();
+        assert!(matches!(decoded.content, Content::CreateGroup(GroupId(7))));
     }
 
     #[test]
     fn a_command_of_a_later_release_is_not_known() {
-        assert_eq!(LogCommand::decode(Bytes::from_static(&[200, 1, 2])), None);
+        assert!(Decoded::of(&[200, 1, 2]).is_none());
     }
 }

@@ -136,7 +136,7 @@ pub trait DiskStateMachine: Send + Sync + 'static {
     ///
     /// This saves the space and the writes for that copy. But the reader stays open for the whole
     /// transfer, and for a minute after a broken connection. The host still uses a file if the
-    /// reader fails or stands still for 8 seconds, or if the receiver runs an earlier release.
+    /// reader fails or stands still for 8 seconds.
     fn streams_snapshots(&self) -> bool {
         false
     }

@@ -9,7 +9,6 @@
 //! all these positions.
 
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -43,37 +42,27 @@ pub(crate) enum ListedState {
 pub(crate) struct GroupFile {
     files: AnyFiles,
     /// The length of the longest list that stays in the positions.
-    max_listed: AtomicUsize,
+    max_listed: usize,
     /// The beginning of the file that positions can need.
     content: Mutex<Vec<u8>>,
 }
 
-/// The public type `Replica` contains this one, and was released with this trait.
-impl std::panic::RefUnwindSafe for GroupFile {}
-
 impl GroupFile {
     pub(crate) const NAME: &str = NAME;
 
-    /// Creates the handle without touching the disk. No list is moved into the file until
-    /// `allow_above` is called.
-    pub(crate) const fn new(files: AnyFiles) -> Self {
+    /// Creates the handle without touching the disk.
+    pub(crate) const fn new(files: AnyFiles, max_listed: usize) -> Self {
         Self {
             files,
-            max_listed: AtomicUsize::new(usize::MAX),
+            max_listed,
             content: Mutex::new(Vec::new()),
         }
-    }
-
-    /// Allows the file for a list with more than `count` groups. Earlier releases cannot open the
-    /// state machine afterwards.
-    pub(crate) fn allow_above(&self, count: usize) {
-        self.max_listed.store(count, Ordering::Relaxed);
     }
 
     /// Returns whether a list of `count` groups is too long to be stored with each position, and
     /// belongs in this file.
     pub(super) fn is_wanted_for(&self, count: usize) -> bool {
-        count > self.max_listed.load(Ordering::Relaxed)
+        count > self.max_listed
     }
 
     /// Replaces the file by an empty one, and returns its empty prefix. The state machine stores a

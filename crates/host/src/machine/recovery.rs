@@ -1,50 +1,22 @@
 //! How a replica applies its whole log, and begins a new one. Restores need this, and groups that
-//! an earlier release has marked for recovery.
+//! have the log key `RECOVER`.
 
-use almadia::{ConfState, HardState, LogId, Membership, Payload, StorageError};
+use almadia::{HardState, LogId};
 
 use super::Machine;
 use super::replica::Replica;
 use crate::error::replica::ReplicaError;
 use crate::log::{Batch, Files, GroupLog};
-use crate::membership::Members;
 use crate::snapshots::Snapshots;
 use crate::storage::entries_from;
 use crate::storage::group::write;
-
-/// Returns the members that the group would have if all entries in its log were applied. Does not
-/// change the state machine.
-///
-/// # Errors
-///
-/// If the log cannot be read.
-pub fn look_ahead<M: Machine, F: Files>(
-    replica: &Replica<M>,
-    log: &GroupLog<F>,
-) -> Result<(ConfState, Members), StorageError> {
-    let mut members = Members::clone(replica.members());
-    let replicas = Membership::try_from(replica.replicas());
-    let mut replicas =
-        replicas.map_err(|_| StorageError::Contract("the stored membership is invalid"))?;
-    let next = replica.last_applied().index.next();
-    for entries in entries_from(log, next.max(log.first_index())) {
-        for entry in &entries? {
-            if let Payload::Change(change) = &entry.payload {
-                // An impossible change has no effect.
-                replicas = replicas.changed(change).unwrap_or(replicas);
-                members.changed(change);
-            }
-        }
-    }
-    Ok((replicas.to_conf_state(), members))
-}
 
 /// Applies all entries in the log of a group, even if it is not known whether they were committed.
 ///
 /// # Errors
 ///
 /// If the log cannot be read or does not continue the state, or if the state machine fails.
-pub fn replay<M: Machine, F: Files>(
+pub(crate) fn replay<M: Machine, F: Files>(
     replica: &mut Replica<M>,
     log: &GroupLog<F>,
 ) -> Result<(), ReplicaError> {
@@ -67,7 +39,7 @@ pub fn replay<M: Machine, F: Files>(
 /// # Errors
 ///
 /// If the state machine cannot create a snapshot now, or if the file cannot be written.
-pub fn replace_log<M: Machine, F: Files>(
+pub(crate) fn replace_log<M: Machine, F: Files>(
     replica: &Replica<M>,
     log: &GroupLog<F>,
     snapshots: &Snapshots<F>,
@@ -105,7 +77,7 @@ fn hard_state_at<F: Files>(last: LogId, log: &GroupLog<F>) -> HardState {
 /// # Errors
 ///
 /// If the state machine cannot store its position, or its state cannot be written.
-pub fn begin_with_state<M: Machine, F: Files>(
+pub(crate) fn begin_with_state<M: Machine, F: Files>(
     replica: &mut Replica<M>,
     log: &GroupLog<F>,
     snapshots: &Snapshots<F>,

@@ -283,11 +283,6 @@ impl<M: Machine> Replica<M> {
         Some((first, indexes.next_back().unwrap_or(first)))
     }
 
-    /// Removes the other groups for which `keep` returns false from the list of the cluster.
-    pub fn retain_groups(&mut self, keep: impl Fn(u64) -> bool) {
-        self.state.groups.rewrite().retain(|&id, _| keep(id.0));
-    }
-
     /// Returns the current members of the Raft group, by their replica ids.
     pub const fn replicas(&self) -> &ConfState {
         &self.state.replicas
@@ -764,10 +759,10 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// Decodes the result of [`Request::CreateGroup`](super::command::Request::CreateGroup), which
+/// Decodes the result of [`Content::CreateGroup`](super::command::Content::CreateGroup), which
 /// contains the first voters of the group.
 #[must_use]
-pub fn first_voters(result: &[u8]) -> ConfState {
+pub(crate) fn first_voters(result: &[u8]) -> ConfState {
     let ids = result.chunks_exact(8);
     let ids = ids.filter_map(|id| NodeId::new(u64::from_le_bytes(id.try_into().ok()?)));
     ConfState::of_voters(ids)

@@ -24,7 +24,7 @@ use crate::tuning::KEPT_RESULT_BYTES;
 /// Limits how far the writes of a host to a group can run ahead of the oldest unfinished one. For
 /// example, while write 0 is unfinished, the host accepts the writes 1 to 65535. Write 65536 has to
 /// wait, even if the writes 1 to 65535 are finished.
-pub const MAX_UNFINISHED: u64 = 1 << 16;
+pub(crate) const MAX_UNFINISHED: u64 = 1 << 16;
 
 /// The number of removed members whose results are kept.
 const MAX_FORMER: usize = 16;
@@ -75,7 +75,7 @@ pub struct RequestId {
 
 /// The decision about a write in a committed log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub(crate) enum Admission {
     /// The write was not applied yet. Apply it now.
     New,
     /// An earlier log entry contained the same write, which is being applied but has no result yet.
@@ -89,7 +89,7 @@ pub enum Admission {
 
 /// The results of the latest writes of all hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Requests {
+pub(crate) struct Requests {
     /// The writes of each host, by the id of its replica.
     origins: LiteMap<u64, Session>,
 }
@@ -137,7 +137,7 @@ impl Requests {
     ///
     /// `oldest` is the number of the oldest write for which the same host still waits. The results
     /// of earlier writes are deleted.
-    pub fn admit(&mut self, id: RequestId, oldest: u64) -> Admission {
+    pub(crate) fn admit(&mut self, id: RequestId, oldest: u64) -> Admission {
         let replica = id.origin.replica;
         let session = match grow_map(&mut self.origins, replica).entry(replica) {
             Entry::Vacant(vacant) => vacant.insert(Session::new(id.origin.start)),
@@ -182,7 +182,7 @@ impl Requests {
 
     /// Stores the result of a write that was [`New`](Admission::New). Ignores the result if the
     /// host no longer waits for it.
-    pub fn applied(&mut self, id: RequestId, result: Bytes) {
+    pub(crate) fn applied(&mut self, id: RequestId, result: Bytes) {
         let session = self.origins.get_mut(&id.origin.replica);
         let session = session.filter(|session| session.start == id.origin.start);
         let slot = session.and_then(|session| {
@@ -226,7 +226,7 @@ impl Requests {
     /// A removed member can come back and send its writes again. If their results are still stored,
     /// the member receives them. Otherwise it receives no results. In both cases, the writes are
     /// not applied again.
-    pub fn forget_former(&mut self, is_member: impl Fn(u64) -> bool) {
+    pub(crate) fn forget_former(&mut self, is_member: impl Fn(u64) -> bool) {
         let former = self.origins.iter_mut();
         let former = former.filter(|(id, it)| !it.results.is_empty() && !is_member(**id));
         let mut former: Vec<&mut Session> = former.map(|(_, session)| session).collect();
@@ -241,7 +241,7 @@ impl Requests {
 
     /// Returns the result of a write, if it is still stored.
     #[must_use]
-    pub fn result(&self, id: RequestId) -> Option<&Bytes> {
+    pub(crate) fn result(&self, id: RequestId) -> Option<&Bytes> {
         let session = self.origins.get(&id.origin.replica)?;
         let position = id.number.checked_sub(session.oldest)?;
         match session.results.get(position as usize)? {
@@ -276,7 +276,7 @@ impl Requests {
     }
 
     /// Appends all results to `out`, for a snapshot. All integers are little-endian.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         self.encode_with(false, out);
     }
 
@@ -311,7 +311,7 @@ impl Requests {
     /// Decodes the bytes that [`encode`](Self::encode) has written. Returns `None` if the bytes are
     /// invalid.
     #[must_use]
-    pub fn decode(mut bytes: Bytes) -> Option<Self> {
+    pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
         let bytes = &mut bytes;
         let mut requests = Self::default();
         for _ in 0..bytes.try_get_u32_le().ok()? {

@@ -15,12 +15,12 @@ use crate::small::SortedMap;
 use crate::tuning::{ELECTION_TICKS, RELAY_TICKS, SILENCE_TICKS};
 
 /// The number of ticks between two keepalive messages of a host with several groups.
-pub const ALIVE_TICKS: u32 = 2;
+pub(crate) const ALIVE_TICKS: u32 = 2;
 
 /// The information of a host about the other hosts: when the last message from each host arrived,
 /// and which disks are full.
 #[derive(Clone, Debug, Default)]
-pub struct Liveness {
+pub(crate) struct Liveness {
     now: Tick,
     heard: BTreeMap<HostId, Tick>,
     /// The hosts whose disks are full.
@@ -70,24 +70,14 @@ impl PartialPartitions {
 }
 
 impl Liveness {
-    /// Records that a message from this host has arrived.
-    pub fn heard(&mut self, host: NodeId) {
-        self.note_heard(HostId::of_member(host));
-    }
-
     /// Records that a message from this host has arrived in the current tick.
     pub(crate) fn note_heard(&mut self, host: HostId) {
         self.heard.insert(host, self.now);
     }
 
     /// Advances the clock by one tick.
-    pub const fn tick(&mut self) {
+    pub(crate) const fn tick(&mut self) {
         self.now = self.now.next();
-    }
-
-    /// Records whether the disk of a host is full.
-    pub fn set_full(&mut self, host: NodeId, is_full: bool) {
-        self.set_host_full(HostId::of_member(host), is_full);
     }
 
     pub(crate) fn set_host_full(&mut self, host: HostId, is_full: bool) {
@@ -254,7 +244,7 @@ impl Liveness {
 
     /// Returns whether the disk of a host is full.
     #[must_use]
-    pub fn is_full(&self, host: NodeId) -> bool {
+    pub(crate) fn is_full(&self, host: NodeId) -> bool {
         self.is_host_full(HostId::of_member(host))
     }
 
@@ -265,13 +255,13 @@ impl Liveness {
     /// Returns whether a host may have failed, because no message from it has arrived for some
     /// time.
     #[must_use]
-    pub fn is_silent(&self, host: NodeId) -> bool {
+    pub(crate) fn is_silent(&self, host: NodeId) -> bool {
         !self.was_heard(host, SILENCE_TICKS)
     }
 
     /// Returns whether a message from this host has arrived within the last `ticks` ticks.
     #[must_use]
-    pub fn was_heard(&self, host: NodeId, ticks: u64) -> bool {
+    pub(crate) fn was_heard(&self, host: NodeId, ticks: u64) -> bool {
         self.was_host_heard(HostId::of_member(host), ticks)
     }
 
@@ -290,7 +280,7 @@ mod tests {
         let host = NodeId::new(1).expect("it is not zero");
         let mut liveness = Liveness::default();
         assert!(liveness.is_silent(host));
-        liveness.heard(host);
+        liveness.note_heard(HostId::of_member(host));
         let ticks = (0..20).take_while(|_| {
             liveness.tick();
             !liveness.is_silent(host)

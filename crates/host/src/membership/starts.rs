@@ -23,7 +23,7 @@ const WRITES: u64 = 100;
 
 /// The description of one start of a replica, which the replica sends to the other hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Start {
+pub(crate) struct Start {
     /// The number of starts of the replica, including this one.
     pub count: u32,
     /// A random number for this start. It differs if two copies of the same directory are started.
@@ -34,7 +34,7 @@ pub struct Start {
 
 /// The last known start of each other replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Starts(SortedMap<HostId, Known>);
+pub(crate) struct Starts(SortedMap<HostId, Known>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Known {
@@ -48,7 +48,7 @@ struct Known {
 
 /// The decision whether a replica can take part after a start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// This start is known already, and the replica can take part.
     Known,
     /// The replica was started again, and can take part. Store the changed [`Starts`] on the disk.
@@ -61,7 +61,7 @@ impl Starts {
     /// Decides whether a replica can take part after this start. Returns `Known` for the start that
     /// is already recorded, and `New` after recording a later one. Returns `Outdated` for an
     /// earlier start or an old copy of the directory, which must not take part.
-    pub fn admit(&mut self, replica: HostId, start: Start) -> Verdict {
+    pub(crate) fn admit(&mut self, replica: HostId, start: Start) -> Verdict {
         if self.is_last(replica, start) {
             return Verdict::Known;
         }
@@ -96,13 +96,13 @@ impl Starts {
     /// Returns whether this is the latest known start of the replica. If not, the replica or
     /// another copy of its directory was started later.
     #[must_use]
-    pub fn is_last(&self, replica: HostId, start: Start) -> bool {
+    pub(crate) fn is_last(&self, replica: HostId, start: Start) -> bool {
         let known = self.0.get(&replica);
         known.is_some_and(|known| known.start == start)
     }
 
     /// Records the number of the last durable write that a replica has reported.
-    pub fn reported(&mut self, replica: HostId, last_write: u64) {
+    pub(crate) fn reported(&mut self, replica: HostId, last_write: u64) {
         if let Some(known) = self.0.get_mut(&replica) {
             known.last_write = last_write;
         }
@@ -112,7 +112,7 @@ impl Starts {
     /// if a replica has made at least `WRITES` writes since its number was last stored. After the
     /// result true, the host must store them immediately, because the next call counts from the new
     /// numbers.
-    pub fn is_to_store(&mut self) -> bool {
+    pub(crate) fn is_to_store(&mut self) -> bool {
         self.is_behind_by(WRITES)
     }
 

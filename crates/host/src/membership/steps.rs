@@ -12,7 +12,7 @@ use crate::small::SortedMap;
 
 /// The next step of a leader on the way to the wanted members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// Propose this membership change.
     Change(MembershipChange),
     /// Transfer leadership to this replica, because the current leader has to leave the group. The

@@ -153,11 +153,6 @@ impl Head {
         profiles.filter_map(|(&host, it)| Some((host, it.programs.get(PIN_KEY)?.version)))
     }
 
-    /// Returns whether the catalog already has data that earlier releases cannot read.
-    pub(super) fn has_versions(&self) -> bool {
-        !self.versions.is_empty() || self.profiles.values().any(|it| !it.programs.is_empty())
-    }
-
     /// Raises the version of each kind for which all its hosts are ready. A member that has not
     /// reported yet prevents this.
     fn raise_versions(&mut self) {
@@ -375,8 +370,7 @@ impl Catalog {
         self.head.created == 0
     }
 
-    /// Returns whether the catalog already has data of the feature
-    /// [`BALANCE`](crate::membership::Features::BALANCE).
+    /// Returns whether the catalog already has sizes, loads or rooms.
     pub(crate) const fn uses_weights(&self) -> bool {
         self.head.balancing.is_some()
     }

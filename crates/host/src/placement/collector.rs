@@ -133,18 +133,16 @@ impl StatusCollector {
         }
     }
 
-    /// Starts to collect the status of the group `of` for `caller`. `is_known` means that the hosts
-    /// support the request about a single group, so that only the hosts of this group are asked.
-    /// Otherwise, or if `of` has no record, asks all running hosts about all groups.
+    /// Starts to collect the status of the group `of` for `caller`, from the hosts of this group.
+    /// If `of` has no record, asks all running hosts about all groups.
     pub(crate) fn begin(
         &mut self,
         of: GroupId,
-        is_known: bool,
         caller: Sender<CollectedStatus>,
         catalog: &CatalogCopy,
         outbox: &mut RelayOutbox,
     ) {
-        let record = if is_known { catalog.record(of) } else { None };
+        let record = catalog.record(of);
         let of = if record.is_some() { of } else { CATALOG };
         let is_asked = |&host: &HostId| {
             catalog.view.is_running(host) && record.is_none_or(|it| it.replica_on(host).is_some())

@@ -19,7 +19,7 @@ use crate::clock::Tick;
 use crate::group::GroupsView;
 use crate::jobs::{Jobs, TypedJob};
 use crate::log::GroupId;
-use crate::membership::{CATALOG, ClusterChange, FIRST_GROUP, Features, HostId, Liveness};
+use crate::membership::{CATALOG, ClusterChange, FIRST_GROUP, HostId, Liveness};
 use crate::settings::Settings;
 use crate::small::SortedMap;
 use crate::snapshots::DiskSpace;
@@ -190,7 +190,7 @@ impl Coordinator {
             return Vec::new();
         }
         self.update_health(&mut catalog.view, hosts, transport, groups, storage);
-        self.report_profile(catalog, reconciler, transport, groups, storage.me());
+        self.report_profile(catalog, reconciler, groups, storage.me());
         let view = &catalog.view;
         let leads = groups
             .get(CATALOG)
@@ -273,7 +273,6 @@ impl Coordinator {
         &self,
         catalog: &mut CatalogCopy,
         reconciler: &Reconciler,
-        transport: &Transport,
         groups: &GroupsView,
         me: HostId,
     ) {
@@ -285,18 +284,12 @@ impl Coordinator {
             zone: groups.settings.zone.clone(),
             kinds: reconciler.kinds.0.keys().cloned().collect(),
             is_nearly_full,
+            programs: reconciler.programs().clone(),
+            failing: reconciler.failing_kinds().collect(),
             ..Profile::default()
         };
-        // Earlier releases refuse the other fields. So each one stays empty until all members know
-        // it, or the catalog already has such data.
-        let all_have = |feature| groups.all_members_have(feature, transport);
-        if all_have(Features::VERSIONS) || head.has_versions() {
-            profile.programs = reconciler.programs().clone();
-        }
-        if all_have(Features::FAILING_KINDS) {
-            profile.failing = reconciler.failing_kinds().collect();
-        }
-        if all_have(Features::BALANCE) && is_nearly_full || catalog.catalog().uses_weights() {
+        if groups.settings.limits.has_weights && is_nearly_full || catalog.catalog().uses_weights()
+        {
             profile.room_bytes = self.room_bytes;
         }
         if head.member_list.names.contains_key(&me) && head.profiles.get(&me) != Some(&profile) {

@@ -204,8 +204,7 @@ impl CatalogCopy {
     }
 
     /// Sets whether deletions and recoveries begin a retirement in the catalog. `formats` are the
-    /// stored formats that the cluster has begun to use. Earlier releases do not know the commands
-    /// for retirements.
+    /// stored formats that the cluster has begun to use.
     pub(crate) const fn use_formats(&mut self, formats: Features) {
         self.view.records_retirements = formats.has(Features::RETIREMENTS);
     }

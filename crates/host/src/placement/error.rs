@@ -20,10 +20,8 @@ pub enum PlacementError {
     /// The cluster does not use placement.
     #[error("placement is not enabled. Call `Placement::enable` first")]
     NotEnabled,
-    /// A member runs a release without placement, or without this call.
-    #[error(
-        "not all members run a release with placement and with this call. Upgrade them, and try again"
-    )]
+    /// A member does not understand a request of this host, because their releases differ.
+    #[error("not all members run a release with this call. Upgrade them, and try again")]
     NeedsUpgrade,
     /// The cluster has used ids that placement needs.
     #[error(

@@ -84,15 +84,6 @@ pub(crate) enum ReadRequest {
 }
 
 impl ReadRequest {
-    /// Returns whether a release without [watches](crate::membership::Features::WATCHES) drops a
-    /// whole message with this request.
-    pub(super) const fn needs_watches(&self) -> bool {
-        matches!(
-            self,
-            Self::Watch(..) | Self::Ready | Self::Verify | Self::KeySpan(_)
-        )
-    }
-
     pub(crate) const fn is_query(&self) -> bool {
         matches!(self, Self::Query(_) | Self::Confirmed(_))
     }

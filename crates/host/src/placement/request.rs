@@ -67,8 +67,6 @@ pub(crate) enum PlacementRequest {
         Sender<String>,
         OrderSender,
     ),
-    /// Returns whether all members know reservations.
-    CanReserve(Sender<bool>),
     Adopt(Description, GroupId, OrderSender),
     /// These two concern one placed group, or all for the catalog. The flag is true if the copy of
     /// the catalog is current.

@@ -27,10 +27,9 @@ use crate::event_log::LogLine;
 use crate::group::GroupsView;
 use crate::jobs::reply;
 use crate::log::GroupId;
-use crate::membership::{CATALOG, Features, HostId, Liveness};
+use crate::membership::{CATALOG, HostId, Liveness};
 use crate::small::SortedMap;
 use crate::storage::Storage;
-use crate::transport::Transport;
 use crate::tuning::{RETIREMENT_TICKS, SCATTER_GATHER_TICKS};
 
 const UNCONFIRMED: &str =
@@ -244,15 +243,10 @@ impl Retirements {
         &mut self,
         local: &mut ReconcilerContext<'_>,
         reconciler: &Reconciler,
-        transport: &Transport,
         outbox: &mut RelayOutbox,
     ) {
         while let Some((host, rpc_id, (id, index))) = self.calls.next_request() {
-            // A host without this feature does not know the request. It is not asked, so the caller
-            // waits until the timeout.
-            if transport.all_have(host.non_zero().as_slice(), Features::BOUNDS) {
-                outbox.push_back((host, id, Relay::Retire(rpc_id, index)));
-            }
+            outbox.push_back((host, id, Relay::Retire(rpc_id, index)));
         }
         while let Some(((id, waiter), responses)) = self.calls.next_result() {
             for late in responses.iter().filter(|it| !it.is_complete) {

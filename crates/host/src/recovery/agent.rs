@@ -37,7 +37,7 @@ use crate::service::own_types::decode_own;
 use crate::small::SortedMap;
 use crate::status::State;
 use crate::storage::{RequestNumber, Storage};
-use crate::transport::{Link, NoReply, Transport, report_undecodable};
+use crate::transport::{Link, Transport, report_undecodable};
 use crate::tuning::REQUEST_TICKS;
 
 /// A call of the procedure that runs on this host.
@@ -168,9 +168,9 @@ impl Agent {
     }
 
     /// Handles another host's reply to a request of this host, or the lack of a reply.
-    pub(crate) fn replied(&mut self, link: Link, result: Result<Bytes, NoReply>) {
+    pub(crate) fn replied(&mut self, link: Link, reply: Option<Bytes>) {
         if let Some(rpc_id) = self.sent.remove(&link) {
-            self.collect(rpc_id, decode_outcome(result));
+            self.collect(rpc_id, decode_outcome(reply));
         }
     }
 

@@ -14,7 +14,7 @@ use crate::placement::Amendment;
 use crate::service::own_types::decode_own;
 use crate::small::SortedMap;
 use crate::storage::{EntryId, LogExtent};
-use crate::transport::{NoReply, report_undecodable};
+use crate::transport::report_undecodable;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RecoveryRequest {
@@ -91,8 +91,7 @@ pub(crate) enum PauseRequest {
     /// The leaders append no further writes. The reply lists no replicas.
     Begin(SessionId),
     End(SessionId),
-    /// Whether new splits wait. The reply lists no replicas. An earlier release answers with
-    /// [`Failure::OldRelease`].
+    /// Whether new splits wait. The reply lists no replicas.
     Splits(SessionId, bool),
 }
 
@@ -204,7 +203,7 @@ pub(crate) struct Inventory {
     pub(super) catalog_members: BTreeSet<HostId>,
     /// The hosts that have sent something within the last election timeout.
     pub(super) heard: BTreeSet<HostId>,
-    /// The members that have announced a release without this protocol.
+    /// Always empty. A host with 0.1.4 expects the field.
     pub(super) outdated: BTreeSet<HostId>,
     pub(super) has_leases: bool,
     /// The highest index of the catalog on which the host has acted.
@@ -289,15 +288,6 @@ impl StoredReplica {
     }
 }
 
-impl From<NoReply> for Failure {
-    fn from(cause: NoReply) -> Self {
-        match cause {
-            NoReply::Silence => Self::Silence,
-            NoReply::OldRelease => Self::OldRelease,
-        }
-    }
-}
-
 pub(super) fn failed(error: impl ToString) -> Failure {
     Failure::Error(error.to_string())
 }
@@ -307,8 +297,8 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// Decodes the reply of another host. A missing or undecodable reply becomes a `Failure`.
-pub(super) fn decode_outcome(reply: Result<Bytes, NoReply>) -> Outcome {
-    decode_own(&reply?)
+pub(super) fn decode_outcome(reply: Option<Bytes>) -> Outcome {
+    decode_own(&reply.ok_or(Failure::Silence)?)
         .inspect_err(|_| report_undecodable("reply", None))
         .map_err(failed)?
 }

@@ -43,13 +43,6 @@ pub(crate) async fn recover_group(
     }
     let mut participants = Participants::new(hosts, Some(id));
     participants.require(vec![participants.me()]).await?;
-    // A member that is not lost and whose release lacks the recovery protocol has to be upgraded
-    // first.
-    let is_old = participants
-        .inventories
-        .values()
-        .flat_map(|it| &it.outdated)
-        .any(|it| !is_listed(it));
     // While the group has lacked voters since its last recovery, other hosts can keep older
     // replicas. They need not answer.
     let mut all = BTreeSet::from_iter(asked.iter().copied());
@@ -79,7 +72,6 @@ pub(crate) async fn recover_group(
         decision => decision,
     };
     match decision {
-        Some(GroupDecision::Continues(_)) if is_old => return Err(PlacementError::NeedsUpgrade),
         Some(GroupDecision::Continues(_)) => {}
         Some(GroupDecision::NoCopy(damaged)) if damaged.iter().all(is_listed) => {
             return Err(PlacementError::NoData(record.description.name));

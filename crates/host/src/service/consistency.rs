@@ -37,7 +37,7 @@ use super::own_types::decode_own;
 use super::value::Value;
 use crate::clock::Tick;
 use crate::machine::{CheckKind, Items, Losses, ServiceHooks, ServiceSchedule};
-use crate::membership::{Features, HostId, ReplicaId};
+use crate::membership::{HostId, ReplicaId};
 use crate::settings::{Divergence, Settings};
 use crate::situations::situation;
 use crate::small::{SMALL_BYTES, grow_map};
@@ -99,7 +99,7 @@ impl DigestReport {
     }
 }
 
-/// What follows the [`Note`] with a report of a service. Earlier releases neither send nor read it.
+/// What follows the [`Note`] with a report of a service.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct UpgradeInfo {
     /// The highest version to which the group may rise.
@@ -146,7 +146,7 @@ struct PeerReport {
 
 impl PeerReport {
     /// Keeps the parts of a report that the replica `me` needs. `upgrade` is `None` if the sender
-    /// runs no service, or an earlier release.
+    /// runs no service.
     fn new(report: &DigestReport, upgrade: Option<UpgradeInfo>, me: NodeId, tick: Tick) -> Self {
         let thirds = report
             .comparisons
@@ -222,8 +222,6 @@ pub(crate) struct Checks {
     hooks: Option<Box<ServiceHooks>>,
     service: Option<Box<ServiceTracker>>,
     pub(crate) divergence: Divergence,
-    /// Only a host in the simulator that stands for an earlier release lacks some.
-    features: Features,
     pub(crate) held_version: u32,
     /// The last entry that the replica had when it was opened.
     pub(crate) opened_with: u64,
@@ -263,7 +261,6 @@ impl Checks {
             hooks: hooks.map(Box::new),
             service: None,
             divergence,
-            features: settings.features,
             held_version: settings.held_version,
             opened_with: 0,
             max_note_bytes: settings.max_message_bytes() as usize,
@@ -277,12 +274,6 @@ impl Checks {
             asks_since: None,
             outbox: Vec::new(),
         })
-    }
-
-    /// Returns false only for a simulated host of an earlier release, which lacks the protocol for
-    /// version upgrades.
-    const fn knows_versions(&self) -> bool {
-        self.features.has(Features::VERSIONS)
     }
 
     pub(crate) const fn is_service(&self) -> bool {
@@ -312,9 +303,6 @@ impl Checks {
     /// state machine. It contains the highest version that this replica allows, and which losses of
     /// fields its state has had.
     fn upgrade_info(&self, own: LocalStatus) -> Option<UpgradeInfo> {
-        if !self.knows_versions() {
-            return None;
-        }
         let summary = self.losses()?.summary();
         Some(UpgradeInfo {
             allows: self.allows(own.has_read),
@@ -344,7 +332,7 @@ impl Checks {
     }
 
     /// Queues a note for a peer. `upgrade` and the second hashes in `second_hashes` come after the
-    /// note, where earlier releases ignore them.
+    /// note.
     fn send_with(
         &mut self,
         to: NodeId,
@@ -354,7 +342,7 @@ impl Checks {
     ) {
         let mut bytes = Vec::with_capacity(SMALL_BYTES);
         rmp_serde::encode::write(&mut bytes, note).expect("it contains only numbers and bytes");
-        let has_second_hashes = self.features.has(Features::BOUNDS) && !second_hashes.is_empty();
+        let has_second_hashes = !second_hashes.is_empty();
         if upgrade.is_some() || has_second_hashes {
             rmp_serde::encode::write(&mut bytes, &upgrade).expect("it contains only numbers");
         }

@@ -38,8 +38,7 @@ const ENTRIES_BYTES: u64 = 16 << 20;
 /// A short description of the log of a group. Hosts compare these descriptions to find the latest
 /// log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(alias = "Reach")]
-pub struct LogExtent {
+pub(crate) struct LogExtent {
     /// The id of the group.
     pub group: u64,
     /// The index of the last entry that is known to be committed. Another host with a later log
@@ -102,7 +101,7 @@ impl LogExtent {
     /// # Errors
     ///
     /// If the log cannot be read.
-    pub fn of<F: Files>(log: &GroupLog<F>) -> Result<Self, StorageError> {
+    pub(crate) fn of<F: Files>(log: &GroupLog<F>) -> Result<Self, StorageError> {
         let last = log.last_index();
         let committed = log.hard_state().commit_index.min(last);
         // Only committed entries are compacted, even if the stored commit index is older.
@@ -122,7 +121,7 @@ impl LogExtent {
 
     /// Returns the description for a group that has no log on this host.
     #[must_use]
-    pub fn nothing(group: u64) -> Self {
+    pub(crate) fn nothing(group: u64) -> Self {
         Self {
             group,
             committed: 0,
@@ -133,7 +132,7 @@ impl LogExtent {
 
     /// Returns the term and the index of the last entry.
     #[must_use]
-    pub fn last(&self) -> LogId {
+    pub(crate) fn last(&self) -> LogId {
         self.id_at(self.index)
     }
 
@@ -170,7 +169,7 @@ impl LogExtent {
 
 /// Returns the entries of a log from the index `next` on. Reads them in parts, because the whole
 /// log may not fit into memory.
-pub fn entries_from<F: Files>(
+pub(crate) fn entries_from<F: Files>(
     log: &GroupLog<F>,
     mut next: LogIndex,
 ) -> impl Iterator<Item = Result<Entries, StorageError>> + use<F> {
@@ -189,63 +188,12 @@ pub fn entries_from<F: Files>(
     })
 }
 
-/// Returns the messages that bring the log of another host up to date. `other` describes that log.
-/// The entries come from `log`, which `own` describes. The module documentation defines which of
-/// the two logs is later.
-///
-/// * If `log` is later, the messages contain the entries that the other host has to add.
-/// * If `log` is later, but compaction has removed all these entries, there is one message without
-///   entries. From this message, the other host learns that it cannot complete its log.
-/// * If `log` is not later, but has a higher commit index, there is one message without entries.
-///   From this message, the other host learns the commit index.
-/// * Otherwise, there are no messages.
-///
-/// All messages contain the commit index of `log`.
-pub fn later_entries<F: Files>(
-    log: &GroupLog<F>,
-    own: &LogExtent,
-    other: &LogExtent,
-) -> impl Iterator<Item = Result<AppendEntries, StorageError>> + use<F> {
-    // A log that lacks a committed entry of the other one is outdated, and yields no messages.
-    let own = Some(own).filter(|own| !own.lacks(other.last_committed()));
-    let committed = own.map(LogExtent::last_committed).unwrap_or_default();
-    let is_later =
-        |own: &&LogExtent| other.lacks(own.last_committed()) || own.last() > other.last();
-    let later = own.filter(is_later).map(LogExtent::last);
-    let first = log.first_index().max(LogIndex(other.committed).next());
-    let entries = later.map(|_| entries_from(log, first));
-    let reader = log.clone();
-    let entries = entries.into_iter().flatten().map(move |entries| {
-        let entries = entries?;
-        let before = entries.iter().next().map(|entry| entry.id.index.previous());
-        let before = before.unwrap_or_default();
-        let term = reader.term(before)?;
-        Ok(append(LogId::new(term.0, before.0), entries, committed))
-    });
-    let is_gone = log.last_index() < first;
-    let without_entries = match later {
-        Some(last) => is_gone.then_some(last),
-        // The other host has this entry, but does not know that it is committed.
-        None => (committed.index.0 > other.committed).then_some(committed),
-    };
-    let without_entries = without_entries.map(|id| Ok(append(id, Entries::empty(), committed)));
-    entries.chain(without_entries)
-}
-
-const fn append(prev_log: LogId, entries: Entries, committed: LogId) -> AppendEntries {
-    AppendEntries {
-        prev_log,
-        leader_commit: committed.index,
-        entries,
-    }
-}
-
 /// Returns the changes that add the entries and the commit index from a message to this log. The
-/// message comes from [`later_entries`] on another host. The new entries replace all existing
+/// message comes from another host. The new entries replace all existing
 /// entries from the first difference on.
 ///
 /// Returns `None` if this log lacks the entry before the new ones.
-pub fn take_over<F: Files>(log: &GroupLog<F>, later: &AppendEntries) -> Option<Batch> {
+pub(crate) fn take_over<F: Files>(log: &GroupLog<F>, later: &AppendEntries) -> Option<Batch> {
     let AppendEntries {
         prev_log,
         entries,
@@ -275,20 +223,6 @@ pub fn take_over<F: Files>(log: &GroupLog<F>, later: &AppendEntries) -> Option<B
         write(&mut batch, log.id(), None, &[new], Some(hard_state));
     }
     Some(batch)
-}
-
-/// Returns descriptions of the logs of all groups on this host. `log` can belong to any of these
-/// groups, because it gives access to the logs of the others.
-///
-/// # Errors
-///
-/// If a log cannot be read.
-pub fn reaches<F: Files>(log: &GroupLog<F>) -> Result<Vec<LogExtent>, StorageError> {
-    // The id 0 has the data of the host itself, and is no Raft group.
-    let groups = log.groups().into_iter().filter(|&group| group > GroupId(0));
-    groups
-        .map(|group| LogExtent::of(&log.other(group)))
-        .collect()
 }
 
 #[cfg(test)]

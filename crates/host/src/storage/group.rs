@@ -325,19 +325,19 @@ pub fn write_snapshot(
 /// Removes the last snapshot, and the log entries up to `last_unneeded`. Call this only after the
 /// state machine itself has stored the data of the snapshot and the effects of these entries on its
 /// disk.
-pub fn write_durable(batch: &mut Batch, group: GroupId, last_unneeded: LogId) {
+pub(crate) fn write_durable(batch: &mut Batch, group: GroupId, last_unneeded: LogId) {
     batch.put(group, SNAPSHOT, &[]);
     batch.cut(group, last_unneeded);
 }
 
 /// Adds the first voters of a group to `batch`. So the host can open the group after a restart
 /// without asking the other hosts.
-pub fn write_first_voters(batch: &mut Batch, group: GroupId, voters: &[u8]) {
+pub(crate) fn write_first_voters(batch: &mut Batch, group: GroupId, voters: &[u8]) {
     batch.put(group, FIRST, voters);
 }
 
 /// Returns the first voters of a group, if this host has stored them.
-pub fn read_first_voters<F: Files>(log: &GroupLog<F>) -> Option<Bytes> {
+pub(crate) fn read_first_voters<F: Files>(log: &GroupLog<F>) -> Option<Bytes> {
     log.value(FIRST)
 }
 
@@ -346,14 +346,14 @@ pub fn read_first_voters<F: Files>(log: &GroupLog<F>) -> Option<Bytes> {
 /// After the recovery of a cluster, only one host is left, and only its first group is ready. Each
 /// other group is recovered when it is opened. It then continues with the data of this host, and
 /// with this host as the only member.
-pub fn write_to_recover(batch: &mut Batch, group: GroupId, is_to_recover: bool) {
+pub(crate) fn write_to_recover(batch: &mut Batch, group: GroupId, is_to_recover: bool) {
     let flag: &[u8] = if is_to_recover { &[1] } else { &[] };
     batch.put(group, RECOVER, flag);
 }
 
 /// Returns whether a group still has to be recovered, because it was not opened since the recovery
 /// of the cluster.
-pub fn is_to_recover<F: Files>(log: &GroupLog<F>) -> bool {
+pub(crate) fn is_to_recover<F: Files>(log: &GroupLog<F>) -> bool {
     log.value(RECOVER).is_some_and(|flag| !flag.is_empty())
 }
 

@@ -61,12 +61,8 @@ impl Storage {
     }
 
     /// Returns how many bytes of writes fit until the log has 1.5 times its limit, plus
-    /// `extra_bytes`. Returns `u64::MAX` while a stuck group keeps the log from shrinking, and its
-    /// entries cannot be moved. Writes would then wait forever.
+    /// `extra_bytes`.
     fn room_with(&self, extra_bytes: u64) -> u64 {
-        if !self.is_limited {
-            return u64::MAX;
-        }
         let limit = (self.max_bytes() / 2).saturating_mul(3);
         let free = (limit.saturating_add(extra_bytes)).saturating_sub(self.state.size_bytes);
         // Entries can take up to twice their size, because each new file begins with the values of

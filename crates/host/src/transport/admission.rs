@@ -17,19 +17,13 @@ use super::wire::{
 };
 use super::{Role, Transport, TransportEvent};
 use crate::event_log::LogLine;
-use crate::membership::{ClusterId, Features, HostId, Member, Start, Verdict};
-use crate::tuning::{
-    CONFIRM_INTERVAL, INBOUND_SILENCE_TIMEOUT, MAX_CALLERS, SILENCE_TIMEOUT,
-    UNTESTED_SILENCE_TIMEOUT,
-};
+use crate::membership::{ClusterId, HostId, Member, Start, Verdict};
+use crate::tuning::{CONFIRM_INTERVAL, INBOUND_SILENCE_TIMEOUT, MAX_CALLERS, SILENCE_TIMEOUT};
 
 /// A link on which another host sends frames.
 pub(super) struct Inbound {
     pub(super) from: HostId,
     start: Start,
-    /// Whether the sender expects acknowledgements and pings an idle link. The first release does
-    /// neither.
-    confirms: bool,
     /// Whether bytes have arrived since the last acknowledgement.
     has_news: bool,
     /// The number of ack requests without a receipt, and whether they have waited for the disk.
@@ -46,14 +40,12 @@ impl Inbound {
     /// that the dead links of restarted hosts make room.
     pub(super) fn tick(&mut self, link: Link, is_at_limit: bool, connections: &mut Connections) {
         let now = connections.now;
-        if self.confirms && self.has_news && now - self.confirmed >= CONFIRM_INTERVAL {
+        if self.has_news && now - self.confirmed >= CONFIRM_INTERVAL {
             self.confirmed = now;
             self.has_news = false;
             connections.send(link, Bytes::from_static(&[0]));
         }
-        let limit = if !self.confirms {
-            UNTESTED_SILENCE_TIMEOUT
-        } else if is_at_limit {
+        let limit = if is_at_limit {
             SILENCE_TIMEOUT
         } else {
             INBOUND_SILENCE_TIMEOUT
@@ -69,18 +61,12 @@ impl Transport {
     /// and assigns the link to the part that serves its purpose. After any other answer, closes the
     /// link.
     pub(super) fn called(&mut self, link: Link, hello: &Hello) {
-        let features = hello.features.shared_with(self.own_features);
-        let answer = self.answer(hello, features);
+        let answer = self.answer(hello);
         self.connections.answer(link, &answer);
         self.log_refusal(hello, &answer);
-        if !matches!(answer, HelloAnswer::Welcome | HelloAnswer::WelcomeWith(_)) {
+        if !matches!(answer, HelloAnswer::WelcomeWith(_)) || hello.from == HostId::NONE {
             return self.connections.close(link);
         }
-        // The conversion to Raft node ids fails only for the id 0, which stands for no host.
-        let me = self.identity().replica.member_node();
-        let (Some(caller), Some(me)) = (hello.from.member_node(), me) else {
-            return self.connections.close(link);
-        };
         let from = hello.from;
         let now = self.connections.now;
         let peer = self.peers.entry(from).or_default();
@@ -94,7 +80,6 @@ impl Transport {
             Purpose::Greet | Purpose::Frames(..) => Role::Inbound(Inbound {
                 from,
                 start: hello.start,
-                confirms: features.has(Features::SUPERVISION),
                 has_news: false,
                 ack_requests: 0,
                 has_waited: false,
@@ -102,19 +87,10 @@ impl Transport {
                 confirmed: now,
             }),
             Purpose::Snapshot(..) => {
-                self.receiving
-                    .opened(link, from, features, &mut self.connections);
+                self.receiving.opened(link, from, &mut self.connections);
                 Role::Receiving
             }
-            // Current releases use this purpose for requests with replies. Earlier ones use it to
-            // fetch entries for a recovery.
-            Purpose::Compare(..) if features.has(Features::RECOVERY) => {
-                Role::Asked(RequestStream::accepted(now))
-            }
-            Purpose::Compare(..) => {
-                self.comparing.opened(link, me, caller, now);
-                Role::Comparing
-            }
+            Purpose::Compare(..) => Role::Asked(RequestStream::accepted(now)),
         };
         self.connections.set_peer(link, from);
         self.roles.insert(link, role);
@@ -141,25 +117,32 @@ impl Transport {
         );
     }
 
-    /// Decides the answer to a handshake. Checks the protocol version, the fences of recoveries,
-    /// the cluster, and whether the caller runs on an old copy of its directory. Records the start
-    /// and the features of an admitted caller.
-    fn answer(&mut self, hello: &Hello, features: Features) -> HelloAnswer {
+    /// Decides the answer to a handshake. Checks the release, the fences of recoveries, the
+    /// cluster, and whether the caller runs on an old copy of its directory. Records the start and
+    /// the features of an admitted caller.
+    fn answer(&mut self, hello: &Hello) -> HelloAnswer {
         if hello.version != VERSION {
             return HelloAnswer::Refused(format!(
                 "this host uses version {VERSION} of the protocol, but the other host uses version {}; install the same release on both",
                 hello.version
             ));
         }
-        match hello.cluster {
-            Some(cluster) if Some(cluster) == self.cluster => {
-                let refusal = self.check_fences(hello);
-                if let Some(refusal) = refusal.or_else(|| self.peer_settings.refusal(hello)) {
-                    return refusal;
-                }
+        if let Some(cluster) = hello.cluster.filter(|&it| Some(it) != self.cluster) {
+            self.note_foreign_host(hello, cluster);
+        }
+        if let Some(refusal) = HelloAnswer::of_release(hello.features) {
+            // A host that looks for clusters before its start announces no features. It gets the
+            // greeting, but does not become a candidate.
+            return match hello.purpose {
+                Purpose::Greet => HelloAnswer::Greeting(self.greeting.clone()),
+                Purpose::Frames(..) | Purpose::Snapshot(..) | Purpose::Compare(..) => refusal,
+            };
+        }
+        if hello.cluster.is_some() && hello.cluster == self.cluster {
+            let refusal = self.check_fences(hello);
+            if let Some(refusal) = refusal.or_else(|| self.peer_settings.refusal(hello)) {
+                return refusal;
             }
-            Some(cluster) => self.note_foreign_host(hello, cluster),
-            None => {}
         }
         let (Purpose::Frames(cluster, to)
         | Purpose::Snapshot(cluster, to)
@@ -184,10 +167,7 @@ impl Transport {
             self.events.push_back(TransportEvent::OthersChanged);
         }
         self.note_features(hello);
-        match features {
-            Features::NONE => HelloAnswer::Welcome,
-            features => HelloAnswer::WelcomeWith(features),
-        }
+        HelloAnswer::WelcomeWith(hello.features.shared_with(self.own_features))
     }
 
     /// Remembers a caller from another cluster, for the status and the bootstrap. The number of
@@ -303,8 +283,7 @@ impl Transport {
         peer.heard = now;
         while let Some(content) = read_frame(buffer, MAX_FRAME_BYTES).transpose() {
             let frame = content.and_then(|content| Frame::decode_from(content, from));
-            let is_known = |it: &Frame| inbound.confirms || !it.needs_supervision();
-            let Some(mut frame) = frame.ok().filter(is_known) else {
+            let Ok(mut frame) = frame else {
                 report_undecodable("frame", Some(from));
                 return self.connections.close(link);
             };

@@ -12,17 +12,9 @@ use super::connections::Connections;
 use super::net::Link;
 use super::wire::{MAX_FRAME_BYTES, Purpose, read_frame, report_undecodable, write_frame};
 use super::{Role, Transport, TransportEvent};
-use crate::membership::{Features, HostId, Member, Members};
+use crate::membership::{HostId, Member, Members};
 use crate::tuning::SPARE_LINK_TIME;
 use crate::tuning::{CONFIRM_INTERVAL, REPLY_TIMEOUT};
-
-/// Why a request has no reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoReply {
-    Silence,
-    /// The host runs, but has a release without these requests.
-    OldRelease,
-}
 
 /// One end of the link of a request.
 pub(super) struct RequestStream {
@@ -94,7 +86,6 @@ impl Transport {
             is_spare: false,
             progressed: None,
         };
-        // Between hosts with `Features::RECOVERY`, this purpose stands for any request.
         // `send_request` continues after the handshake.
         self.dial(to, Purpose::Compare, Role::Asking(to, exchange))
     }
@@ -129,12 +120,8 @@ impl Transport {
         }
     }
 
-    /// Sends the waiting request after the handshake with a host that has these features. Fails it
-    /// if that release knows no requests.
-    pub(super) fn send_request(&mut self, link: Link, features: Features) {
-        if !features.has(Features::RECOVERY) {
-            return self.end_request(link, Err(NoReply::OldRelease));
-        }
+    /// Sends the waiting request after the handshake.
+    pub(super) fn send_request(&mut self, link: Link) {
         if let Some(Role::Asking(_, exchange)) = self.roles.get_mut(&link) {
             exchange.progress(self.connections.now);
             let request = exchange.request.take().unwrap_or_default();
@@ -142,11 +129,12 @@ impl Transport {
         }
     }
 
-    fn end_request(&mut self, link: Link, result: Result<Bytes, NoReply>) {
+    fn end_request(&mut self, link: Link, reply: Bytes) {
         // Without its role, the end of the link does not cause a second `Replied`.
         self.roles.remove(&link);
         self.connections.close(link);
-        self.events.push_back(TransportEvent::Replied(link, result));
+        self.events
+            .push_back(TransportEvent::Replied(link, Some(reply)));
     }
 
     /// Reads the frames on the link of a request, at either end, and reports each request or reply.
@@ -167,9 +155,9 @@ impl Transport {
                 Ok(Some(reply)) if exchange.is_reused => {
                     exchange.is_spare = true;
                     self.events
-                        .push_back(TransportEvent::Replied(link, Ok(reply)));
+                        .push_back(TransportEvent::Replied(link, Some(reply)));
                 }
-                Ok(Some(reply)) if is_caller => self.end_request(link, Ok(reply)),
+                Ok(Some(reply)) if is_caller => self.end_request(link, reply),
                 Ok(Some(request)) => {
                     exchange.is_working = true;
                     self.events.push_back(TransportEvent::Asked(link, request));

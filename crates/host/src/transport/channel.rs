@@ -9,9 +9,8 @@
 //! that has no budget and is full. That is safe, because Raft and the callers' hosts send important
 //! ones again.
 //!
-//! The features of a link depend on the release of the peer. With `SUPERVISION`, it confirms bytes
-//! and knows pings. With `FLOW`, it also answers ack requests with receipts, from which the budget
-//! learns how many bytes are in flight.
+//! The receiver also answers ack requests with receipts, from which the budget learns how many
+//! bytes are in flight.
 
 use std::time::Duration;
 
@@ -22,10 +21,9 @@ use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Frame, MAX_FRAME_BYTES};
 use crate::log::GroupId;
-use crate::membership::Features;
 use crate::tuning::{
     CONFIRM_TIMEOUT, IDLE_TIMEOUT, MAX_BACKOFF, MAX_CONTROL_BYTES, MIN_BACKOFF, PADDING_BYTES,
-    PING_INTERVAL, SILENCE_TIMEOUT, UNCONFIRMED_LIFETIME,
+    PING_INTERVAL,
 };
 
 /// The most notes in one frame.
@@ -85,22 +83,19 @@ fn is_bulk(frame: &Frame) -> bool {
 #[derive(Default)]
 pub(super) struct Channel {
     pub(super) link: Option<Link>,
-    /// The features of the open link. `None` until its handshake is complete.
-    features: Option<Features>,
+    /// Whether the handshake of the link is complete.
+    is_open: bool,
     /// Encoded frames that were not passed to the link yet.
     pending: BytesMut,
     /// The small notes of this round, which share one frame after the others. Empty unless the link
     /// is open.
     notes: Vec<(GroupId, Bytes)>,
 
-    opened: Duration,
     /// The times of the last frame, and of the last frame or ping.
     used: Duration,
     tested: Duration,
     /// The time of the first write after the last confirmation.
     unconfirmed_since: Option<Duration>,
-    /// The last time at which the link had no unsent bytes, or has sent some.
-    pub(super) drained: Duration,
     retry_at: Duration,
     backoff: Duration,
     /// Whether frames were lost, and the channel has not worked since.
@@ -146,7 +141,7 @@ impl Channel {
 
         self.used = connections.now;
         if let Frame::Note(group, note) = frame {
-            if !is_bulk(frame) && self.has(Features::REPORTS) {
+            if !is_bulk(frame) && self.is_open {
                 if self.notes.len() == MAX_NOTES {
                     self.encode_notes();
                 }
@@ -170,10 +165,9 @@ impl Channel {
         Frame::AckRequest.encode(&mut self.pending);
     }
 
-    /// Returns whether the peer answers ack requests, or may do so as soon as the link is open.
+    /// Returns whether the link is open, or has not failed.
     pub(super) fn expects_receipts(&self) -> bool {
-        self.features
-            .map_or(!self.is_lost, |it| it.has(Features::FLOW))
+        self.is_open || !self.is_lost
     }
 
     /// Returns whether the channel has frames or is being tested, and may try to connect now. The
@@ -201,20 +195,12 @@ impl Channel {
 
     /// Returns whether the handshake of the link is complete.
     pub(super) const fn is_open(&self) -> bool {
-        self.features.is_some()
+        self.is_open
     }
 
-    /// Returns whether the link is open, and the other host knows this feature.
-    pub(super) fn has(&self, feature: Features) -> bool {
-        self.features.is_some_and(|it| it.has(feature))
-    }
-
-    /// Records that the handshake is complete, with the features that both hosts know. Resets the
-    /// backoff.
-    pub(super) fn opened(&mut self, features: Features, now: Duration) {
-        self.features = Some(features);
-        self.opened = now;
-        self.drained = now;
+    /// Records that the handshake is complete. Resets the backoff.
+    pub(super) const fn opened(&mut self) {
+        self.is_open = true;
         self.backoff = Duration::ZERO;
     }
 
@@ -226,7 +212,7 @@ impl Channel {
 
     /// Returns whether the link has never opened, or has stopped carrying bytes.
     pub(super) fn has_stalled(&self, now: Duration) -> bool {
-        self.features.is_none()
+        !self.is_open
             || self
                 .unconfirmed_since
                 .is_some_and(|it| now - it > CONFIRM_TIMEOUT)
@@ -273,42 +259,25 @@ impl Channel {
         };
     }
 
-    /// Tests an open link, and closes it if it is dead or no longer needed. `heard` is the time of
-    /// the last frame from the peer.
-    pub(super) fn tick(&mut self, connections: &mut Connections, heard: Duration) {
+    /// Tests an open link, and closes it if it is dead or no longer needed.
+    pub(super) fn tick(&mut self, connections: &mut Connections) {
         let now = connections.now;
-        let (Some(link), Some(_)) = (self.link, self.features) else {
+        let Some(link) = self.link.filter(|_| self.is_open) else {
             return;
         };
-        // A peer of the first release confirms nothing. Any frame from it then counts as a sign of
-        // life, and its link is renewed regularly.
-        let confirms = self.has(Features::SUPERVISION);
-        let since = self.unconfirmed_since;
-        let since = if confirms {
-            since
-        } else {
-            since.map(|since| since.max(heard))
-        };
-        let limit = connections.extended(if confirms {
-            CONFIRM_TIMEOUT
-        } else {
-            SILENCE_TIMEOUT
-        });
-        let is_old = !confirms && now - self.opened > UNCONFIRMED_LIFETIME;
-        let unsent_bytes = connections.unsent_bytes(link);
-        let is_blocked = !confirms && unsent_bytes > 0 && now - self.drained > SILENCE_TIMEOUT;
-        if unsent_bytes == 0 {
-            self.drained = now;
-        }
-        if is_blocked || since.is_some_and(|since| now - since > limit) {
+        let limit = connections.extended(CONFIRM_TIMEOUT);
+        if self
+            .unconfirmed_since
+            .is_some_and(|since| now - since > limit)
+        {
             connections.close(link);
-        } else if now - self.used > IDLE_TIMEOUT || is_old && unsent_bytes == 0 {
+        } else if now - self.used > IDLE_TIMEOUT {
             // The channel forgets the link first, so that its end does not count as a failure.
             self.link = None;
-            self.features = None;
+            self.is_open = false;
             self.unconfirmed_since = None;
             connections.close(link);
-        } else if confirms && now - self.tested >= PING_INTERVAL {
+        } else if now - self.tested >= PING_INTERVAL {
             Frame::Ping.encode(&mut self.pending);
         }
     }

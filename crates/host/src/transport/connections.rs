@@ -509,7 +509,8 @@ impl Connections {
         };
         let event = match &connection.dial {
             Some(dial) => serde_json::from_slice(&frame)
-                .map(|answer| LinkEvent::Answered(link, dial.address.clone(), answer)),
+                .map(HelloAnswer::checked)
+                .map(|answer| LinkEvent::Answered(link, dial.address.clone(), answer.into())),
             None => serde_json::from_slice(&frame).map(|hello| LinkEvent::Called(link, hello)),
         };
         let Ok(event) = event else {

@@ -26,15 +26,13 @@ impl Transport {
             others: self.features_of_peers(),
             fence: self.fence.clone(),
             has_no_history: self.fence_status().has_no_history,
-            peer_settings: self
-                .own_features
-                .has(Features::BOUNDS)
-                .then_some(self.peer_settings.own),
+            peer_settings: Some(self.peer_settings.own),
         }
     }
 
     /// Returns the protocol features that the peers have announced. The handshake passes them on,
-    /// because a new host may never hear from a lost member.
+    /// because a host with 0.1.4 waits for those of all members, and may never hear from a lost
+    /// one.
     fn features_of_peers(&self) -> Vec<(HostId, Features)> {
         let ids = self.peers.keys().copied();
         let known = ids.filter_map(|id| Some((id, *self.features.get(&id)?)));
@@ -97,9 +95,8 @@ impl Transport {
     /// the link begins its work, and the address is remembered. If another host answers or refuses,
     /// the link tries its next address.
     pub(super) fn answered(&mut self, link: Link, address: String, answer: HelloAnswer) {
-        let features = match answer {
-            HelloAnswer::Welcome => Features::NONE,
-            HelloAnswer::WelcomeWith(features) => features.shared_with(self.own_features),
+        match answer {
+            HelloAnswer::WelcomeWith(_) => {}
             HelloAnswer::Greeting(greeting)
                 if matches!(self.roles.get(&link), Some(Role::Greeting(_))) =>
             {
@@ -120,18 +117,17 @@ impl Transport {
                     .connections
                     .fail_attempt(link, "another host answers there");
             }
-            HelloAnswer::Greeting(_) | HelloAnswer::Refused(_) => {
+            HelloAnswer::Welcome | HelloAnswer::Greeting(_) | HelloAnswer::Refused(_) => {
                 return self.connections.try_next(link);
             }
-        };
-        let now = self.connections.now;
+        }
         let peer = match self.roles.get(&link) {
             Some(&Role::Channel(peer, kind)) => {
                 if self.channel(peer, kind).is_lost && kind == ChannelKind::Control {
                     self.event_log
                         .record(LogLine::info("a connection works again").host(peer));
                 }
-                self.channel(peer, kind).opened(features, now);
+                self.channel(peer, kind).opened();
                 if kind == ChannelKind::Data {
                     // Flow control forgets the bytes that were in flight on the last link.
                     self.budget(peer).reconnect();
@@ -141,20 +137,14 @@ impl Transport {
                 peer
             }
             Some(&Role::Sending(peer)) => {
-                self.sending.opened(link, features, &mut self.connections);
+                self.sending.opened(link, &mut self.connections);
                 peer
             }
             Some(&Role::Asking(peer, _)) => {
-                self.send_request(link, features);
+                self.send_request(link);
                 peer
             }
-            Some(
-                Role::Greeting(_)
-                | Role::Inbound(_)
-                | Role::Receiving
-                | Role::Comparing
-                | Role::Asked(_),
-            )
+            Some(Role::Greeting(_) | Role::Inbound(_) | Role::Receiving | Role::Asked(_))
             | None => {
                 return self.connections.close(link);
             }

@@ -6,7 +6,7 @@
 
 use super::wire::{Hello, HelloAnswer};
 use super::{Role, Transport, TransportEvent};
-use crate::membership::{Features, FenceStatus, HostFence};
+use crate::membership::{FenceStatus, HostFence};
 
 impl Transport {
     /// Returns the decision of the last unsafe recovery about which hosts remain in the cluster, if
@@ -38,14 +38,13 @@ impl Transport {
     }
 
     /// Refuses the hosts that a fence excludes from now on. The caller has to store it. Also closes
-    /// the incoming links for frames from hosts that do not remain, and all incoming snapshots and
-    /// log comparisons.
+    /// the incoming links for frames from hosts that do not remain, and all incoming snapshots.
     pub(crate) fn set_fence(&mut self, fence: HostFence) {
         for (&link, role) in &self.roles {
             let stays = match role {
                 Role::Inbound(inbound) => fence.remaining.contains(&inbound.from),
                 // Their senders try again.
-                Role::Receiving | Role::Comparing => false,
+                Role::Receiving => false,
                 Role::Greeting(_)
                 | Role::Channel(..)
                 | Role::Sending(_)
@@ -69,7 +68,6 @@ impl Transport {
             has_no_history: hello.has_no_history,
         };
         let own = self.fence_status();
-        let is_lost = own.fence.is_some_and(|it| it.lost.contains(&caller.host));
         let is_caller_excluded = own.excludes(caller);
         planted!(Unfenced => let is_caller_excluded = false);
         let is_self_excluded = caller.excludes(own);
@@ -78,10 +76,6 @@ impl Transport {
                 "two recoveries have declared each other's hosts lost, so there are two clusters. Stop the hosts of one of them, and keep \
                  their directories"
                     .to_owned(),
-            )),
-            // Such a host cannot say that it is new.
-            (true, false) if !is_lost && !hello.features.has(Features::RECOVERY) => Some(HelloAnswer::Refused(
-                "this cluster was recovered, which the release of the other host does not know. Upgrade that host".to_owned(),
             )),
             (true, false) => Some(HelloAnswer::Outdated),
             (false, true) => {

@@ -6,15 +6,14 @@
 //! exchanges no frames with the peer until padding gets through. So all other parts see a silent
 //! host, and elect other leaders, route around it and replace its replicas.
 //!
-//! A snapshot that stalls also begins a test. The padding consists of pings, which each host that
-//! confirms bytes knows.
+//! A snapshot that stalls also begins a test. The padding consists of pings.
 
 use std::mem;
 use std::time::Duration;
 
 use super::channel::ChannelKind;
 use super::{Peer, Role, Transport, TransportEvent};
-use crate::membership::{Features, HostId};
+use crate::membership::HostId;
 use crate::status::problem::Problem;
 use crate::tuning::{CONFIRM_TIMEOUT, PROBLEM_TIME};
 
@@ -28,13 +27,11 @@ pub(super) struct PathTest {
 }
 
 impl Transport {
-    /// Begins to test the path to a peer, unless a test runs. Does nothing for an unknown peer, or
-    /// for one that confirms no bytes. `pad_if_testing_path` adds the padding with the next frame.
+    /// Begins to test the path to a peer, unless a test runs. Does nothing for an unknown peer.
+    /// `pad_if_testing_path` adds the padding with the next frame.
     pub(crate) fn test_path(&mut self, to: HostId) {
         planted!(PathUntested => return);
-        let is_possible =
-            self.peers.contains_key(&to) && self.all_have(&[to], Features::SUPERVISION);
-        if is_possible && !self.path_tests.contains_key(&to) {
+        if self.peers.contains_key(&to) && !self.path_tests.contains_key(&to) {
             let now = self.connections.now;
             let test = PathTest {
                 began: now,
@@ -69,9 +66,9 @@ impl Transport {
         let now = self.connections.now;
         let channel = self.channel(to, kind);
         let has_stalled = channel.has_stalled(now);
-        let was_open = channel.has(Features::SUPERVISION);
+        let was_open = channel.is_open();
         let other = self.channel(to, kind.other());
-        other.has_outlived_other |= has_stalled && other.has(Features::SUPERVISION);
+        other.has_outlived_other |= has_stalled && other.is_open();
         if has_stalled && was_open {
             if let Some(test) = self.path_tests.get_mut(&to) {
                 test.suspected = now;
@@ -134,10 +131,7 @@ impl Transport {
             .is_some_and(|it| it.problem.is_some())
         {
             self.close_links_from(to);
-            if self
-                .channel(to, ChannelKind::Data)
-                .has(Features::SUPERVISION)
-            {
+            if self.channel(to, ChannelKind::Data).is_open() {
                 self.note_working(to, ChannelKind::Data);
             }
         }

@@ -29,10 +29,7 @@ impl KnownSettings {
             own: PeerSettings {
                 formats: settings.allowed_formats(),
                 lease_millis: settings.lease_millis(),
-                election_millis: settings
-                    .features
-                    .has(Features::PROBATION)
-                    .then_some(settings.election_timeout.as_millis() as u64),
+                election_millis: Some(settings.election_timeout.as_millis() as u64),
             },
             others: SortedMap::new(),
             with_shorter_lease: BTreeSet::new(),
@@ -42,8 +39,7 @@ impl KnownSettings {
     }
 
     /// Records the settings in the handshake of a peer, and whether its lease time is shorter than
-    /// that of this host. A peer that announces no lease time counts as shorter. A release that
-    /// sends no settings is not recorded.
+    /// that of this host. A peer that announces no lease time counts as shorter.
     pub(super) fn note(&mut self, hello: &Hello) {
         self.others.remove(&hello.from);
         self.with_shorter_lease.remove(&hello.from);

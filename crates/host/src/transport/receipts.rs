@@ -1,8 +1,7 @@
 //! The ack requests and the receipts on the data channels, and the [`Budget`] of each peer.
 //!
 //! The budget limits the bytes that a peer has not yet covered by a receipt. A replica or a route
-//! that has used up its allowance waits for its turn. Only a peer with `Features::FLOW` answers ack
-//! requests.
+//! that has used up its allowance waits for its turn.
 //!
 //! A receipt is one byte in the opposite direction of its connection, where it waits behind no
 //! frame. The periodic acknowledgement, which only shows that the link works, is the byte 0.
@@ -14,7 +13,7 @@ use almadia::NodeId;
 use super::channel::ChannelKind;
 use super::{Peer, Role, Transport};
 use crate::flow::{Budget, PathTimes, Resource, Sender};
-use crate::membership::{Features, HostId};
+use crate::membership::HostId;
 use crate::status::problem::Bottleneck;
 
 const RECEIPT: u8 = 1;
@@ -22,7 +21,7 @@ const RECEIPT: u8 = 1;
 const LATE_RECEIPT: u8 = 2;
 
 impl Peer {
-    /// Adds an ack request to the data channel, if the peer supports these requests and one is due.
+    /// Adds an ack request to the data channel, if its link is open and one is due.
     /// `takes` is the method of `Budget` that decides whether one is due. Does nothing if the peer
     /// has no budget yet, or if `now` is `None`.
     pub(super) fn request_ack(
@@ -34,7 +33,7 @@ impl Peer {
         let (Some(budget), Some(now)) = (&mut self.budget, now) else {
             return;
         };
-        if channel.has(Features::FLOW) && takes(budget, now) {
+        if channel.is_open() && takes(budget, now) {
             channel.push_ack_request();
         }
     }
@@ -73,15 +72,14 @@ impl Transport {
     }
 
     /// Returns whether commands for a host need no early retry, because an event or a new epoch
-    /// would show their loss. This holds for the own host, and for an open data channel with
-    /// receipts.
+    /// would show their loss. This holds for the own host, and for an open data channel.
     pub(crate) fn is_reliable(&self, to: HostId) -> bool {
         let to = self.resolve_host(to.member());
         to == self.identity().replica
             || self
                 .peers
                 .get(&to)
-                .is_some_and(|it| it.channels[ChannelKind::Data as usize].has(Features::FLOW))
+                .is_some_and(|it| it.channels[ChannelKind::Data as usize].is_open())
     }
 
     /// Returns a peer whose budget has room, and the sender that has its turn now. The caller lets
@@ -166,16 +164,11 @@ impl Transport {
     }
 
     /// Returns the round trip and the speed of the link to a peer, or `None` if it is not
-    /// connected. A peer of an earlier release sends no receipts, so its round trip cannot be
-    /// measured. `unknown` is the time that is assumed for such a peer.
-    pub(crate) fn link_times(&self, to: HostId, unknown: Duration) -> Option<PathTimes> {
+    /// connected.
+    pub(crate) fn link_times(&self, to: HostId) -> Option<PathTimes> {
         let peer = self.peers.get(&self.resolve_host(to.member()))?;
         let budget = peer.budget.as_ref()?;
-        let latency = if self.is_reliable(to) {
-            budget.round_trip().unwrap_or_default()
-        } else {
-            unknown
-        };
+        let latency = budget.round_trip().unwrap_or_default();
         let is_open = peer.channels[ChannelKind::Data as usize].is_open();
         is_open.then(|| PathTimes {
             latency,
@@ -187,11 +180,8 @@ impl Transport {
 
     /// Returns the longest round trip of [`link_times`](Self::link_times), or zero without a
     /// connected peer.
-    pub(crate) fn longest_round_trip(&self, unknown: Duration) -> Duration {
-        let links = self
-            .peers
-            .keys()
-            .filter_map(|&id| self.link_times(id, unknown));
+    pub(crate) fn longest_round_trip(&self) -> Duration {
+        let links = self.peers.keys().filter_map(|&id| self.link_times(id));
         links.map(|it| it.latency).max().unwrap_or_default()
     }
 

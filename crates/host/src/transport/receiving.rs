@@ -21,7 +21,7 @@ use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame, report_undecoda
 use super::{TransferJobResult, TransportJob, job};
 use crate::files::{AnyFiles, is_disk_full};
 use crate::log::GroupId;
-use crate::membership::{CATALOG, Features, HostId};
+use crate::membership::{CATALOG, HostId};
 use crate::small::SortedMap;
 use crate::snapshots::{Partial, Snapshots, damaged};
 use crate::status::SnapshotTransfer;
@@ -107,7 +107,6 @@ impl Download {
 
 struct IncomingTransfer {
     from: HostId,
-    resumes: bool,
     message: Option<(GroupId, Message)>,
     /// `None` until the size has arrived.
     identity: Option<SnapshotIdentity>,
@@ -161,19 +160,12 @@ impl Receiving {
     }
 
     /// Registers an incoming transfer after its handshake, or closes the link if too many run.
-    pub(super) fn opened(
-        &mut self,
-        link: Link,
-        from: HostId,
-        features: Features,
-        connections: &mut Connections,
-    ) {
+    pub(super) fn opened(&mut self, link: Link, from: HostId, connections: &mut Connections) {
         if self.transfers.len() >= self.max_transfers {
             return connections.close(link);
         }
         let transfer = IncomingTransfer {
             from,
-            resumes: features.has(Features::RESUMPTION),
             message: None,
             identity: None,
             download: None,
@@ -260,7 +252,7 @@ impl Receiving {
             .interrupted
             .remove(&identity.group)
             .map(|(download, _)| download);
-        let same = kept.take_if(|it| it.identity == identity && transfer.resumes);
+        let same = kept.take_if(|it| it.identity == identity);
         self.jobs.extend(kept.map(Download::discard));
         let download = same.unwrap_or_else(|| Download {
             identity,
@@ -268,12 +260,10 @@ impl Receiving {
             received: 0,
             hasher: Hasher::new(),
         });
-        if transfer.resumes {
-            let mut answer = BytesMut::new();
-            answer.put_u64_le(download.received);
-            answer.put_u32_le(download.hasher.clone().finalize());
-            connections.send(link, answer.freeze());
-        }
+        let mut answer = BytesMut::new();
+        answer.put_u64_le(download.received);
+        answer.put_u32_le(download.hasher.clone().finalize());
+        connections.send(link, answer.freeze());
         transfer.received = download.received;
         transfer.identity = Some(identity);
         transfer.download = Some(download);
@@ -370,7 +360,7 @@ impl Receiving {
     }
 
     /// Ends the transfers of the groups that no longer run, and of senders that are silent. Sends
-    /// keepalives to the senders that can resume. Discards the interrupted downloads that have
+    /// keepalives to the senders. Discards the interrupted downloads that have
     /// expired, or whose groups no longer run.
     pub(super) fn tick(
         &mut self,
@@ -388,7 +378,7 @@ impl Receiving {
             // A confirmation shows the sender that its bytes arrive.
             let has_news = transfer.is_writing() || transfer.progressed >= transfer.confirmed;
             let is_due = has_news && now - transfer.confirmed >= CONFIRM_INTERVAL;
-            if transfer.resumes && transfer.identity.is_some() && is_due {
+            if transfer.identity.is_some() && is_due {
                 transfer.confirmed = now;
                 connections.send(link, Bytes::from_static(&[0]));
             }

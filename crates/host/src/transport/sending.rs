@@ -24,12 +24,12 @@ use super::wire::{Frame, snapshot_id};
 use super::{TransferJobResult, TransportJob, job};
 use crate::files::{AnyFile, AnyFiles, File};
 use crate::log::GroupId;
-use crate::membership::{Features, HostId, ReplicaKey};
+use crate::membership::{HostId, ReplicaKey};
 use crate::small::{SortedMap, sort_by_key};
 use crate::snapshots::{Snapshots, damaged};
 use crate::status::SnapshotTransfer;
 use crate::tuning::MAX_CHUNK_TICKS;
-use crate::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT, TRANSFER_PROGRESS_TIMEOUT};
+use crate::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT};
 
 /// A snapshot that has to be sent.
 pub(super) struct OutgoingSnapshot {
@@ -144,7 +144,6 @@ struct OutgoingTransfer {
     stage: SendStage,
     /// `None` while a job has it.
     source: Option<UnreadSnapshot>,
-    resumes: bool,
     /// Copies of the offset and the size in `source`.
     done_bytes: u64,
     size_bytes: u64,
@@ -273,7 +272,6 @@ impl Sending {
             offer,
             stage: SendStage::Connecting,
             source: None,
-            resumes: false,
             done_bytes: 0,
             size_bytes: 0,
             deadline: Duration::MAX,
@@ -285,18 +283,13 @@ impl Sending {
     }
 
     /// Starts a transfer after its handshake: opens the file, or captures the state for a stream.
-    pub(super) fn opened(&mut self, link: Link, features: Features, connections: &mut Connections) {
+    pub(super) fn opened(&mut self, link: Link, connections: &mut Connections) {
         if let Some(transfer) = self.transfers.get_mut(&link) {
-            transfer.resumes = features.has(Features::RESUMPTION);
-            // An earlier release does not expect `last_child` in the header.
-            if !features.has(Features::RECOVERY) {
-                transfer.offer.last_child = GroupId::NONE;
-            }
             let Some(id) = transfer.offer.stream else {
                 return self.read(link, UnreadSnapshot::default());
             };
             transfer.stage = SendStage::Capturing;
-            self.begin_stream(id, features.has(Features::STREAMS), connections);
+            self.begin_stream(id, connections);
         }
     }
 
@@ -326,11 +319,7 @@ impl Sending {
         match read {
             Ok(None) => {
                 connections.send(link, transfer.offer.header(source.size).freeze());
-                transfer.stage = if transfer.resumes {
-                    SendStage::AwaitsOffset
-                } else {
-                    SendStage::Content
-                };
+                transfer.stage = SendStage::AwaitsOffset;
                 transfer.restart_timeout(connections.now);
             }
             // Also a wrong checksum is sent, so that the receiver discards what it has.
@@ -395,18 +384,9 @@ impl Sending {
         }
     }
 
-    /// Continues the transfers after a link has sent bytes. A receiver that cannot resume sends no
-    /// acknowledgements, so this counts as its progress.
-    pub(super) fn sent(&mut self, link: Link, connections: &mut Connections) {
-        if let Some(transfer) = self.transfers.get_mut(&link).filter(|it| !it.resumes) {
-            transfer.restart_timeout(connections.now);
-        }
-        self.continue_all(connections);
-    }
-
     /// Sends the ready chunks of the streams. Starts to read the next chunk of each file whose link
     /// has room, if the limits allow it.
-    fn continue_all(&mut self, connections: &mut Connections) {
+    pub(super) fn continue_all(&mut self, connections: &mut Connections) {
         let has_allowance = self.allowance > 0;
         self.continue_streams(connections);
         if !has_allowance {
@@ -555,14 +535,8 @@ impl OutgoingTransfer {
         self.credit.is_none_or(|it| it > 0)
     }
 
-    /// Restarts the timeout of the transfer after progress. A receiver that can resume also
-    /// acknowledges regularly, so it has another timeout.
+    /// Restarts the timeout of the transfer after progress.
     fn restart_timeout(&mut self, now: Duration) {
-        let timeout = if self.resumes {
-            TRANSFER_CONFIRM_TIMEOUT
-        } else {
-            TRANSFER_PROGRESS_TIMEOUT
-        };
-        self.deadline = now + timeout;
+        self.deadline = now + TRANSFER_CONFIRM_TIMEOUT;
     }
 }

@@ -2,7 +2,7 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::net::{ConnectionId, NetAction, NetEvent};
-use super::wire::{Frame, Purpose, SleepSignal};
+use super::wire::{Frame, Purpose};
 use super::{Transport, TransportEvent};
 use crate::log::GroupId;
 use crate::membership::{ClusterId, Features, HostFence, HostId, Member, Members};
@@ -175,21 +175,40 @@ fn a_new_directory_stays_blank_if_another_new_one_calls() {
 }
 
 #[test]
-fn a_host_gets_only_the_frames_that_it_knows() {
-    let signal = [Frame::SleepSignal(GroupId(2), SleepSignal::Awake)];
-    for (features, expected) in [(Features::ALL, &signal[..]), (Features::NONE, &[])] {
-        let mut pair = Pair::new([1, 1], [Features::ALL, features]);
-        pair.ends[1].send(pair.ids[0], Frame::Removed(GroupId(3)));
-        assert_eq!(pair.send(&commands()), commands());
-        assert_eq!(pair.send(&signal), expected);
+fn a_release_before_0_1_4_is_refused_in_both_directions() {
+    let mut pair = Pair::new([1, 1], [Features::ALL, Features::OF_0_1_4]);
+    assert_eq!(pair.send(&commands()), commands());
+    let of_0_1_3 = serde_json::from_str("8388607").unwrap();
+    for old in [Features::NONE, of_0_1_3] {
+        for features in [[Features::ALL, old], [old, Features::ALL]] {
+            let mut pair = Pair::new([1, 1], features);
+            assert_eq!(pair.send(&commands()), []);
+            let problem = pair.ends[0].problems().next().unwrap().to_string();
+            assert!(problem.contains("Upgrade all hosts to 0.1.4"), "{problem}");
+        }
+    }
+}
+
+#[test]
+fn a_release_before_0_1_4_gets_a_greeting_but_cannot_join() {
+    for (features, may_join) in [(Features::OF_0_1_4, true), (Features::NONE, false)] {
+        let mut pair = Pair::new([1, 1], [features, Features::ALL]);
+        pair.ends[0].call("127.0.0.1:2".to_owned());
+        pair.run(8);
+        assert!(matches!(pair.events[0][..], [TransportEvent::Greeted(..)]));
+        let mut events = pair.events[1].iter();
+        assert_eq!(
+            events.any(|it| matches!(it, TransportEvent::Candidate(..))),
+            may_join
+        );
     }
 }
 
 #[test]
 fn a_late_greeting_of_an_earlier_run_changes_no_features() {
     for (earlier, current) in [
-        (Features::NONE, Features::ALL),
-        (Features::ALL, Features::NONE),
+        (Features::OF_0_1_4, Features::ALL),
+        (Features::ALL, Features::OF_0_1_4),
     ] {
         let mut pair = Pair::new([1, 1], [current, Features::ALL]);
         let mut late = pair.ends[0].hello(Purpose::Greet);

@@ -7,7 +7,7 @@
 //! other host answers with an [`HelloAnswer`], both as JSON. All integers are little-endian.
 //!
 //! A host closes a connection on a frame that it does not know. So each host announces its
-//! [`Features`] in its `Hello`, and the other host uses only these.
+//! [`Features`] in its `Hello`. Both ends of a connection need those of 0.1.4.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -21,7 +21,7 @@ use crate::log::GroupId;
 use crate::membership::{ClusterId, Features, Greeting, HostFence, HostId, Member, Start};
 
 /// The version of the message format. Two hosts can exchange messages only if they have the same
-/// version.
+/// version. It stays 1, because 0.1.4 refuses any other.
 pub(crate) const VERSION: u32 = 1;
 /// The size of the header before the content of a frame, in bytes.
 const HEADER_BYTES: usize = 8;
@@ -99,7 +99,7 @@ pub(crate) struct PeerSettings {
     pub(super) formats: Features,
     /// See [`Settings::lease_millis`](crate::settings::Settings::lease_millis).
     pub(super) lease_millis: Option<u64>,
-    /// The election timeout. Earlier releases neither send nor read it.
+    /// The election timeout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) election_millis: Option<u64>,
 }
@@ -116,17 +116,11 @@ pub(crate) enum Purpose {
     /// as an integer of 8 bytes. The snapshot and its checksum follow. When the snapshot is
     /// durable, the replica answers with the byte 1.
     ///
-    /// With [`Features::RESUMPTION`], the caller waits after the size. The replica answers with the
+    /// The caller waits after the size. The replica answers with the
     /// number of bytes that it already has (8 bytes), and their CRC-32 (4 bytes). The caller
     /// continues from there. Until the end, the replica sends the byte 0 from time to time.
     Snapshot(ClusterId, HostId),
-    /// To ask this replica for the log entries that the caller lacks. The caller sends a frame with
-    /// a JSON list. For each Raft group of the caller, the list contains a
-    /// [`LogExtent`](crate::storage::LogExtent), which describes where the log of the group ends.
-    /// The replica answers with frames that contain the missing entries, and then with an empty
-    /// frame.
-    ///
-    /// With [`Features::RECOVERY`], the link carries one request of a recovery instead.
+    /// To send the requests of a recovery or a backup to this replica, and to get its replies.
     Compare(ClusterId, HostId),
 }
 
@@ -134,10 +128,9 @@ pub(crate) enum Purpose {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum HelloAnswer {
     Greeting(Greeting),
-    /// The caller may send its data.
+    /// The welcome of a host without any features.
     Welcome,
-    /// Like [`Welcome`](Self::Welcome), and both hosts know these features. Only sent to a caller
-    /// that has announced features.
+    /// The caller may send its data, and both hosts know these features.
     WelcomeWith(Features),
     /// The receiver of the [`Hello`] is not the replica that the sender wants to reach, or it
     /// belongs to no cluster yet.
@@ -148,6 +141,29 @@ pub(crate) enum HelloAnswer {
     /// The sender of the [`Hello`] uses an old copy of its directory, or a recovery has excluded
     /// it. So the sender must not take part in the cluster.
     Outdated,
+}
+
+impl HelloAnswer {
+    /// Returns the refusal of a peer with these features, if its release is too old.
+    pub(super) fn of_release(features: Features) -> Option<Self> {
+        (!features.has(Features::OF_0_1_4)).then(|| {
+            Self::Refused(
+                "one of the two hosts runs a release of almadia before 0.1.4, and the other one a release after it. Upgrade all \
+                 hosts to 0.1.4 first, or stop all hosts and then start them with the same release"
+                    .to_owned(),
+            )
+        })
+    }
+
+    /// Turns the welcome of a host whose release is too old into a refusal.
+    pub(super) fn checked(self) -> Self {
+        let refusal = match self {
+            Self::Welcome => Self::of_release(Features::NONE),
+            Self::WelcomeWith(features) => Self::of_release(features),
+            Self::Greeting(_) | Self::Other | Self::Refused(_) | Self::Outdated => None,
+        };
+        refusal.unwrap_or(self)
+    }
 }
 
 /// A message from one host to another. Most of these messages belong to a group.
@@ -217,7 +233,7 @@ pub(crate) struct Keepalive {
     /// Whether the sender must lead no group, because it is about to stop or its log does not work.
     pub(crate) is_ineligible: bool,
     /// Whether the host should not get its leaders back yet, because many replicas still wait for
-    /// their turns, or it is on probation. Needs [`Features::QUIET`].
+    /// their turns, or it is on probation.
     pub(crate) is_behind: bool,
 }
 
@@ -459,21 +475,17 @@ impl Frame {
         }
     }
 
-    /// Returns whether only a host with [`Features::SUPERVISION`] knows this frame.
-    pub(super) const fn needs_supervision(&self) -> bool {
+    /// Returns whether this frame describes a moment, and would mislead after waiting for a
+    /// connection.
+    pub(super) const fn is_momentary(&self) -> bool {
         matches!(
             self,
-            Self::Ping
-                | Self::Ineligible(_)
-                | Self::Needed(..)
-                | Self::Epoch(_)
-                | Self::Clock(_)
+            Self::Clock(_)
                 | Self::Saving(..)
-                | Self::SleepSignal(..)
-                | Self::Alive(Keepalive {
-                    is_ineligible: true,
-                    ..
-                })
+                | Self::SyncTime(_)
+                | Self::ApplyLag(_)
+                | Self::ReportRequest(..)
+                | Self::FlowReport(..)
         )
     }
 

@@ -23,13 +23,7 @@ fn groups_of<'a>(
 
 /// Returns a host whose values in the catalog are not those of a cluster without calls.
 pub(super) fn outdated(view: View<'_, '_>, report: &PlacementReport) -> Option<String> {
-    let (cluster, config) = (view.cluster, &view.cluster.config);
-    let is_new = |&at: &usize| !config.lacks_features() || cluster.machines[at].is_new;
-    let has_begun = report
-        .hosts
-        .iter()
-        .any(|it| it.size_bytes + it.calls_per_second > 0 || it.room_bytes.is_some());
-    (config.has_weights && (has_begun || view.operator.members.iter().all(is_new))).then_some(())?;
+    view.cluster.config.has_weights.then_some(())?;
     let host = report.hosts.iter().find(|it| {
         it.calls_per_second > 0 || it.size_bytes != groups_of(report, it).map(weight).sum::<u64>()
     })?;

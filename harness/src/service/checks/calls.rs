@@ -254,7 +254,7 @@ impl Calls {
             (WriteError::Fenced, is_fenced),
             (
                 WriteError::NeedsUpgrade,
-                (is_fenced || is_transaction) && causes.may_need_upgrade(view),
+                is_transaction && causes.may_need_upgrade(view),
             ),
             (
                 WriteError::Stopped,

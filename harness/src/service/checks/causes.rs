@@ -89,11 +89,9 @@ impl Causes {
             || view.operator.procedure().is_some()
     }
 
-    /// Returns whether a member can run an earlier release, or a host may not have heard all
-    /// members yet.
+    /// Returns whether a new cluster may not have begun its formats, which needs all members.
     pub(super) fn may_need_upgrade(&self, view: View<'_, '_>) -> bool {
-        view.cluster.config.lacks_features()
-            || self.have_members_changed(view)
+        self.have_members_changed(view)
             || !view.operator.members.iter().all(|&at| has_run(view, at))
     }
 
@@ -129,9 +127,8 @@ impl Causes {
         at: usize,
         result: Result<(), WriteError>,
     ) {
-        let is_possible = result.is_ok()
-            || result == Err(WriteError::Stopped) && is_stopping(view, at)
-            || result == Err(WriteError::NeedsUpgrade) && self.may_need_upgrade(view);
+        let is_possible =
+            result.is_ok() || result == Err(WriteError::Stopped) && is_stopping(view, at);
         assert!(is_possible, "a deletion has failed: {result:?}");
     }
 
@@ -148,12 +145,8 @@ impl Causes {
         };
         let remaining = operator.members.iter().filter(can_stay).count();
         let is_short = self.is_recovered || remaining < operator.placed.most_replicas();
-        let needs_roles = operator.changes.iter().any(|it| it.concerns_role());
         let is_possible = result.is_ok()
             || result == Err(WriteError::Stopped) && is_stopping(view, at)
-            || result == Err(WriteError::NeedsUpgrade)
-                && needs_roles
-                && self.may_need_upgrade(view)
             || may_be_undone
             || result == Err(WriteError::TooFewHosts) && operator.placed.is_enabled && is_short;
         assert!(

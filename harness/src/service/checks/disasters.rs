@@ -115,7 +115,6 @@ impl Disasters {
                     && !view.cluster.machines[at].is_damaged;
                 is_listed(host) && !(knows_all && machine(view, host).is_some_and(is_known))
             }
-            RecoveryError::NeedsUpgrade(_) => view.cluster.config.has_old_software(),
             RecoveryError::Stopped => is_stopping(view, at),
             RecoveryError::Superseded => self.has_rivals(),
             RecoveryError::OutdatedPlan(reason) => {

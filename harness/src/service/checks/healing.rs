@@ -148,9 +148,8 @@ fn of_service(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Opt
         .handle(at, group)?
         .read_stale(Observed::schedule)
         .ok()?;
-    // Until then, each host has the first state of its own program. Hosts of an earlier release
-    // store none.
-    if schedule.first_state.is_some() && !view.cluster.config.lacks_features() {
+    // Until then, each host has the first state of its own program.
+    if schedule.first_state.is_some() {
         return Some("the first state is not stored".to_owned());
     }
     of_schedule(view, &schedule, status.version)
@@ -176,12 +175,7 @@ pub(super) fn of_schedule(
         let advice = "Its command must remove or postpone it, and `next_timer` must not put one before it that needs a higher version";
         return Some(format!("a timer stays due. {advice}"));
     }
-    // Hosts of an earlier release report no versions of kinds, so a new placed group can stay
-    // behind.
-    let may_lag =
-        cluster.config.lacks_features() && view.operator.placed.is_enabled && !is_upgraded(view);
-    (version != Some(lowest) && !may_lag)
-        .then(|| format!("the version is {version:?}, and not {lowest}"))
+    (version != Some(lowest)).then(|| format!("the version is {version:?}, and not {lowest}"))
 }
 
 fn is_upgraded(view: View<'_, '_>) -> bool {

@@ -50,9 +50,12 @@ fn claims_health(view: View<'_, '_>) -> bool {
         view.handle(at, FIRST).is_some_and(|host| {
             let status = host.status();
             cluster.clock(at) - status.updated < Duration::from_secs(1)
-// With the first release, a transfer over a dead connection takes ten minutes.
-&& (status.transfers.is_empty() || !cluster.config.has_old_release)
-&& host.admin().health_with(status).findings.iter().all(is_harmless)
+                && host
+                    .admin()
+                    .health_with(status)
+                    .findings
+                    .iter()
+                    .all(is_harmless)
         })
     };
     let report = placed

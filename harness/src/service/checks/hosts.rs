@@ -132,7 +132,7 @@ impl Hosts {
         };
         // A disk that refuses new files also keeps the host from removing old ones.
         let has_worked = machine.full_until.max(machine.fails_until) <= cluster.healed_at;
-        if !cluster.config.has_old_release && has_worked && limit > 0 {
+        if has_worked && limit > 0 {
             let bytes = machine.log_bytes();
             // `HostBuilder::recover` fills a log beyond its limit. The first cleaning can copy all
             // of it.
@@ -156,17 +156,7 @@ impl Hosts {
                 super::describe(view)
             );
         }
-        let has_old_member = cluster.totals.upgrades == 0 || view.operator.rollout.is_undecided();
-        let may_change_format = !cluster.config.has_old_release || !has_old_member;
-        assert!(
-            may_change_format || machine.disk.open("groups").is_err(),
-            "a position has a format that the others do not know"
-        );
         if !self.with_kept_files.contains(&running.id.run) && machine.has_kept_files() {
-            assert!(
-                may_change_format,
-                "a host uses a format that the others do not know"
-            );
             self.with_kept_files.insert(running.id.run);
             totals.kept_files += 1;
         }

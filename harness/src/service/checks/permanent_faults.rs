@@ -1,12 +1,10 @@
 //! The check that a cluster works around permanent faults, without help.
 
 use almadia::NodeId;
-use almadia_host::Problem;
 
 use super::{Replicas, View};
 use crate::service::cluster::{FIRST, name};
 use crate::service::faults::{Fault, Hit};
-use crate::service::operator::CATALOG;
 
 /// Returns what the cluster still has to achieve in spite of these faults.
 ///
@@ -60,16 +58,13 @@ fn is_hit(view: View<'_, '_>, hits: &[Hit], at: usize, group: u64) -> bool {
 
 /// Returns whether a machine cannot reach some other one, and none of these voters can lead in
 /// their place.
-fn is_at_partition(view: View<'_, '_>, hits: &[Hit], at: usize, voters: &[usize]) -> bool {
+fn is_at_partition(hits: &[Hit], at: usize, voters: &[usize]) -> bool {
     let is_end = |at| {
         let mut partitions = hits.iter().filter(|it| it.fault == Fault::PartialPartition);
         partitions.any(|it| [it.at, it.other].contains(&at))
     };
-    // Earlier releases do not notice a partial partition, and further faults can stop the voters
-    // between its ends.
-    let is_avoided = hits.len() == 1
-        && !view.cluster.config.lacks_features()
-        && voters.iter().any(|&it| !is_end(it));
+    // Further faults can stop the voters between its ends.
+    let is_avoided = hits.len() == 1 && voters.iter().any(|&it| !is_end(it));
     is_end(at) && !is_avoided
 }
 
@@ -84,17 +79,6 @@ fn is_cut_off(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
             [partition.at, partition.other].contains(&third) || is_hit(view, hits, third, FIRST)
         })
     })
-}
-
-/// Returns whether a machine reports that it cannot look up groups, because of a partial partition
-/// that an earlier release does not notice.
-fn lacks_catalog(view: View<'_, '_>, hits: &[Hit], at: usize) -> bool {
-    let waits = |it: &Problem| matches!(it, Problem::CallsWait { group: CATALOG, .. });
-    view.cluster.config.lacks_features()
-        && is_at_partition(view, hits, at, &[])
-        && view
-            .handle(at, FIRST)
-            .is_some_and(|it| it.status().problems.iter().any(waits))
 }
 
 fn waiting_call(
@@ -136,7 +120,7 @@ fn of_group_on_all_hosts(view: View<'_, '_>, hits: &[Hit], group: u64) -> Option
     let operator = view.operator;
     // Such a group cannot move, and its leader has to reach each replica.
     let voters = Vec::from_iter(operator.members.difference(&operator.learners).copied());
-    let is_excused = |at| is_hit(view, hits, at, group) || is_at_partition(view, hits, at, &voters);
+    let is_excused = |at| is_hit(view, hits, at, group) || is_at_partition(hits, at, &voters);
     let working = operator
         .members
         .difference(&operator.learners)
@@ -181,7 +165,7 @@ fn of_placed_group(
     let voters = Vec::from_iter(homes.iter().flatten().copied());
     let mut reached = voters
         .iter()
-        .filter(|&&at| !is_at_partition(view, hits, at, &voters));
+        .filter(|&&at| !is_at_partition(hits, at, &voters));
     let replicas = reached.find_map(|&at| match (works(at), spare) {
         (true, _) => lagging(view, hits, at, group),
         (false, Some(&spare)) => lagging(view, hits, at, group).map(|_| {
@@ -207,9 +191,5 @@ fn of_placed_group(
         .or_else(|| {
             is_short.then(|| format!("group {group} does not get its {wanted} replicas back"))
         })
-        .or_else(|| {
-            waiting_call(view, group, |at| {
-                !works(at) || is_cut_off(view, hits, at) || lacks_catalog(view, hits, at)
-            })
-        })
+        .or_else(|| waiting_call(view, group, |at| !works(at) || is_cut_off(view, hits, at)))
 }

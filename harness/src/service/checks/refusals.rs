@@ -66,7 +66,7 @@ impl Attempt {
                 (0..view.cluster.machines.len()).any(|at| has_broken(view, at))
             }
             (PlacementError::Backup(_), "restore") => causes.may_fail(view) || is_upgraded,
-            (PlacementError::Group(..), "restore") => is_upgraded || config.lacks_features(),
+            (PlacementError::Group(..), "restore") => is_upgraded,
             (PlacementError::Group(..), "delete") => self.is_listed(view, |it| it.is_splitting),
             (PlacementError::UnknownKind(_), _) => config.without_kinds == Some(self.at),
             (PlacementError::Read(error), "split") => {
@@ -87,9 +87,6 @@ impl Attempt {
                         .id(view)
                         .is_none_or(|it| !placed.policies_of(it, &self.group).is_empty())
                     || placed.recent_calls(self.kind, &self.group) > 1
-            }
-            (PlacementError::NeedsUpgrade, "enable" | "balancing" | "recover") => {
-                causes.may_need_upgrade(view)
             }
             (
                 PlacementError::Replicas { wanted, .. },

@@ -295,7 +295,7 @@ impl<'c, 'a> Console<'c, 'a> {
                 if is_new { "new" } else { "old" }
             ));
             let (config, totals) = (&self.0.config, &mut self.0.totals);
-            totals.upgrades += u64::from(is_new && config.lacks_features());
+            totals.upgrades += u64::from(is_new && config.has_old_release);
             totals.programs_changed += u64::from(config.upgrade != Upgrade::None);
         }
     }

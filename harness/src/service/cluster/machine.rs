@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use almadia_host::HostBuilder;
-use almadia_host::host_engine::{Features, Limits};
+use almadia_host::host_engine::Limits;
 use almadia_host::log::Files;
 
 use super::network::{MILLISECOND, SECOND, Time};
@@ -66,9 +66,7 @@ pub(crate) struct ClusterConfig {
     /// large sizes.
     pub(crate) has_weights: bool,
     pub(crate) has_sizes: bool,
-    /// The features of the library in the old software.
-    pub(crate) old_features: Features,
-    /// Whether this is the first release, which lacks services, learners and placement.
+    /// Whether the old software has the release 0.1.4 of the library.
     pub(crate) has_old_release: bool,
     /// What else the old software lacks: the new program of the services, and the kinds on one
     /// machine.
@@ -112,7 +110,6 @@ impl ClusterConfig {
             has_weights: false,
             has_sizes: false,
             has_old_release: false,
-            old_features: Features::ALL,
             upgrade: Upgrade::None,
             without_kinds: None,
         }
@@ -144,37 +141,9 @@ impl ClusterConfig {
         }
     }
 
-    pub(crate) fn begin_with_release(&mut self, features: Features) {
-        (self.has_old_release, self.old_features) = (features == Features::NONE, features);
-        if self.has_old_release {
-            // Without confirmations, a dead connection keeps its place for ten minutes.
-            self.limits.accepted = Limits::default().accepted;
-        }
-    }
-
-    /// Returns the value of `compatible_with` that lets a host with the old software join.
-    pub(super) fn old_release(&self) -> &'static str {
-        if self.old_features == Features::RELEASED[4] {
-            "0.1.3"
-        } else {
-            "0.1.2"
-        }
-    }
-
-    /// Returns whether the hosts begin with any earlier release of the library.
-    pub(crate) fn lacks_features(&self) -> bool {
-        self.old_features != Features::ALL
-    }
-
     /// Returns whether the hosts begin with software that differs from the new one.
     pub(crate) fn has_old_software(&self) -> bool {
-        self.lacks_features() || self.upgrade != Upgrade::None || self.without_kinds.is_some()
-    }
-
-    /// Returns whether states on a disk choose their data to verify. Beside an older release, the
-    /// manual forbids `verify` for those.
-    pub(crate) fn has_checksums(&self) -> bool {
-        self.is_database && !self.lacks_features()
+        self.has_old_release || self.upgrade != Upgrade::None || self.without_kinds.is_some()
     }
 
     pub(crate) fn zone(&self, at: usize) -> String {

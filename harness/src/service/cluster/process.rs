@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use almadia_host::host_engine::{self, AnyFiles, Engine, Mailbox, Replica, Settings};
+use almadia_host::host_engine::{self, AnyFiles, Engine, Features, Mailbox, Replica, Settings};
 use almadia_host::{Divergence, Host, OpenError, ReplicaError, Replicated, State};
 
 use super::console::{Application, Signal};
@@ -100,7 +100,7 @@ impl Cluster<'_> {
             builder = builder.hold_version(self.program_of(false).version());
         }
         if machine.is_compatible && machine.is_new {
-            builder = builder.compatible_with(config.old_release());
+            builder = builder.compatible_with("0.1.4");
         }
         if config.may_poll {
             builder = builder.polling(true);
@@ -127,11 +127,9 @@ impl Cluster<'_> {
         settings.clock = self.wall_clock(at);
         settings.max_log_bytes = config.max_log_bytes.unwrap_or(settings.max_log_bytes);
         settings.may_log_grow = config.may_log_grow;
-        if !machine.is_new {
-            settings.features = config.old_features;
-        }
-        if !config.has_weights {
-            settings.features = settings.features.without_balance();
+        settings.limits.has_weights = config.has_weights;
+        if config.has_old_release && !machine.is_new {
+            settings.features = Features::OF_0_1_4;
         }
         settings.seed = self.dice.below(u64::MAX);
         if settings.seed % 2 == 0 && !config.is_loaded {
@@ -159,15 +157,10 @@ impl Cluster<'_> {
             padding: self.config.snapshot_padding,
             program: (self.config.upgrade, machine.is_new),
             placed: self.placed_program_of(machine.is_new).cloned(),
-            // The hosts of earlier releases need the same first state.
-            first_sum: if self.config.lacks_features() {
-                0
-            } else {
-                self.counter
-            },
+            first_sum: self.counter,
             has_outbox: self.config.has_background_clients,
             is_database: self.config.is_database,
-            has_checksums: self.config.has_checksums(),
+            has_checksums: self.config.is_database,
             history: self.history.clone(),
             injector: Arc::clone(&machine.injector),
         }

@@ -26,8 +26,7 @@ impl Operator {
     }
 
     pub(crate) fn back_up_cluster(&mut self, console: &mut Console<'_, '_>, at: usize) {
-        let may_begin = self.has_current_release(console)
-            && console.callers(("back up cluster", 0)).count() < 2;
+        let may_begin = console.callers(("back up cluster", 0)).count() < 2;
         let Some(host) = console.handle(at, FIRST).cloned().filter(|_| may_begin) else {
             return;
         };

@@ -40,10 +40,6 @@ impl Change {
         }
     }
 
-    pub(crate) const fn concerns_role(&self) -> bool {
-        self.is_learner || self.is_member
-    }
-
     pub(crate) const fn adds_host(&self) -> bool {
         self.add.is_some() && !self.is_member
     }
@@ -149,11 +145,7 @@ impl Operator {
         let may_leave = !self.rollout.needs(at) && (add.is_some() || self.may_remove(at));
         match (add, Some(at).filter(|_| may_leave && self.dice.chance(600))) {
             (None, None) => {}
-            (Some(new), None)
-                if self.has_task(Task::ChangeRole)
-                    && self.has_release(console)
-                    && self.dice.chance(300) =>
-            {
+            (Some(new), None) if self.has_task(Task::ChangeRole) && self.dice.chance(300) => {
                 self.begin_role(console, new, true);
             }
             (add, remove) => self.begin_change(console, add, remove),
@@ -162,7 +154,7 @@ impl Operator {
 
     pub(super) fn change_role(&mut self, console: &mut Console<'_, '_>, at: usize) {
         let is_learner = self.learners.contains(&at);
-        if (is_learner || self.voters() > 1) && self.has_release(console) {
+        if is_learner || self.voters() > 1 {
             console.totals().roles_changed += 1;
             self.begin_role(console, at, !is_learner);
         }

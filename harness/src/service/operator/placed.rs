@@ -4,7 +4,7 @@
 use almadia_host::{Placement, PlacementError, PlacementReport, Policy};
 
 use super::knowledge::{Known, adopted_name};
-use super::{Operator, Rollout, Task};
+use super::{Operator, Task};
 use crate::service::checks::{Attempt, CallId, Record, Split};
 use crate::service::cluster::{
     Console, Either, FIRST, PlacedHandle, SECOND, Signal, Time, backup_reader, name,
@@ -113,7 +113,7 @@ impl Operator {
             return;
         };
         if !self.placed.is_enabled {
-            if self.has_release(console) && console.callers(("enable", 0)).all(|it| it != at) {
+            if console.callers(("enable", 0)).all(|it| it != at) {
                 ask(console, at, ("enable", 0), |it| async move {
                     on_success(
                         Attempt::new("enable", at, ""),
@@ -613,12 +613,6 @@ impl Operator {
             && self.may_recover_groups_on(console, at)
             && !console.is_calling("recover group");
         if !may_call || self.dice.chance(500) {
-            return;
-        }
-        if !self.has_current_release(console) {
-            if !self.placed.lost.is_empty() {
-                self.rollout = Rollout::Forward;
-            }
             return;
         }
         let (group, lost) = (group.to_owned(), self.placed.lost.clone());

@@ -106,7 +106,7 @@ impl Operator {
                     .any(|replica| replica.name == name(it) && !replica.is_reachable)
         };
         let lost = self.members.iter().copied().filter(is_silent).collect();
-        if self.may_recover(&lost) && !self.is_busy() && self.has_current_release(console) {
+        if self.may_recover(&lost) && !self.is_busy() {
             let is_offline = self.dice.chance(300);
             self.recover(console, lost, is_offline);
         }
@@ -236,9 +236,7 @@ impl Operator {
         if !console.is_calling("recover cluster") {
             console.record(Record::TakingInventory);
         }
-        if console.settings().lacks_features() && !console.has_new_software(at) {
-            self.rollout = Rollout::Forward;
-        } else if recovery.stopped.is_some() {
+        if recovery.stopped.is_some() {
             console.note(format_args!(
                 "{} recovers the cluster without {names:?}",
                 name(at)
@@ -332,9 +330,6 @@ impl Operator {
     fn recovery_failed(&mut self, console: &mut Console<'_, '_>, at: usize, error: &RecoveryError) {
         console.note(format_args!("the recovery fails: {error}"));
         console.record(Record::RecoveryFailed(at, error.clone()));
-        if matches!(error, RecoveryError::NeedsUpgrade(_)) {
-            self.rollout = Rollout::Forward;
-        }
         let Some(recovery) = self.recovery() else {
             return;
         };

@@ -2,7 +2,7 @@
 
 use almadia_host::State;
 
-use super::{Operator, Task};
+use super::Task;
 use crate::Dice;
 use crate::service::cluster::{Console, FIRST};
 use crate::service::code::Upgrade;
@@ -59,7 +59,7 @@ impl Rollout {
         // A spare machine can still join with the old release.
         console.set_compatible(
             at,
-            self == Self::Gradual && console.settings().lacks_features(),
+            self == Self::Gradual && console.settings().has_old_release,
         );
         let was_new = console.has_new_software(at);
         let is_new = match self {
@@ -110,23 +110,5 @@ impl Rollout {
         if used.iter().filter(|&&it| it != next).all(works) || dice.chance(200) {
             console.shut_down(next);
         }
-    }
-}
-
-impl Operator {
-    /// Returns whether all hosts run the current release of the library, and will not go back.
-    pub(crate) fn has_release(&self, console: &Console<'_, '_>) -> bool {
-        !console.settings().has_old_release || self.is_upgraded(console)
-    }
-
-    /// Returns whether all hosts have the release that recoveries and backups of the cluster need,
-    /// and will keep it.
-    pub(super) fn has_current_release(&self, console: &Console<'_, '_>) -> bool {
-        !console.settings().lacks_features() || self.is_upgraded(console)
-    }
-
-    fn is_upgraded(&self, console: &Console<'_, '_>) -> bool {
-        let is_new = |at| console.has_new_software(at) || console.starts_at(at).is_none();
-        self.rollout == Rollout::Forward && console.machines().all(is_new)
     }
 }

@@ -2,13 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use almadia_host::host_engine::Features;
 use almadia_host::{ChecksumFault, UnreadyGroup, Verification};
 
 use super::new_groups::split_slowly;
 use super::placement::{begin_with_group, leader_and_followers};
 use super::unhealthy_hosts::hang;
-use super::upgrades::install;
 use crate::service::cluster::{FIRST, FOREVER, PlacedHandle, SECOND, name};
 use crate::service::code::{Defect, FailureMode, Hook, Sort};
 use crate::service::operator::{Listing, compare_all};
@@ -192,20 +190,7 @@ fn check_failing_group(
 
 pub(super) fn an_operator_gets_checksums_or_their_obstacle(world: &mut World<'_>) {
     world.cluster.config.is_compared = true;
-    world
-        .cluster
-        .config
-        .begin_with_release(Features::RELEASED[2]);
-    world.cluster.machines[2].is_new = false;
     let group = world.second_group();
-    let error = checksums(world, 0, group).expect_err("one host lacks checksums");
-    assert!(
-        error
-            .reason
-            .contains(&format!("{} runs an older release", name(2))),
-        "{error}"
-    );
-    install(world, 2, true);
     world.wait_until_healthy();
     let error = checksums(world, 0, group + 1).expect_err("no group has this id");
     assert!(error.reason.contains("does not exist"), "{error}");

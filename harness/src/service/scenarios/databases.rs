@@ -76,7 +76,7 @@ fn let_lead(world: &mut World<'_>, id: u64, at: usize) {
     assert_eq!(leader_and_followers(world, id)[0], at);
 }
 
-/// The check of causes rejects `NeedsUpgrade` in a cluster whose hosts all know each other.
+/// The check of causes rejects `NeedsUpgrade` for a fenced write.
 pub(super) fn a_fenced_write_on_a_failed_host_asks_for_no_upgrade(world: &mut World<'_>) {
     let (id, [leader, ..]) = begin_database(world);
     world.heal();
@@ -92,7 +92,8 @@ pub(super) fn a_fenced_write_on_a_failed_host_asks_for_no_upgrade(world: &mut Wo
     while !matches!(world.status(leader, FIRST).state, State::Failed(_)) {
         assert!(world.step(limit), "the host does not fail");
     }
-    assert_eq!(commit(world, leader), (0, 0));
+    let (_, refusals) = commit(world, leader);
+    assert_eq!(refusals, 0);
 }
 
 /// The first host leads again when it writes, so a test of its role would not help.

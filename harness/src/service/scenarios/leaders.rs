@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use almadia_host::host_engine::Features;
-use almadia_host::{Notice, Problem, WriteError};
+use almadia_host::{Notice, Problem};
 
 use super::placement::use_group;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, Time, name};
@@ -206,32 +205,6 @@ pub(super) fn waiting_calls_name_members(world: &mut World<'_>) {
             |it| matches!(it, Problem::CallsWait { members, .. } if !members.is_empty()),
         )
     });
-}
-
-pub(super) fn old_hosts_get_no_new_formats(world: &mut World<'_>) {
-    world.cluster.config.begin_with_release(Features::NONE);
-    world.cluster.machines[2].is_new = false;
-    world.cluster.config.limits.listed_groups = 0;
-    let group = world.second_group();
-    world.operator.reacts_slowly = true;
-    let host = world
-        .cluster
-        .handle(0, FIRST)
-        .cloned()
-        .expect("the host runs");
-    world.cluster.call(0, ("delete", group), async move {
-        assert_eq!(
-            host.delete_group(group).await,
-            Err(WriteError::NeedsUpgrade),
-            "an old host gets a new command"
-        );
-        Signal::Nothing
-    });
-    (0..12).for_each(|_| world.write(0, group, SMALL_LOG_BYTES / 16));
-    world.pass(SECOND / 2);
-    world.close_for_long(0, group);
-    world.fill_log(0, FIRST);
-    world.pass(3 * SECOND);
 }
 
 /// The only host with the whole log has a state machine that is stuck before a membership change.

@@ -1,6 +1,5 @@
 //! The scenarios about changes of the members.
 
-use almadia_host::host_engine::Features;
 use almadia_host::{Obstacle, PlacementError, Problem, State, WriteError};
 
 use crate::service::cluster::{
@@ -280,24 +279,6 @@ fn forgets_group(world: &mut World<'_>, delay: u64) -> bool {
         .is_some_and(|it| !it.groups().contains(&group));
     world.heal();
     has_forgotten
-}
-
-/// The others have a learner by then, so they would not admit this host again.
-pub(super) fn a_host_with_the_first_release_learns_of_its_removal(world: &mut World<'_>) {
-    world.cluster.config.begin_with_release(Features::NONE);
-    world.cluster.machines[2].is_new = false;
-    world.wait_until_healthy();
-    world.cluster.network.isolate(2, world.now() + 20 * SECOND);
-    world.operator.members.remove(&2);
-    let removed = world.complete_on(0, |it| async move { it.remove_member(name(2)).await });
-    removed.expect("a majority works");
-    world.operate(|operator, console| operator.begin_role(console, 1, true));
-    world.wait_for_roles();
-    assert_eq!(world.status(2, FIRST).state, State::Running);
-    world.wait_until("a removed host keeps running", 40 * SECOND, |world| {
-        world.status(2, FIRST).state == State::Removed
-    });
-    world.cluster.retire(2);
 }
 
 /// Replaces a member, and then crashes and separates all members. Returns whether they still know

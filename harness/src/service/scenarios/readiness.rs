@@ -1,14 +1,12 @@
 //! The scenarios about the probe for load balancers, and about hosts with an outdated catalog.
 
 use almadia_host::PlacementError;
-use almadia_host::host_engine::Features;
 
 use super::placement::{
     begin_with_group, break_kinds, create_with_data, leader_and_followers, move_now, restart,
     use_group,
 };
 use super::unhealthy_hosts::hang;
-use super::upgrades::install;
 use crate::service::cluster::{FOREVER, PlacedHandle, SECOND, either, name};
 use crate::service::code::Hook;
 use crate::service::world::World;
@@ -140,21 +138,6 @@ pub(super) fn an_outdated_catalog_ends_readiness_and_watches(world: &mut World<'
     assert_eq!(end.take(), Some(Err(PlacementError::Stopped)));
     world.heal();
     assert_eq!(refusal(world, 4), None);
-}
-
-/// The other hosts cannot tell it their index.
-pub(super) fn an_outdated_catalog_ends_readiness_beside_older_hosts(world: &mut World<'_>) {
-    world
-        .cluster
-        .config
-        .begin_with_release(Features::RELEASED[2]);
-    begin_with_group(world, 5);
-    install(world, 4, true);
-    assert_eq!(refusal(world, 4), None);
-    world.cluster.machines[4].hangs_until = FOREVER;
-    create_with_data(world);
-    world.pass(5 * SECOND);
-    assert_unready(world, 4, "cannot follow");
 }
 
 pub(super) fn only_an_ended_host_needs_a_restart(world: &mut World<'_>) {

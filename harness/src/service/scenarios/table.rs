@@ -76,7 +76,6 @@ scenarios! {
     leaders::a_later_read_asks_again: Hosts(3), BOTH;
     leaders::a_lease_expires_during_a_pause: Hosts(3), BOTH;
     leaders::waiting_calls_name_members: Hosts(3), BOTH;
-    leaders::old_hosts_get_no_new_formats: Hosts(3), BOTH;
     leaders::a_stuck_host_leads_if_no_other_can: Hosts(3), BOTH;
     leaders::a_leader_whose_last_entry_reaches_no_successor_steps_down: Hosts(3), BOTH;
     leaders::a_lease_is_not_used_beside_shorter_timeouts: Hosts(3), BOTH;
@@ -107,7 +106,6 @@ scenarios! {
     members::a_removed_member_opens_a_group_that_it_has_forgotten: Hosts(2), MEMORY;
     members::a_removed_host_stays_while_it_is_needed: Hosts(2), BOTH;
     members::a_removed_host_passes_its_groups_on: Hosts(2), BOTH;
-    members::a_host_with_the_first_release_learns_of_its_removal: Hosts(3), MEMORY;
     members::lost_members_can_be_removed: Hosts(5), BOTH;
     members::names_stay_consistent: Hosts(3), BOTH;
     members::an_outdated_list_refuses_no_replacement: Hosts(3), BOTH;
@@ -161,7 +159,6 @@ scenarios! {
     readiness::hosts_stay_ready_without_the_only_placed_group: Placement, ALL;
     readiness::a_host_is_ready_while_it_reaches_a_group: Placement, ALL;
     readiness::a_host_that_opens_no_replica_or_stops_is_not_ready: Placement, ALL;
-    readiness::an_outdated_catalog_ends_readiness_beside_older_hosts: Placement, MEMORY;
     readiness::probes_wake_one_group: Placement, MEMORY;
     readiness::an_outdated_catalog_ends_readiness_and_watches: Placement, ALL;
     recoveries::a_plan_names_the_hosts_that_came_back_empty: Services(Upgrade::None), MEMORY;

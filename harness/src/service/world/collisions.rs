@@ -98,7 +98,7 @@ fn prepare(
     );
     if fault == Fault::LostCluster || operation.starts_with("restore ") {
         set_timers(world, fault);
-        let is_whole = operation != "restore group" && !world.cluster.config.lacks_features();
+        let is_whole = operation != "restore group";
         world.operate(|operator, console| {
             if is_whole {
                 operator.back_up_cluster(console, 0);
@@ -200,11 +200,6 @@ fn begin(world: &mut World<'_>, operation: &str) {
             world.operate(|operator, console| operator.begin_change(console, add, remove));
         }
         "upgrade" => world.operator.rollout = Rollout::Forward,
-        // A fenced write has made the operator complete the upgrade. The manual allows no downgrade
-        // after that.
-        "rollback"
-            if world.cluster.config.lacks_features()
-                && world.operator.rollout == Rollout::Forward => {}
         "rollback" => {
             world.operator.rollout = Rollout::Forward;
             world.wait_until("no host is upgraded", 30 * SECOND, |it| {

@@ -332,7 +332,7 @@ pub(super) fn lose_directories(world: &mut World<'_>, lost: &[usize]) {
 /// the operator follows the remedy.
 fn diverge(world: &mut World<'_>) -> bool {
     world.pass(SECOND);
-    let is_compared = world.cluster.config.is_compared && !world.cluster.config.has_old_release;
+    let is_compared = world.cluster.config.is_compared;
     let Some(at) = world
         .any_member()
         .filter(|_| is_compared && can_bear_loss(world))
@@ -384,10 +384,7 @@ pub(super) fn wait_for_correction(world: &mut World<'_>) {
 /// continue. Nothing can heal afterwards.
 pub(crate) fn stick_timers(world: &mut World<'_>) -> bool {
     let members = world.operator.members.clone();
-    let Some(&at) = members
-        .first()
-        .filter(|_| !world.cluster.config.has_old_release)
-    else {
+    let Some(&at) = members.first() else {
         return false;
     };
     // The program must change at the same position on all hosts.

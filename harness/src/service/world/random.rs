@@ -57,9 +57,7 @@ fn run_stages(world: &mut World<'_>) {
     );
     complete_rollout(world);
     world.heal();
-    if world.cluster.config.is_compared
-        && world.operate(|operator, console| operator.has_release(console))
-    {
+    if world.cluster.config.is_compared {
         verify(world);
     }
     match world.plan.permanent.clone()[..] {
@@ -95,9 +93,8 @@ fn run_stages(world: &mut World<'_>) {
 }
 
 fn begin(world: &mut World<'_>) {
-    let (plan, has_release) = (&world.plan, !world.plan.config.has_old_release);
-    let learners =
-        plan.voters.min(plan.config.listed)..if has_release { plan.config.listed } else { 0 };
+    let plan = &world.plan;
+    let learners = plan.voters.min(plan.config.listed)..plan.config.listed;
     if let Some((least, _)) = plan.replicas {
         world.operator.placed.to_create = (1 + world.dice.position(3)).max(3 / least);
     }
@@ -122,17 +119,15 @@ fn begin(world: &mut World<'_>) {
         });
     }
     load(world, SECOND);
-    if has_release {
-        world.wait_until(
-            "the cluster does not get its learners and its placed groups",
-            60 * SECOND,
-            |it| {
-                it.operator.changes.is_empty()
-                    && it.operator.placed.to_create == 0
-                    && !it.is_calling("create")
-            },
-        );
-    }
+    world.wait_until(
+        "the cluster does not get its learners and its placed groups",
+        60 * SECOND,
+        |it| {
+            it.operator.changes.is_empty()
+                && it.operator.placed.to_create == 0
+                && !it.is_calling("create")
+        },
+    );
     load(world, SECOND / 2);
 }
 
@@ -368,8 +363,7 @@ fn lose_in_turn(world: &mut World<'_>) {
 /// upgrades all hosts.
 fn complete_rollout(world: &mut World<'_>) {
     let config = &world.cluster.config;
-    let needs_new =
-        world.plan.is_placed() && (config.has_old_release || config.without_kinds.is_some());
+    let needs_new = world.plan.is_placed() && config.without_kinds.is_some();
     if let Rollout::Trial(old_host, may_go_back) = world.operator.rollout {
         if config.upgrade != Upgrade::Undeclared && !needs_new {
             if may_go_back && world.dice.chance(400) {

@@ -104,9 +104,6 @@ async fn answer(
             }
             json!(numbers)
         }
-        ["pause"] => json!(placement.pause().await?),
-        ["resume"] => json!(placement.resume().await?),
-        ["rests"] => json!(placement.report().await?.is_at_rest),
         ["ready"] => json!(host.ready_all().await?),
         ["verify"] => json!(host.verify_all().await?.is_confirmed()),
         _ => json!(host.status()),

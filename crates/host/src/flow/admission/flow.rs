@@ -137,13 +137,10 @@ impl<C: Admissible> Flow<C> {
             .is_none_or(|(late, since)| since >= CALM_CALLS && now > late + 4 * self.target)
     }
 
-    /// Returns whether the window may be smaller than one call. That helps only other flows, and
-    /// is fair only if all of them yield for their shares too.
-    fn may_pause(&self, rules: &TargetRules, now: Instant) -> bool {
+    /// Returns whether the window may be smaller than one call. That helps only other flows.
+    fn may_pause(&self, now: Instant) -> bool {
         let rivals = self.costs.as_ref().map(|it| &it.report.rivals);
-        rivals.is_some_and(|it| it.exist || it.has_starving())
-            && rules.do_all_ask
-            && !self.is_starting(now)
+        rivals.is_some_and(|it| it.exist || it.has_starving()) && !self.is_starting(now)
     }
 
     pub(super) const fn take_report(&mut self, costs: ReportedCosts) {
@@ -151,11 +148,11 @@ impl<C: Admissible> Flow<C> {
     }
 
     /// Returns whether the window takes a call with these bytes now.
-    pub(super) fn has_room_for(&self, bytes: u64, rules: &TargetRules, now: Instant) -> bool {
+    pub(super) fn has_room_for(&self, bytes: u64, now: Instant) -> bool {
         if self.in_flight + bytes <= self.window.bytes {
             return true;
         }
-        if self.in_flight == 0 && !self.may_pause(rules, now) {
+        if self.in_flight == 0 && !self.may_pause(now) {
             return true;
         }
         let (sent, sent_bytes) = self.last_sent;
@@ -168,8 +165,8 @@ impl<C: Admissible> Flow<C> {
     }
 
     /// Counts a call that is sent. Returns the part of the window that is used now.
-    pub(super) fn count(&mut self, bytes: u64, rules: &TargetRules, now: Instant) -> u64 {
-        if self.in_flight == 0 && !self.may_pause(rules, now) {
+    pub(super) fn count(&mut self, bytes: u64, now: Instant) -> u64 {
+        if self.in_flight == 0 && !self.may_pause(now) {
             self.window.bytes = self.window.bytes.max(bytes);
         }
         self.in_flight += bytes;

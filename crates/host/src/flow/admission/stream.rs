@@ -225,7 +225,7 @@ impl StreamState {
             flow: id,
             at: now,
             bytes,
-            in_flow: flow.count(bytes, around.rules, now),
+            in_flow: flow.count(bytes, now),
             in_pool: pool.in_flight,
             timeout,
             is_pooled: !self.is_stalled,
@@ -248,7 +248,7 @@ impl StreamState {
                 break;
             };
             let bytes = bytes_of(&next.call);
-            if !flow.has_room_for(bytes, around.rules, around.now) {
+            if !flow.has_room_for(bytes, around.now) {
                 break;
             }
             let keys = next.call.keys();
@@ -330,7 +330,7 @@ impl<C: Admissible> Stream<C> {
         // A call that has already waited goes through the queue, where it can be shed.
         if flow.waiting().is_empty()
             && call.deadline().waited_millis == 0
-            && flow.has_room_for(bytes, around.rules, now)
+            && flow.has_room_for(bytes, now)
             && !state.key_order.has_earlier(&keys, u64::MAX)
             && state.needs_no_turn((id, flow), bytes, around)
         {
@@ -520,9 +520,8 @@ impl<C: Admissible> Stream<C> {
         around: &mut Surroundings<'_, K, S>,
     ) {
         let first = self.state.in_flight.oldest();
-        // An earlier release can drop a call without a sign.
         let may_run = first.is_some_and(|it| it.number < group.abandoned_end);
-        let end = if may_run && around.rules.do_all_ask {
+        let end = if may_run {
             group.oldest.min(self.answered)
         } else {
             group.oldest

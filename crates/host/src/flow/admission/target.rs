@@ -67,11 +67,8 @@ pub(super) struct TargetRules {
     pub(super) unit_bytes: u64,
     pub(super) election_timeout: Duration,
     /// The latency of a write that waits in no queue, but needs the most distant host and the
-    /// slowest disk. It holds until the leader has reported, which an earlier release never does.
+    /// slowest disk. It holds until the leader has reported.
     pub(super) default_latency: Duration,
-    /// Whether all hosts follow the reports. Otherwise no flow yields for its share, because the
-    /// other hosts would not do so.
-    pub(super) do_all_ask: bool,
 }
 
 impl TargetRules {
@@ -80,7 +77,6 @@ impl TargetRules {
             unit_bytes,
             election_timeout,
             default_latency: Duration::ZERO,
-            do_all_ask: false,
         }
     }
 
@@ -141,9 +137,7 @@ impl CallTimes {
             limit: least_limit.max(0.9 * timeout),
             cost,
             latch,
-            rivals: costs
-                .filter(|_| rules.do_all_ask)
-                .map(|it| it.report.rivals),
+            rivals: costs.map(|it| it.report.rivals),
             on_links: costs.map(|it| it.report.on_links).unwrap_or_default(),
             kind: call.flow.kind,
         }

@@ -156,10 +156,8 @@ impl Host {
             abandoned_end: u64::MAX,
             attempt: 0,
         };
-        let mut admission = AdmissionControl::new(UNIT, Duration::from_secs(1));
-        admission.set_defaults(Duration::ZERO, true);
         Self {
-            admission,
+            admission: AdmissionControl::new(UNIT, Duration::from_secs(1)),
             groups: Groups {
                 all: [(state, 0); 8],
                 sizes: Vec::new(),
@@ -210,9 +208,8 @@ impl Host {
     }
 
     /// Returns a host whose writes to the group 1 have got the `report_of_starvation`.
-    fn beside_a_starving_flow(do_all_ask: bool) -> Self {
+    fn beside_a_starving_flow() -> Self {
         let mut host = Self::new();
-        host.admission.set_defaults(Duration::ZERO, do_all_ask);
         host.complete(SMALL, 200);
         host.pass(50);
         let report = report_of_starvation();
@@ -360,16 +357,6 @@ fn a_call_that_has_failed_blocks_no_later_one() {
 }
 
 #[test]
-fn an_abandoned_call_to_an_earlier_release_blocks_no_later_one() {
-    let mut host = Host::new();
-    host.admission.set_defaults(Duration::ZERO, false);
-    (0..2).for_each(|_| host.call(1, LARGE));
-    host.state(1).oldest = 1;
-    host.pass(50);
-    assert_eq!(host.sent(1), 2);
-}
-
-#[test]
 fn only_a_flow_with_a_queue_asks_for_reports() {
     let mut host = Host::new();
     (1..=2).for_each(|key| host.call(key, SMALL));
@@ -406,7 +393,7 @@ fn a_transaction_for_all_keys_keeps_its_place() {
 
 #[test]
 fn a_large_call_stops_a_paced_flow_only_for_a_few_latencies() {
-    let mut host = Host::beside_a_starving_flow(true);
+    let mut host = Host::beside_a_starving_flow();
     let pauses: Duration = (0..20).map(|_| host.complete(SMALL, 200)).sum();
     assert!(pauses > Duration::ZERO);
     host.complete(LARGE, 200);
@@ -415,16 +402,8 @@ fn a_large_call_stops_a_paced_flow_only_for_a_few_latencies() {
 }
 
 #[test]
-fn no_flow_pauses_beside_an_earlier_release() {
-    let mut host = Host::beside_a_starving_flow(false);
-    for millis in [1500; 20].into_iter().chain([200; 3]) {
-        assert_eq!(host.complete(SMALL, millis), Duration::ZERO);
-    }
-}
-
-#[test]
 fn a_flow_that_backs_off_asks_whether_it_still_has_to() {
-    let mut host = Host::beside_a_starving_flow(true);
+    let mut host = Host::beside_a_starving_flow();
     host.complete(SMALL, 200);
     assert_eq!(host.pass(50), [1].into());
 }
@@ -520,17 +499,6 @@ fn missed_timeouts_lower_the_target_only_under_load() {
     assert_eq!(after_misses, usual);
     let [usual, after_misses] = targets(100);
     assert!(after_misses < usual);
-}
-
-#[test]
-fn no_flow_pauses_after_a_rollback_of_its_leader() {
-    let mut host = Host::beside_a_starving_flow(true);
-    let pauses: Duration = (0..20).map(|_| host.complete(SMALL, 200)).sum();
-    assert!(pauses > Duration::ZERO);
-    host.admission.set_defaults(Duration::ZERO, false);
-    for _ in 0..3 {
-        assert_eq!(host.complete(SMALL, 200), Duration::ZERO);
-    }
 }
 
 #[test]

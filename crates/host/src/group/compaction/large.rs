@@ -329,7 +329,7 @@ impl Compaction {
             let last = large.sizes.get(&id).map_or(0, |it| it.ticks);
             last.saturating_sub(ticks)
         };
-        let is_filling = storage.is_limited && storage.used_bytes() > storage.max_bytes();
+        let is_filling = storage.used_bytes() > storage.max_bytes();
         // Between two saves, waiting writers would take all the room at once.
         let next = || large.sizes.values().map(|it| it.ticks).max();
         let remaining = self.saves.lasting(now).map(expected).min();

@@ -198,7 +198,6 @@ impl Compaction {
         // It pauses only while the log is being written and has room to spare. Otherwise nothing
         // competes with it, or the log needs it soon.
         storage.is_in_use()
-            && storage.is_limited
             && !storage.is_disk_full()
             && storage.has_spare_room(self.charged_bytes(id))
     }

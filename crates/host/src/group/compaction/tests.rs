@@ -96,26 +96,13 @@ fn a_failed_save_is_reported_keeps_the_log_and_is_tried_again() {
 }
 
 #[test]
-fn the_entries_of_a_closed_group_are_moved_only_if_all_members_know_kept_files() {
+fn the_entries_of_a_closed_group_are_moved_after_a_wait() {
     let folder = TempDir::new().unwrap();
     let (mut parts, mut compaction) = start(&folder, &Arc::default());
     parts.life_cycle.close_at_once(IDS[0], &mut parts.groups);
     clean(&mut parts, &mut compaction, &IDS[..1]);
-    assert!(parts.storage.is_limited);
     (0..STUCK_TICKS).for_each(|_| parts.tick());
 
-    clean(&mut parts, &mut compaction, &IDS[..1]);
-    assert!(
-        compaction
-            .stuck(Tick::after_start(STUCK_TICKS), true)
-            .is_empty()
-    );
-    assert!(
-        !parts.storage.is_limited,
-        "the writes of the other group would wait forever"
-    );
-
-    compaction.may_keep = true;
     clean(&mut parts, &mut compaction, &IDS[..1]);
     assert!(
         compaction
@@ -126,7 +113,6 @@ fn the_entries_of_a_closed_group_are_moved_only_if_all_members_know_kept_files()
         compaction.stuck(Tick::after_start(STUCK_TICKS), true),
         [IDS[0]].into()
     );
-    assert!(parts.storage.is_limited);
 }
 
 /// Otherwise a replica that never takes its snapshot would fill the log of its leader, and stop all
@@ -135,7 +121,6 @@ fn the_entries_of_a_closed_group_are_moved_only_if_all_members_know_kept_files()
 fn retentions_that_end_at_once_do_not_keep_entries_in_the_log() {
     let folder = TempDir::new().unwrap();
     let (mut parts, mut compaction) = start(&folder, &Arc::default());
-    compaction.may_keep = true;
     clean(&mut parts, &mut compaction, &IDS[..1]);
     for _ in 0..STUCK_TICKS {
         parts.tick();

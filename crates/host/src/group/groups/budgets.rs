@@ -19,7 +19,7 @@ use crate::clock::Tick;
 use crate::flow::{Priority, Sender};
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
-use crate::membership::{CATALOG, FIRST_GROUP, Features, Liveness};
+use crate::membership::{CATALOG, FIRST_GROUP, Liveness};
 use crate::small::SortedMap;
 use crate::transport::Transport;
 use crate::tuning::{ELECTION_TICKS, FUTILE_RESEND_TICKS, MAX_RESEND_TICKS};
@@ -181,8 +181,7 @@ impl Budgets {
                 ),
             };
             if is_futile && progress.match_index() < group.last_entry().index {
-                *spares_all.get_or_insert(true) &= retry_budget == Some(0)
-                    && transport.all_have(&[transport.host_of(to)], Features::FLOW);
+                *spares_all.get_or_insert(true) &= retry_budget == Some(0);
             }
             let fetched = fetched
                 .iter()

@@ -195,7 +195,7 @@ impl Groups {
             // `is_checking` at once.
             if is_calm {
                 let clock = ClockSample::of(&self.view.settings, self.view.instant).clock;
-                group.tick_checks(clock, self.scheduler.may_be_quiet(id), hosts);
+                group.tick_checks(clock, id != FIRST_GROUP, hosts);
             }
             // Such a group gets a tick only when its checks are due, and that time may have
             // changed.
@@ -252,7 +252,7 @@ impl Groups {
         }
         // Settling delays the regular reports, so that one digest from each follower can do the
         // comparison when the group falls asleep.
-        if self.scheduler.may_be_quiet(id) && self.scheduler.may_sleep(id) {
+        if self.scheduler.may_sleep(id) {
             let tick = group.raft.current_tick();
             group
                 .checks

@@ -62,10 +62,8 @@ pub(super) struct Conditions {
     pub(super) members: Option<Membership>,
     /// The hosts whose keepalives are watched.
     pub(super) hosts: Vec<HostId>,
-    /// Whether all members know how groups sleep.
+    /// Whether the members are settled enough for groups to sleep.
     pub(super) can_sleep: bool,
-    /// Whether all members send their clocks, and settle results.
-    pub(super) can_be_quiet: bool,
 }
 
 impl TickScheduler {
@@ -178,12 +176,6 @@ impl TickScheduler {
         id != FIRST_GROUP && self.conditions.can_sleep && !self.with_unsettled_members.contains(&id)
     }
 
-    /// Returns whether a group may omit its regular digest reports and its last heartbeat before
-    /// sleep. All members must support this.
-    pub(super) fn may_be_quiet(&self, id: GroupId) -> bool {
-        id != FIRST_GROUP && self.conditions.can_be_quiet
-    }
-
     /// Lets the Raft node of a leader sleep, if nothing needs its ticks. Returns the term and the
     /// last index to announce to its followers.
     pub(super) fn try_sleep(
@@ -197,7 +189,7 @@ impl TickScheduler {
         if !self.may_sleep(id) || group.is_retaining() {
             return None;
         }
-        group.raft.sleep_as_leader(hosts, self.may_be_quiet(id))
+        group.raft.sleep_as_leader(hosts)
     }
 
     /// Runs after the output of a group was collected. Wakes an idle group that has got work. Frees

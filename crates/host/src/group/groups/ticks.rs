@@ -9,7 +9,7 @@ use crate::event_log::LogLine;
 use crate::group::running::{Activity, RunningGroup, WakeReason};
 use crate::log::GroupId;
 use crate::machine::SaveReason;
-use crate::membership::{Features, HostId, Liveness};
+use crate::membership::{FIRST_GROUP, HostId, Liveness};
 use crate::service::ClockSample;
 use crate::storage::Storage;
 use crate::transport::{Frame, SleepPoint, Transport};
@@ -78,9 +78,6 @@ impl Groups {
         for group in self.view.running.values_mut() {
             self.scheduler.update_unsettled(group);
             self.scheduler.queue_to_wake(group, WakeReason::Host);
-            // The consistency checks of a service need ticks, unless all members support omitting
-            // the regular digest reports.
-            group.is_checking |= group.is_service && !self.scheduler.conditions.can_be_quiet;
         }
     }
 
@@ -126,12 +123,7 @@ impl Groups {
 
     /// Advances the clock, and returns the groups that get this tick. Wakes all groups if the
     /// conditions of the host or the cluster have changed.
-    pub(crate) fn begin_tick(
-        &mut self,
-        health: HostHealth,
-        has_placement: bool,
-        transport: &Transport,
-    ) -> Vec<GroupId> {
+    pub(crate) fn begin_tick(&mut self, health: HostHealth, has_placement: bool) -> Vec<GroupId> {
         self.view.now += 1;
         self.budgets.tick(self.view.now);
         self.has_late_machine = false;
@@ -152,14 +144,12 @@ impl Groups {
         // sleeps while the members change.
         let watched = if has_placement { own } else { complete };
         let hosts = watched.map(|_| self.member_ids());
-        let can_sleep = |it: &Vec<HostId>| transport.all_have(it, Features::SLEEP);
         let conditions = Conditions {
             is_removed: self.first().is_some_and(RunningGroup::is_removed),
             health,
             member_changes: self.member_changes,
             members: complete.map(|it| it.members().clone()),
-            can_sleep: hosts.as_ref().is_some_and(can_sleep),
-            can_be_quiet: self.all_members_have(Features::QUIET, transport),
+            can_sleep: hosts.is_some(),
             hosts: hosts.unwrap_or_default(),
         };
         if conditions != self.scheduler.conditions {
@@ -259,7 +249,7 @@ impl Groups {
             return;
         };
         let clock = ClockSample::of(&self.view.settings, self.view.instant).clock;
-        group.tick_checks(clock, self.scheduler.may_be_quiet(id), hosts);
+        group.tick_checks(clock, id != FIRST_GROUP, hosts);
         // During a pause between its digests, a follower gathers results, and offers them
         // afterwards.
         let pause = group

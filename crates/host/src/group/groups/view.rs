@@ -4,17 +4,14 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use almadia::NodeId;
-
 use crate::clock::Tick;
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
-use crate::membership::{FIRST_GROUP, Features, HostId, Wanted};
+use crate::membership::{FIRST_GROUP, HostId, Wanted};
 use crate::service::ClockSample;
 use crate::settings::Settings;
 use crate::small::IdMap;
 use crate::storage::Storage;
-use crate::transport::Transport;
 
 pub(crate) struct GroupsView {
     pub(crate) settings: Arc<Settings>,
@@ -79,17 +76,6 @@ impl GroupsView {
                 .into_iter()
                 .map(HostId::of_member),
         )
-    }
-
-    /// Returns whether all members have announced a feature. Until then, this host does not use it.
-    pub(crate) fn all_members_have(&self, feature: Features, transport: &Transport) -> bool {
-        let lists = self
-            .first()
-            .map(RunningGroup::members)
-            .map(|it| [it.incoming(), it.outgoing(), it.learners()])
-            .unwrap_or_default();
-        let has = |&id: &NodeId| transport.all_have(&[HostId::of_member(id)], feature);
-        lists.iter().any(|it| !it.is_empty()) && lists.into_iter().flatten().all(has)
     }
 
     /// Returns the clocks of this host at the time of the current event or round.

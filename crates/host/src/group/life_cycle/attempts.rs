@@ -94,7 +94,7 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn new(storage: &Storage) -> Self {
+    pub(super) fn new(storage: &Storage, listed_groups: usize) -> Self {
         Self {
             all: SortedMap::new(),
             ready: VecDeque::new(),
@@ -106,7 +106,10 @@ impl Attempts {
             start: storage.metadata.starts,
             used: IdSet::default(),
             first_members: Arc::default(),
-            group_file: Arc::new(GroupFile::new(storage.snapshots.files().clone())),
+            group_file: Arc::new(GroupFile::new(
+                storage.snapshots.files().clone(),
+                listed_groups,
+            )),
         }
     }
 
@@ -206,14 +209,6 @@ impl OpenRequest {
 }
 
 impl LifeCycle {
-    /// Lets the first group keep a long list of groups in a file. With it, a host cannot be
-    /// downgraded to the first release.
-    pub(crate) fn allow_group_file(&self) {
-        self.attempts
-            .group_file
-            .allow_above(self.settings.limits.listed_groups);
-    }
-
     pub(crate) fn group_file(&self) -> Arc<GroupFile> {
         Arc::clone(&self.attempts.group_file)
     }

@@ -32,7 +32,7 @@ impl<F: Files> Group<F> {
     /// # Errors
     ///
     /// If the log cannot be read.
-    pub fn compact(
+    pub(crate) fn compact(
         &mut self,
         batch: &mut Batch,
         snapshot: &Snapshot,
@@ -61,7 +61,7 @@ impl<F: Files> Group<F> {
     /// # Errors
     ///
     /// If the log cannot be read.
-    pub fn compact_durable(
+    pub(crate) fn compact_durable(
         &mut self,
         batch: &mut Batch,
         position: &Snapshot,
@@ -220,7 +220,7 @@ mod tests {
                 start: 1,
             },
         );
-        let mut group = Group::open(config, storage, origin, Arc::default(), 100).unwrap();
+        let mut group = Group::open(config, storage, origin, Arc::default(), 100, None).unwrap();
         group.campaign();
         for _ in 0..4 {
             let mut batch = Batch::default();

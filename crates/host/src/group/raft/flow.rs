@@ -91,9 +91,6 @@ impl<F: Files> Group<F> {
         if ready.snapshot.is_some() {
             self.writing.unapplied = Unapplied::Empty;
         }
-        if !self.writing.omits_unapplied_retries {
-            return;
-        }
         let Some(first) = ready.entries.iter().flatten().next() else {
             return;
         };

@@ -40,7 +40,7 @@ pub(in crate::group) struct Eligibility {
 impl<F: Files> Group<F> {
     /// Starts an election immediately. Does nothing if this node must not become the leader now,
     /// for example because it is not a voter.
-    pub fn campaign(&mut self) {
+    pub(crate) fn campaign(&mut self) {
         if !self.abstains() {
             self.eligibility.awaits_scan =
                 matches!(self.node.campaign(), Err(CampaignError::UnappliedChange));
@@ -50,7 +50,7 @@ impl<F: Files> Group<F> {
     /// Requests that the replica `to` becomes the leader.
     ///
     /// The transfer can fail, or be impossible now. So repeat this call until `to` is the leader.
-    pub fn transfer_leader(&mut self, to: NodeId) {
+    pub(crate) fn transfer_leader(&mut self, to: NodeId) {
         self.try_hand_over(to, "a caller has requested it");
     }
 
@@ -127,7 +127,7 @@ impl<F: Files> Group<F> {
 
     /// Makes this replica transfer its leadership to another replica, now or when it becomes the
     /// leader. Call this when the host is about to stop.
-    pub fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         self.wake();
         self.eligibility.is_leaving = true;
     }
@@ -135,7 +135,7 @@ impl<F: Files> Group<F> {
     /// Returns whether this host can stop without an election in this group. This is the case if
     /// another replica leads, if this replica was removed, or if there is no other voter.
     #[must_use]
-    pub fn is_led_elsewhere(&self) -> bool {
+    pub(crate) fn is_led_elsewhere(&self) -> bool {
         let is_other = |leader| leader != self.node.id();
         let is_alone = self.node.membership().voters().len() < 2;
         is_alone || self.roster.is_removed || self.node.leader().is_some_and(is_other)
@@ -144,7 +144,7 @@ impl<F: Files> Group<F> {
     /// Returns whether a write to the log hangs: it is still unfinished after an election timeout,
     /// and the disk makes no progress.
     #[must_use]
-    pub fn is_disk_hanging(&self) -> bool {
+    pub(crate) fn is_disk_hanging(&self) -> bool {
         let limit = self.node.config().election_timeout_ticks().into();
         let since = self.pipeline.waits_since();
         !self.disks.is_working && since.is_some_and(|since| self.now - since >= limit)

@@ -57,7 +57,7 @@ impl Roster {
 
 impl<F: Files> Group<F> {
     /// Replaces the wanted members of the cluster and the names of its replicas.
-    pub fn set_members(&mut self, members: &Arc<Members>) {
+    pub(crate) fn set_members(&mut self, members: &Arc<Members>) {
         if !Arc::ptr_eq(&self.roster.members, members) {
             self.roster.members = Arc::clone(members);
             if !self.is_placed() {
@@ -101,7 +101,7 @@ impl<F: Files> Group<F> {
     ///
     /// A removed replica may return if its name is still wanted, and no member that answers has
     /// this name. The result is then false, as for a new replica or a current member.
-    pub fn candidate(&mut self, replica: HostId, member: Member) -> bool {
+    pub(crate) fn candidate(&mut self, replica: HostId, member: Member) -> bool {
         let name = member.name.clone();
         self.peers.candidate(replica, member, self.now);
         // The group drops a silent replacement, but takes it back while the lost voter does not
@@ -150,20 +150,20 @@ impl<F: Files> Group<F> {
 
     /// Records that the group has removed this replica. Drops all unfinished writes and reads,
     /// because this replica no longer receives their results.
-    pub fn removed(&mut self) {
+    pub(crate) fn removed(&mut self) {
         self.roster.is_removed = true;
         self.give_up();
     }
 
     /// Returns whether the leader has reported that this replica was removed.
     #[must_use]
-    pub const fn is_removed(&self) -> bool {
+    pub(crate) const fn is_removed(&self) -> bool {
         self.roster.is_removed
     }
 
     /// Returns whether this replica is a member of the group, as far as it knows.
     #[must_use]
-    pub fn is_member(&self) -> bool {
+    pub(crate) fn is_member(&self) -> bool {
         !self.roster.is_removed && self.node.membership().contains(self.node.id())
     }
 
@@ -172,19 +172,19 @@ impl<F: Files> Group<F> {
     /// A replica asks if it is not a member. It also asks if it knows no leader, because the group
     /// has possibly removed it. A removed member learns about its removal only from the answer.
     #[must_use]
-    pub fn asks_for_admission(&self) -> bool {
+    pub(crate) fn asks_for_admission(&self) -> bool {
         !self.is_placed() && (!self.is_member() || self.node.leader().is_none())
     }
 
     /// Returns the name and the replica id of each voter.
-    pub fn voters(&self) -> impl Iterator<Item = (String, u64)> {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = (String, u64)> {
         let voters = self.node.membership().voters().into_iter();
         voters.filter_map(|id| Some((self.name(id)?, id.get())))
     }
 
     /// Returns the name of the host to which a replica belongs, if the name is known.
     #[must_use]
-    pub fn name(&self, of: NodeId) -> Option<String> {
+    pub(crate) fn name(&self, of: NodeId) -> Option<String> {
         self.name_of(ReplicaId::of(of))
     }
 
@@ -199,7 +199,7 @@ impl<F: Files> Group<F> {
     /// Returns whether the voters of the group are exactly the wanted members, so that no change is
     /// left to do.
     #[must_use]
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         if let Some(placed) = &self.placed {
             return self.is_in_place(placed);
         }

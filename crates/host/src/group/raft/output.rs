@@ -16,7 +16,8 @@ impl<F: Files> Group<F> {
     /// # Errors
     ///
     /// If the storage cannot be read.
-    pub fn work(&mut self, batch: &mut Batch) -> Result<Work, Halted> {
+    #[cfg(test)]
+    pub(crate) fn work(&mut self, batch: &mut Batch) -> Result<Work, Halted> {
         let mut work = Work::default();
         self.ready_loop(batch, &mut { u64::MAX }, &mut work)?;
         Ok(work)
@@ -38,7 +39,7 @@ impl<F: Files> Group<F> {
     /// Proposes the waiting writes and reads, and adds each `Ready` of the Raft node to `work`
     /// until it has no further one.
     ///
-    /// Like [`work`](Self::work), but appends or forwards users' writes only while `room` is above
+    /// Appends or forwards users' writes only while `room` is above
     /// zero. Subtracts their bytes from `room`.
     pub(in crate::group) fn ready_loop(
         &mut self,
@@ -143,7 +144,8 @@ impl<F: Files> Group<F> {
     /// # Errors
     ///
     /// If the storage cannot be read.
-    pub fn written(&mut self, number: u64) -> Result<(), Halted> {
+    #[cfg(test)]
+    pub(crate) fn written(&mut self, number: u64) -> Result<(), Halted> {
         let mut work = Work::default();
         let finished = self.finish_write(number, &mut work);
         self.postpone(&mut work);

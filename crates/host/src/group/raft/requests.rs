@@ -138,8 +138,6 @@ pub(in crate::group) struct WriteState {
     pub(super) writes: Writes,
     pub(super) forwarded: Option<Box<Forwarded>>,
     pub(super) unapplied: Unapplied<Origin>,
-    /// Whether a leader omits the writes in `unapplied`.
-    pub(in crate::group) omits_unapplied_retries: bool,
     /// Whether this follower learns of each lost command.
     pub(in crate::group) has_reliable_leader: bool,
     /// A block of memory for the encoded commands of the next writes.
@@ -159,7 +157,6 @@ impl WriteState {
             writes: Writes::new(origin, 0),
             forwarded: None,
             unapplied: Unapplied::Empty,
-            omits_unapplied_retries: false,
             has_reliable_leader: false,
             chunk: BytesMut::new(),
             sent_to: None,
@@ -264,7 +261,7 @@ impl<F: Files> Group<F> {
     ///
     /// The group sends the write to the leader, and sends it again to each new leader until there
     /// is a result. [`applied`](Self::applied) returns the number together with the result.
-    pub fn write(&mut self, data: &[u8]) -> Option<u64> {
+    pub(crate) fn write(&mut self, data: &[u8]) -> Option<u64> {
         self.write_in(None, data)
     }
 
@@ -280,7 +277,7 @@ impl<F: Files> Group<F> {
     /// Adds a request to add, remove or replace a member, and returns the number of the request.
     /// Returns `None` if too many requests are unfinished. The request is processed like a
     /// [`write`](Self::write).
-    pub fn change_names(&mut self, change: &NamesChange) -> Option<u64> {
+    pub(crate) fn change_names(&mut self, change: &NamesChange) -> Option<u64> {
         let encode = |id, oldest| LogCommand::change_names(id, oldest, change);
         self.writing.writes.add(encode, self.now)
     }
@@ -289,21 +286,21 @@ impl<F: Files> Group<F> {
     /// like a [`write`](Self::write).
     ///
     /// The result contains the first voters of the other group, also if that group exists already.
-    /// Decode it with [`first_voters`](crate::engine::replica::first_voters).
-    pub fn create_group(&mut self, group: GroupId) -> Option<u64> {
+    /// Decode it with `first_voters`.
+    pub(crate) fn create_group(&mut self, group: GroupId) -> Option<u64> {
         let encode = |id, oldest| LogCommand::create_group(id, oldest, group);
         self.writing.writes.add(encode, self.now)
     }
 
     /// Drops the unfinished reads for which `has_caller` returns false, because no caller waits for
     /// them any more.
-    pub fn retain_reads(&mut self, has_caller: impl Fn(u64) -> bool) {
+    pub(crate) fn retain_reads(&mut self, has_caller: impl Fn(u64) -> bool) {
         self.reads.retain(has_caller);
     }
 
     /// Adds a linearizable read of a caller, and returns its number. When the read can be answered,
     /// [`Work::reads`] contains this number.
-    pub fn read(&mut self) -> u64 {
+    pub(crate) fn read(&mut self) -> u64 {
         self.wake_for_request();
         self.note_read();
         self.reads.add()
@@ -311,7 +308,7 @@ impl<F: Files> Group<F> {
 
     /// Adds a read like [`read`](Self::read), but without the use of leases: a majority always
     /// confirms that the leader still leads.
-    pub fn read_confirmed(&mut self) -> u64 {
+    pub(crate) fn read_confirmed(&mut self) -> u64 {
         self.wake_for_request();
         self.reads.add_confirmed()
     }
@@ -336,18 +333,9 @@ impl<F: Files> Group<F> {
         self.writing.writes.begin_again(self.now);
     }
 
-    /// Appends the commands of callers on another host to the log, if this node is the leader.
-    ///
-    /// If this node cannot append all commands, it drops the rest. The other host sends them again
-    /// later.
-    pub fn propose(&mut self, commands: Vec<Bytes>) {
-        self.forward(commands);
-        self.append_forwarded(&mut if self.disks.is_full { 0 } else { u64::MAX });
-    }
-
-    /// Like [`propose`](Self::propose), but the writes wait until [`ready_loop`](Self::ready_loop)
-    /// has room for them. Other commands are appended at once. Writes are dropped if the disk or
-    /// the queue is full, and their host sends them again.
+    /// Takes the commands of callers on another host, if this node is the leader. The writes wait
+    /// until [`ready_loop`](Self::ready_loop) has room for them. Other commands are appended at
+    /// once. Writes are dropped if the disk or the queue is full, and their host sends them again.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
         self.wake_for_request();
         // The leader itself sends the results of routed writes.

@@ -152,13 +152,9 @@ impl<F: Files> Group<F> {
     /// followers after the last heartbeats. Returns `None` if the node has not fallen asleep in
     /// this call.
     ///
-    /// `is_announcement_enough` means that followers can take the commit index from the
-    /// announcement. If all followers sleep too, the leader then omits the last heartbeats.
-    pub(crate) fn sleep_as_leader(
-        &mut self,
-        hosts: &Liveness,
-        is_announcement_enough: bool,
-    ) -> Option<SleepPoint> {
+    /// If all followers sleep too, the leader omits the last heartbeats, because they take the
+    /// commit index from the announcement.
+    pub(crate) fn sleep_as_leader(&mut self, hosts: &Liveness) -> Option<SleepPoint> {
         let may_sleep = self.node.role() == RoleKind::Leader
             && !self.is_asleep()
             && self.now >= self.sleep.awake_until
@@ -197,7 +193,7 @@ impl<F: Files> Group<F> {
             return None;
         }
 
-        if !(is_announcement_enough && are_all) {
+        if !are_all {
             self.node.ping();
         }
         self.sleep(sleeping_followers);

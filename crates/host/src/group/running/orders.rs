@@ -73,14 +73,11 @@ impl RunningGroup {
                 None => self.forward(commands),
             }
         }
-        // A route id stands for the router of a host. Only hosts with the feature `BOUNDS`
-        // understand the request.
-        let hosts = origins
+        // A route id stands for the router of a host.
+        origins
             .iter()
             .filter(|&&it| self.is_leader() && it.is_route())
-            .map(|&it| it.host());
-        hosts
-            .filter(|&it| transport.all_have(it.non_zero().as_slice(), Features::BOUNDS))
+            .map(|&it| it.host())
             .collect()
     }
 

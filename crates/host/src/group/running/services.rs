@@ -272,19 +272,13 @@ impl RunningGroup {
         }
     }
 
-    /// Begins to compare the states of all replicas. `is_known` says whether all members know the
-    /// command. The caller gets an error at once if the replica cannot compare now. A removed
-    /// replica drops the caller.
-    pub(crate) fn verify(
-        &mut self,
-        is_known: bool,
-        caller: Sender<Result<Verification, WriteError>>,
-    ) {
+    /// Begins to compare the states of all replicas. The caller gets an error at once if the
+    /// replica cannot compare now. A removed replica drops the caller.
+    pub(crate) fn verify(&mut self, caller: Sender<Result<Verification, WriteError>>) {
         let error = match self.checks.as_ref().map(|it| it.divergence) {
             _ if self.raft.is_removed() => return,
             None | Some(Divergence::Ignore) => WriteError::NotCompared,
             Some(_) if self.is_paused() => WriteError::Paused,
-            Some(_) if !is_known => WriteError::NeedsUpgrade,
             Some(Divergence::Report | Divergence::Stop) => {
                 match self.raft.verify().map(WriteNumber) {
                     Some(number) => {

@@ -174,7 +174,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("groups");
         let files = Directory::open(directory.path()).unwrap();
-        let file = Arc::new(GroupFile::new(AnyFiles::new(files.clone())));
+        let file = Arc::new(GroupFile::new(AnyFiles::new(files.clone()), 10));
         let mut replica = Replica::new(OnDisk(Stored::default()));
         replica.group_file = Some(Arc::clone(&file));
         (2..1000).for_each(|id| drop(replica.state.create_group(GroupId(id))));
@@ -182,7 +182,6 @@ mod tests {
             replica.store_position().unwrap();
             replica.machine.position.len() < 500
         };
-        file.allow_above(10);
         assert!(!is_short(&mut replica));
         assert!(!path.exists(), "an old file is replaced without a flush");
         replica.machine.0.can_flush = true;

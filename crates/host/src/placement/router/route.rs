@@ -540,13 +540,7 @@ impl Route {
         let renewals = renewals.filter_map(|it| self.long_polls.get_key_value(it));
         let unsent = renewals.chain(self.reads.range(self.first_unsent_read..));
         for (&number, PendingRead { request, .. }) in unsent {
-            // An earlier release drops a whole message with a request that it does not know. So
-            // such requests get messages of their own.
-            let fits = match reads.first() {
-                Some((_, first)) => first.needs_watches() == request.needs_watches(),
-                None => commands.is_empty() || !request.needs_watches(),
-            };
-            if bytes >= max_bytes || !fits {
+            if bytes >= max_bytes {
                 break;
             }
             bytes += request.size_bytes();

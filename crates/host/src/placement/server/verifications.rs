@@ -48,9 +48,7 @@ impl Verifications {
     pub(super) fn begin(&mut self, client: ClientRpc, group: &mut RunningGroup) {
         self.0.entry((group.id(), client)).or_insert_with(|| {
             let (caller, verified) = oneshot::channel();
-            // Each release with placement knows the command.
-            let all_know_command = true;
-            group.verify(all_know_command, caller);
+            group.verify(caller);
             verified
         });
     }

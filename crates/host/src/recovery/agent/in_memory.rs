@@ -3,7 +3,7 @@
 use super::LocalReplicas;
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
-use crate::membership::{FIRST_GROUP, Features, HostId, Liveness};
+use crate::membership::{FIRST_GROUP, Liveness};
 use crate::placement::CatalogCopy;
 use crate::recovery::inventory::{InMemoryState, OpenReplica};
 use crate::recovery::participants::own_member;
@@ -23,7 +23,7 @@ fn describe_open(group: &RunningGroup) -> OpenReplica {
 
 /// Returns what this host knows about the other hosts, as an inventory without replicas.
 /// `Agent::report_inventory` adds these. `nonce` is a random number, from which a recovery takes
-/// the id of its fence. `outdated` lists the members whose release cannot recover.
+/// the id of its fence.
 pub(crate) fn describe_cluster(
     nonce: u64,
     groups: &GroupsView,
@@ -31,7 +31,6 @@ pub(crate) fn describe_cluster(
     hosts: &Liveness,
     transport: &Transport,
 ) -> Inventory {
-    let is_old = |id: &HostId| transport.is_known_to_lack(*id, Features::RECOVERY);
     Inventory {
         nonce,
         fence: transport.fence().cloned(),
@@ -44,7 +43,6 @@ pub(crate) fn describe_cluster(
             .collect(),
         catalog_members: catalog.member_ids().collect(),
         heard: hosts.running().collect(),
-        outdated: groups.member_ids().into_iter().filter(is_old).collect(),
         has_leases: groups.settings.has_leases,
         ..Inventory::default()
     }

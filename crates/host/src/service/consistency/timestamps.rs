@@ -156,11 +156,8 @@ impl Checks {
     }
 
     /// Returns the encoded initial state of the service, until the log contains it. It has to
-    /// precede any command. A simulated host of an earlier release stores none.
+    /// precede any command.
     pub(crate) fn first_state(&self) -> Option<&Bytes> {
-        if !self.knows_versions() {
-            return None;
-        }
         self.schedule().first_state.as_ref()
     }
 

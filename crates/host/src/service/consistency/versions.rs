@@ -100,8 +100,7 @@ impl Checks {
     /// Stores what the catalog knows about the versions of this kind of placed group. Returns true
     /// if this has changed and the version of the group may now rise, so that a leader has to act.
     pub(crate) fn set_kind(&mut self, kind: KindVersion, tick: Tick) -> bool {
-        // An earlier release does not know the versions of kinds.
-        if !self.is_service() || !self.knows_versions() {
+        if !self.is_service() {
             return false;
         }
         let own = self.version();
@@ -191,7 +190,7 @@ impl Checks {
         let lowest = known
             .map(|it| it.allows)
             .fold(self.allows(own.has_read), u32::min);
-        let has_all_members = own.is_complete || !self.knows_versions();
+        let has_all_members = own.is_complete;
         if !has_all_members || peers.iter().any(Option::is_none) {
             return (0, lowest > self.schedule().version);
         }

@@ -20,21 +20,9 @@ fn no_stream(reason: &str) -> SendError {
 const HANGS: &str = "the reader of the state machine stands still";
 
 impl Sending {
-    /// Begins a transfer whose receiver has accepted the link. Fails it if the receiver does not
-    /// support streams, or if the reader hangs.
-    pub(super) fn begin_stream(
-        &mut self,
-        id: StreamId,
-        is_supported: bool,
-        connections: &mut Connections,
-    ) {
-        if !is_supported {
-            self.fail_stream(
-                id,
-                no_stream("the other host runs an earlier release"),
-                connections,
-            );
-        } else if self.streams.hangs(id) {
+    /// Begins a transfer whose receiver has accepted the link. Fails it if the reader hangs.
+    pub(super) fn begin_stream(&mut self, id: StreamId, connections: &mut Connections) {
+        if self.streams.hangs(id) {
             // Each further job would take another thread.
             self.fail_stream(id, no_stream(HANGS), connections);
         } else {

@@ -66,6 +66,7 @@ fn open_as(id: GroupId, me: NodeId, members: ConfState) -> Stored {
         origin,
         Arc::default(),
         100,
+        None,
     )
     .unwrap();
     Stored {
@@ -138,7 +139,7 @@ fn a_sign_from_before_an_election_does_not_replace_the_winner() {
         }
     }
     let mut hosts = Liveness::default();
-    hosts.heard(ids[0]);
+    hosts.note_heard(HostId::of_member(ids[0]));
     for expected in [Some(ids[0]), None] {
         assert!(groups[1].replace_leader(ids[0], &hosts));
         assert_eq!(groups[1].node.leader(), expected);
@@ -158,7 +159,7 @@ fn a_replica_that_cannot_campaign_keeps_asking_all_hosts() {
     };
     let mut group = open(me, members);
     let mut hosts = Liveness::default();
-    hosts.heard(leader);
+    hosts.note_heard(HostId::of_member(leader));
     let mut asked = group.take_awake_recipients(&hosts);
     for _ in 0..2 * SEARCH_TICKS {
         group.tick(1, &hosts).unwrap();
@@ -269,14 +270,14 @@ fn the_output_of_a_follower_whose_disk_hangs_stops_growing() {
 fn a_single_read_needs_no_tick() {
     let (mut groups, mut hosts) = (leader_and_follower(), Liveness::default());
     (0..ABSENT_TICKS).for_each(|_| hosts.tick());
-    hosts.heard(groups[1].node.id());
+    hosts.note_heard(HostId::of_member(groups[1].node.id()));
     groups[0].skip(RECENT_TICKS);
-    assert!(groups[0].sleep_as_leader(&hosts, true).is_some());
+    assert!(groups[0].sleep_as_leader(&hosts).is_some());
     groups[0].skip(1);
     groups[0].read();
-    assert!(groups[0].sleep_as_leader(&hosts, true).is_none());
+    assert!(groups[0].sleep_as_leader(&hosts).is_none());
     settle(&mut groups);
-    assert!(groups[0].sleep_as_leader(&hosts, true).is_some());
+    assert!(groups[0].sleep_as_leader(&hosts).is_some());
 }
 
 #[test]
@@ -284,7 +285,7 @@ fn a_host_gets_its_leaders_back_only_when_it_has_caught_up() {
     let ([mut leader, wanted], mut hosts) = (leader_and_follower(), Liveness::default());
     let wanted = wanted.node.id();
     (0..ABSENT_TICKS).for_each(|_| hosts.tick());
-    hosts.heard(wanted);
+    hosts.note_heard(HostId::of_member(wanted));
     leader.set_goal(None, ReplicaId::of(wanted));
     for is_behind in [true, false] {
         assert_eq!(
@@ -293,6 +294,6 @@ fn a_host_gets_its_leaders_back_only_when_it_has_caught_up() {
         );
         leader.wake();
         leader.skip(2);
-        assert_eq!(leader.sleep_as_leader(&hosts, true).is_some(), is_behind);
+        assert_eq!(leader.sleep_as_leader(&hosts).is_some(), is_behind);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use almadia_host::engine::formation::{
+use crate::host_engine::formation::{
     ClusterId, Formation, Greeting, Identity, Member, Next, Plan, ReplicaId, Waiting,
 };
 

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use almadia::{
     ConfState, Config, Entries, Entry, HardState, LogId, LogIndex, NodeId, Payload, Snapshot, Term,
 };
-use almadia_harness::storage::SimDisk;
-use almadia_host::Bytes;
-use almadia_host::engine::group::Group;
-use almadia_host::engine::requests::Origin;
-use almadia_host::engine::storage::GroupStorage;
-use almadia_host::log::{Batch, GroupId, Log, Options};
+use tempfile::TempDir;
+
+use super::open_log;
+use crate::Bytes;
+use crate::group::raft::Group;
+use crate::log::{Batch, GroupId};
+use crate::machine::results::Origin;
+use crate::storage::GroupStorage;
 
 const GROUP: GroupId = GroupId(2);
 
@@ -18,7 +20,8 @@ const GROUP: GroupId = GroupId(2);
 /// it after a crash.
 #[test]
 fn the_log_never_begins_after_its_stored_commit_index() {
-    let mut log = Log::open(SimDisk::default(), Options::default()).unwrap();
+    let folder = TempDir::new().unwrap();
+    let mut log = open_log(&folder);
     let entry = |index| Entry {
         id: LogId::new(1, index),
         payload: Payload::Data(Bytes::new()),
@@ -51,6 +54,7 @@ fn the_log_never_begins_after_its_stored_commit_index() {
         origin,
         Arc::default(),
         100,
+        None,
     )
     .unwrap();
     let mut batch = Batch::default();

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use almadia_host::{Command, StateMachine};
+use crate::{Command, StateMachine};
 
 /// Stands between the commands of a snapshot. No command contains it, or is empty.
 const SEPARATOR: u8 = b' ';

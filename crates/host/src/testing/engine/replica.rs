@@ -2,11 +2,12 @@
 
 use std::io::Read;
 
+use crate::Output;
+use crate::ReplicaError;
+use crate::machine::Replica;
+use crate::machine::command::LogCommand;
+use crate::machine::results::{Origin, RequestId};
 use almadia::{Entries, Entry, LogId, Payload};
-use almadia_host::Output;
-use almadia_host::engine::command::LogCommand;
-use almadia_host::engine::replica::{Replica, ReplicaError};
-use almadia_host::engine::requests::{Origin, RequestId};
 use bytes::{Bytes, BytesMut};
 
 use super::list::List;
@@ -31,7 +32,7 @@ fn write(index: u64, number: u64, data: &str) -> Entry {
     let id = RequestId { origin, number };
     entry(
         index,
-        LogCommand::write(&mut BytesMut::new(), id, 0, data.as_bytes()),
+        LogCommand::write_in(None, &mut BytesMut::new(), id, 0, data.as_bytes()),
     )
 }
 
@@ -96,10 +97,3 @@ fn a_damaged_snapshot_is_refused() {
     let error = new().restore(&snapshot, &*bytes).unwrap_err();
     assert!(matches!(error, ReplicaError::UnknownSnapshot));
 }
-
-/// Programs for commit 2f2ccf8 can use these types inside `catch_unwind`.
-const _: () = {
-    const fn is_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
-    is_unwind_safe::<Replica<()>>();
-    is_unwind_safe::<almadia_host::snapshots::Snapshots>();
-};

@@ -4,13 +4,15 @@ use almadia::{
     Body, Config, Entries, Entry, HardState, LogId, LogIndex, Message, NodeId, Payload, Snapshot,
     Term,
 };
-use almadia_harness::storage::SimDisk;
-use almadia_host::engine::formation::{ClusterId, Member, Plan, ReplicaId};
-use almadia_host::engine::group::Group;
-use almadia_host::engine::members::Members;
-use almadia_host::engine::requests::Origin;
-use almadia_host::engine::storage::GroupStorage;
-use almadia_host::log::{Batch, GroupId, Log, Options};
+use tempfile::TempDir;
+
+use super::open_log;
+use crate::group::raft::Group;
+use crate::host_engine::formation::{ClusterId, Member, Plan, ReplicaId};
+use crate::log::{Batch, Directory, GroupId, Log};
+use crate::machine::results::Origin;
+use crate::membership::Members;
+use crate::storage::GroupStorage;
 use bytes::Bytes;
 
 const GROUP: GroupId = GroupId(1);
@@ -24,7 +26,7 @@ fn snapshot(index: u64, plan: &Plan) -> Snapshot {
 }
 
 /// Opens a follower that has applied five entries.
-fn follower(stored_commit: u64) -> (Group<SimDisk>, Log<SimDisk>, Plan) {
+fn follower(folder: &TempDir, stored_commit: u64) -> (Group<Directory>, Log<Directory>, Plan) {
     let member = |id: u64| {
         let name = id.to_string();
         let address = String::new();
@@ -34,7 +36,7 @@ fn follower(stored_commit: u64) -> (Group<SimDisk>, Log<SimDisk>, Plan) {
         cluster: ClusterId(1),
         members: [1, 2, 3].map(member).into(),
     };
-    let mut log = Log::open(SimDisk::default(), Options::default()).unwrap();
+    let mut log = open_log(folder);
     let entry = |index| Entry {
         id: LogId::new(1, index),
         payload: Payload::Data(Bytes::new()),
@@ -62,14 +64,15 @@ fn follower(stored_commit: u64) -> (Group<SimDisk>, Log<SimDisk>, Plan) {
         start: 1,
     };
     let members = Members::new(&plan).into();
-    let group = Group::open(config.build().unwrap(), storage, origin, members, 60).unwrap();
+    let group = Group::open(config.build().unwrap(), storage, origin, members, 60, None).unwrap();
     (group, log, plan)
 }
 
 /// A state machine on a disk can be ahead of the stored commit index.
 #[test]
 fn a_cut_right_after_the_start_stores_the_commit_index() {
-    let ((mut group, mut log, plan), mut batch) = (follower(1), Batch::default());
+    let folder = TempDir::new().unwrap();
+    let ((mut group, mut log, plan), mut batch) = (follower(&folder, 1), Batch::default());
     assert!(
         group
             .compact_durable(&mut batch, &snapshot(5, &plan))
@@ -82,7 +85,8 @@ fn a_cut_right_after_the_start_stores_the_commit_index() {
 /// The received one is not durable yet, so the log still looks as before.
 #[test]
 fn an_older_snapshot_does_not_replace_a_received_one() {
-    let (mut group, mut log, plan) = follower(5);
+    let folder = TempDir::new().unwrap();
+    let (mut group, mut log, plan) = follower(&folder, 5);
     let [leader, me] = [1, 2].map(|id| NodeId::new(id).unwrap());
     let received = Message {
         from: leader,

@@ -4,12 +4,14 @@ use std::io::{self, Read};
 use std::sync::{Arc, Mutex};
 
 use almadia::{ConfState, HardState, LogIndex, NodeId, Term};
-use almadia_harness::storage::SimDisk;
-use almadia_host::engine::recovery::begin_with_state;
-use almadia_host::engine::replica::Replica;
-use almadia_host::log::{Batch, GroupId, Log, Options};
-use almadia_host::snapshots::Snapshots;
-use almadia_host::{Bytes, Command, DiskStateMachine, Machine, OnDisk};
+use tempfile::TempDir;
+
+use super::open_log;
+use crate::log::{Batch, GroupId};
+use crate::machine::Replica;
+use crate::machine::begin_with_state;
+use crate::snapshots::Snapshots;
+use crate::{Bytes, Command, DiskStateMachine, Machine, OnDisk};
 
 use super::list::List;
 
@@ -59,7 +61,8 @@ fn new<M: Machine>(machine: M) -> Replica<M> {
 /// A replica can vote before it has the first state. If it voted again in the same term, two
 /// replicas could lead.
 fn keeps_its_vote<M: Machine>(machine: M) {
-    let mut log = Log::open(SimDisk::default(), Options::default()).unwrap();
+    let folder = TempDir::new().unwrap();
+    let mut log = open_log(&folder);
     let vote = HardState {
         current_term: Term(2),
         voted_for: NodeId::new(3),
@@ -68,7 +71,8 @@ fn keeps_its_vote<M: Machine>(machine: M) {
     let mut batch = Batch::default();
     batch.set_hard_state(GROUP, vote);
     log.write(&batch).unwrap();
-    let snapshots = Snapshots::open(SimDisk::default()).unwrap();
+    let other = TempDir::new().unwrap();
+    let snapshots = Snapshots::open(super::files(&other)).unwrap();
     let batch = begin_with_state(&mut new(machine), &log.group(GROUP), &snapshots);
     log.write(&batch.unwrap()).unwrap();
     let expected = HardState {
@@ -88,8 +92,10 @@ fn a_vote_from_before_the_first_state_counts() {
 #[test]
 fn a_group_begins_again_after_a_crash() {
     let machine = Stored::default();
-    let log = Log::open(SimDisk::default(), Options::default()).unwrap();
-    let snapshots = Snapshots::open(SimDisk::default()).unwrap();
+    let folder = TempDir::new().unwrap();
+    let log = open_log(&folder);
+    let other = TempDir::new().unwrap();
+    let snapshots = Snapshots::open(super::files(&other)).unwrap();
     let mut replica = new(OnDisk(machine.clone()));
     assert!(replica.begins(true).unwrap());
     assert!(!replica.begins(false).unwrap());
