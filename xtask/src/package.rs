@@ -216,10 +216,12 @@ fn run_wallet(target: &Path, folder: &Path) -> Outcome<()> {
         format!("[host]\ndirectory = 'data'\nmin_free_bytes = 0\n[http]\nlisten = '{address}'");
     fs::write(folder.join("one.toml"), settings)?;
     let mut wallet = Command::new(target.join("debug/wallet"));
+    // The wallet creates the token of its operator in the home, where the tool finds it.
+    wallet.env("HOME", folder);
     let mut wallet = wallet.arg("one.toml").current_dir(folder).spawn()?;
     let operate = |line: &str| {
         let mut command = Command::new(target.join("debug/almadiactl"));
-        command.args(line.split(' '));
+        command.args(line.split(' ')).env("HOME", folder);
         step::quietly(command.env("ALMADIA_URL", format!("http://{address}")))
     };
     let is_ready = (0..300).any(|_| {

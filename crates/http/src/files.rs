@@ -49,8 +49,16 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
     text.map(Cow::into_owned)
 }
 
+/// Returns the default file of the token that a server creates, and that `almadiactl` then finds.
+#[cfg(any(feature = "server", feature = "cli"))]
+pub(crate) fn own_token_file() -> Option<std::path::PathBuf> {
+    #[allow(deprecated, reason = "only Rust before 1.87 marks it so")]
+    let home = std::env::home_dir().filter(|it| it.is_absolute())?;
+    Some(home.join(".almadia-token"))
+}
+
 /// Returns at least one token.
-#[cfg(feature = "cli")]
+#[cfg(any(feature = "server", feature = "cli"))]
 pub(crate) fn read_tokens(path: &Path) -> Result<Vec<String>, Error> {
     let tokens = Some(read_any_tokens(path)?).filter(|it| !it.is_empty());
     tokens.ok_or_else(|| failure(path, "it contains no token. Write one into each line"))

@@ -15,7 +15,7 @@
 //!
 //! `monitoring` has the routes for probes and for people, and `own` guards those of the user.
 //! `settings` and `config` describe a process, `credentials` renews its tokens and its certificate,
-//! and `stopping` ends it.
+//! `own_token` creates a token for its operators, and `stopping` ends it.
 
 mod access;
 mod admin;
@@ -33,6 +33,7 @@ mod listener;
 mod monitoring;
 mod openapi;
 mod own;
+mod own_token;
 mod refusal;
 mod resources;
 mod router;
@@ -234,6 +235,9 @@ impl<M: Machine> Api<M> {
 
     /// Adds the routes for operators, their page, and the metrics. Installs the
     /// [recorder](Metrics::global) if the process has none.
+    ///
+    /// These routes need a token at every address. Without
+    /// [`operator_tokens`](ServerConfig::operator_tokens), the server creates one.
     pub fn admin(self) -> Self {
         self.admin_with(|_| Ok(()))
     }
@@ -258,6 +262,10 @@ impl<M: Machine> Api<M> {
         let limits = Limits {
             watches: limits.watches,
             ..Process::own().fit(limits)
+        };
+        let access = match self.admin {
+            Some(_) => access.or_own_token(),
+            None => access,
         };
         let gate = Gate::new((access, self.authorize.clone()), limits, Duration::ZERO);
         self.assemble(&gate, |it| it)
@@ -328,8 +336,9 @@ impl<M: Machine> Api<M> {
     ) -> Result<F::Output, Error> {
         let listener = Listener::open(&config).await?;
         let (address, limits) = (listener.address, Process::own().fit(config.limits));
-        let credentials = Credentials::read(&config, address, self.authorize.is_some())?;
         self.services.check()?;
+        let (has_tenants, has_operators) = (self.authorize.is_some(), self.admin.is_some());
+        let credentials = Credentials::read(&config, address, has_tenants, has_operators)?;
         let usual_delay = STOP_DELAY * u32::from(!address.ip().is_loopback());
         let access = (credentials.access.clone(), self.authorize.clone());
         let gate = Gate::new(access, limits, config.stop_delay.unwrap_or(usual_delay));

@@ -2,10 +2,11 @@
 
 use std::fs;
 
-use almadia_http::{Access, Client, ErrorKind, ServerConfig};
+use almadia_http::{Access, Client, ErrorKind, Limits, ServerConfig};
 use tempfile::TempDir;
 
-use crate::single::{JSON, Single};
+use crate::single::{Address, JSON, Single, as_operator, at_home, until};
+use crate::tenants::bearer;
 use crate::wallet::{Command, Reply, Wallet};
 
 pub(crate) const CALLER: &str = "the-token-of-a-caller";
@@ -24,21 +25,102 @@ pub(crate) fn with_tokens(config: &mut ServerConfig, folder: &TempDir) {
     (config.caller_tokens, config.operator_tokens) = (Some(callers), Some(operators));
 }
 
-#[tokio::test]
-async fn each_route_refuses_missing_and_wrong_tokens() {
-    let single = Single::start(with_tokens).await;
-    let bearer = |token: &str| format!("authorization: Bearer {token}");
-    let document = single
-        .send("GET /openapi.json", &[&bearer(CALLER)], "")
-        .await
-        .json();
-    let mut lines = vec!["GET /openapi.json".to_owned()];
+/// Returns the method and the path of each route.
+async fn routes(server: &Address, header: &str) -> Vec<String> {
+    let document = server.send("GET /openapi.json", &[header], "").await.json();
+    let mut lines = Vec::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
         let methods = methods.as_object().unwrap().keys();
         lines.extend(
             methods.map(|it| format!("{} {}", it.to_uppercase(), path.replace("{name}", "acme"))),
         );
     }
+    lines
+}
+
+async fn assert_that_operators_need_a_token(server: &Address) {
+    let mut lines = routes(server, JSON).await;
+    lines.retain(|it| it.contains(" /admin/") || it == "GET /" || it == "GET /metrics");
+    assert!(lines.len() > 25, "{lines:?}");
+    for line in lines {
+        for header in [JSON, &bearer(""), &bearer(CALLER)] {
+            let refusal = server.send(&line, &[header], "").await;
+            assert_eq!(refusal.status, 401, "{line} with {header}");
+            assert!(refusal.body.contains("~/.almadia-token"));
+        }
+    }
+    let answer = server.post("/groups/acme/query", r#""balance""#).await;
+    assert_eq!(answer.status, 200);
+}
+
+#[tokio::test]
+async fn operators_need_a_token_on_a_server_without_settings() {
+    let single = Single::start(|_, _| {}).await;
+    assert_that_operators_need_a_token(&single).await;
+    let page = single.send("GET /", &[&as_operator()], "").await;
+    assert_eq!(page.status, 200);
+}
+
+#[tokio::test]
+async fn operators_need_a_token_in_the_server_of_the_user() {
+    let single = Single::open().await;
+    for access in [Access::local(), Access::open()] {
+        let access = access.operators([OPERATOR]).unwrap();
+        let routes = single.api().router(access, Limits::default());
+        let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap().to_string();
+        tokio::spawn(axum::serve(socket, routes).into_future());
+        assert_that_operators_need_a_token(&Address { address }).await;
+    }
+}
+
+#[tokio::test]
+async fn the_own_token_is_created_as_soon_as_its_folder_exists_and_again_after_its_deletion() {
+    let file = |folder: &TempDir| folder.path().join("later/token");
+    let single = Single::start(|config, folder| config.own_token_file = Some(file(folder))).await;
+    assert_that_operators_need_a_token(&single).await;
+    let file = file(&single.folder);
+    let header = || bearer(fs::read_to_string(&file).unwrap_or_default().trim());
+    let accepts = async |it: &str| single.send("GET /metrics", &[it], "").await.status == 200;
+    fs::create_dir(file.parent().unwrap()).unwrap();
+    until("the first token", async || accepts(&header()).await).await;
+    let first = header();
+    fs::remove_file(&file).unwrap();
+    until("the second token", async || accepts(&header()).await).await;
+    assert!(!accepts(&first).await);
+}
+
+#[tokio::test]
+async fn the_function_for_tenants_never_sees_the_own_token() {
+    let decide = async |it: almadia_http::Attempt| {
+        Ok(it.token.is_none() && !it.headers.contains_key("authorization"))
+    };
+    let single = Single::start_with(|it| it.authorize(decide), |_, _| {}).await;
+    for (header, status) in [(as_operator(), 200), (bearer(CALLER), 403)] {
+        let headers = [JSON, &header];
+        let answer = single.send("POST /groups/acme/query", &headers, r#""balance""#);
+        assert_eq!(answer.await.status, status);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg(unix)]
+async fn the_tool_finds_the_token_only_for_its_user() {
+    let single = Single::start(|_, _| {}).await;
+    assert_eq!(single.send("GET /live", &[], "").await.status, 200);
+    let mut tool = at_home(env!("CARGO_BIN_EXE_almadiactl"));
+    tool.args(["status", "--url", &format!("http://{}", single.address)]);
+    assert!(tool.output().unwrap().status.success());
+    let stranger = tool.env("HOME", single.folder.path()).output().unwrap();
+    assert_eq!(stranger.status.code(), Some(3));
+    assert!(String::from_utf8_lossy(&stranger.stderr).contains("--token-file"));
+}
+
+#[tokio::test]
+async fn each_route_refuses_missing_and_wrong_tokens() {
+    let single = Single::start(with_tokens).await;
+    let mut lines = routes(&single, &bearer(CALLER)).await;
+    lines.push("GET /openapi.json".to_owned());
     assert!(lines.len() > 30, "{lines:?}");
     for line in lines {
         let mut wrong = vec![
@@ -104,6 +186,7 @@ async fn only_the_probes_can_be_open() {
 #[tokio::test]
 async fn pages_of_other_sites_make_no_calls() {
     let single = Single::start(|_, _| {}).await;
+    let operator = as_operator();
     let own = format!("origin: http://{}", single.address);
     let cases = [
         ("origin: http://example.org", 403),
@@ -116,11 +199,15 @@ async fn pages_of_other_sites_make_no_calls() {
     ];
     for (header, status) in cases {
         let response = single
-            .send("POST /admin/upgrade/finish", &[header], "")
+            .send("POST /admin/upgrade/finish", &[header, &operator], "")
             .await;
         assert_eq!(response.status, status, "{header}");
     }
-    let link = ["sec-fetch-site: cross-site", "sec-fetch-dest: document"];
+    let link = [
+        "sec-fetch-site: cross-site",
+        "sec-fetch-dest: document",
+        &operator,
+    ];
     assert_eq!(single.send("GET /", &link, "").await.status, 200);
     assert_eq!(
         single.send("GET /admin/backup", &link, "").await.status,

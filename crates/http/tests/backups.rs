@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::process::Command as Process;
 
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use crate::processes::Cluster;
+use crate::single::at_home;
 use crate::wallet::{Command, Reply, Wallet};
 
 fn deposit(cluster: &Cluster, name: &str, amount: u64) -> Reply {
@@ -27,7 +27,7 @@ fn with_group() -> Cluster {
 
 /// Runs a line of the shell, in which `$CTL` is the tool. Returns whether it has succeeded.
 fn shell(cluster: &Cluster, line: &str) -> bool {
-    let mut shell = Process::new("sh");
+    let mut shell = at_home("sh");
     shell.args(["-c", line]).current_dir(cluster.path("."));
     shell
         .env("CTL", env!("CARGO_BIN_EXE_almadiactl"))

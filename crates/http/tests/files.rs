@@ -13,7 +13,7 @@ use almadia_http::{Client, ServerConfig, Settings};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use tempfile::TempDir;
 
-use crate::single::{Single, free_address};
+use crate::single::{Single, at_home, free_address};
 
 /// Returns a key as shells, templates and stores of secrets can leave it.
 fn damaged(key: &str) -> [String; 7] {
@@ -130,7 +130,7 @@ async fn a_backup_replaces_only_a_regular_file() {
     let single = Single::start(|_, _| {}).await;
     let pipes = &["pipe", "to-pipe"];
     check_targets(&[], |path| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_almadiactl"));
+        let mut command = at_home(env!("CARGO_BIN_EXE_almadiactl"));
         command.args(["--url", &format!("http://{}", single.address), "backup"]);
         command.arg(path).output().unwrap().status.success()
     });

@@ -15,13 +15,15 @@ with tempfile.TemporaryDirectory() as folder:
     subprocess.run([*generate, "--path", document, "--output-path", package], check=True)
     sys.path.append(folder)
 
-    from generated import Client
+    from generated import AuthenticatedClient, Client
     from generated.api.callers import call, query
     from generated.api.operators import create_group, delete_group
     from generated.models import AnswerBalance, CommandDeposit, CommandTransfer, CreateGroupBody, QuestionBalance, ReplyFree, Transfer
 
     client, name = Client(url), f"python {uuid.uuid4()}"
-    create_group.sync(name, client=client, body=CreateGroupBody(kind="wallet", replicas=1))
+    with open(os.path.expanduser("~/.almadia-token")) as file:
+        operator = AuthenticatedClient(url, token=file.read().strip())
+    create_group.sync(name, client=operator, body=CreateGroupBody(kind="wallet", replicas=1))
     for _ in range(2):
         assert call.sync(name, client=client, body=CommandDeposit(5), idempotency_key="17") == ReplyFree(5)
     assert call.sync(name, client=client, body=CommandTransfer(Transfer(to="missing", amount=2))) == ReplyFree(3)
@@ -29,6 +31,6 @@ with tempfile.TemporaryDirectory() as folder:
     assert isinstance(answer, AnswerBalance) and (answer.balance.free, answer.balance.on_its_way) == (3, 2)
     problem = call.sync(name, client=client, body=CommandDeposit(-1))
     assert (problem.kind, problem.may_be_applied) == ("invalid", False)
-    delete_group.sync(name, client=client)
+    delete_group.sync(name, client=operator)
     assert query.sync(name, client=client, body=QuestionBalance.BALANCE).status == 404
 print("the generated client works")

@@ -11,7 +11,9 @@ use almadia_http::Client;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
+use crate::access::OPERATOR;
 use crate::processes::Cluster;
+use crate::single::at_home;
 use crate::wallet::{Answer, Command, Question, Reply, Transfer, Wallet};
 
 const TENANTS: [&str; 4] = ["t0", "t1", "t2", "t3"];
@@ -287,7 +289,8 @@ fn a_host_without_its_majority_ends_its_watches_and_keeps_earlier_backups() {
 async fn a_slow_request_to_a_healthy_host_shows_its_progress() {
     let single = crate::single::Single::open().await;
     let api = almadia_http::Api::new(&single.host).admin();
-    let routes = api.router(almadia_http::Access::local(), Default::default());
+    let access = almadia_http::Access::local().operators([OPERATOR]).unwrap();
+    let routes = api.router(access, Default::default());
     let delay = async |request: axum::extract::Request| {
         if request.uri().path().ends_with("/verify") {
             tokio::time::sleep(std::time::Duration::from_secs(5)).await;
@@ -295,8 +298,8 @@ async fn a_slow_request_to_a_healthy_host_shows_its_progress() {
         request
     };
     let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_almadiactl"));
-    command.arg("verify").env(
+    let mut command = at_home(env!("CARGO_BIN_EXE_almadiactl"));
+    command.arg("verify").env("ALMADIA_TOKEN", OPERATOR).env(
         "ALMADIA_URL",
         format!("http://{}", socket.local_addr().unwrap()),
     );

@@ -2,12 +2,12 @@
 //! `CONTRIBUTING.md` has the command that runs it in Wine.
 
 use std::fs;
-use std::process::{self, Stdio};
+use std::process::Stdio;
 
 use tokio::runtime::Runtime;
 
 use crate::processes::Cluster;
-use crate::single::{Address, free_address, until};
+use crate::single::{Address, as_operator, at_home, free_address, until};
 use crate::wallet::{Command, Reply, Wallet};
 
 struct Life {
@@ -68,7 +68,7 @@ impl Life {
         let address = self.cluster.urls(&name.to_string())[0].replace("http://", "");
         let host = Address { address };
         self.runtime.block_on(until("a snapshot arrives", async || {
-            let metrics = host.send("GET /metrics", &[], "").await.body;
+            let metrics = host.send("GET /metrics", &[&as_operator()], "").await.body;
             let is_count = |it: &str| it.starts_with("almadia_snapshots_restored");
             metrics
                 .lines()
@@ -78,7 +78,7 @@ impl Life {
 
     fn copy_through_pipe(&self) {
         let ctl = |line: &str| {
-            let mut command = process::Command::new(env!("CARGO_BIN_EXE_almadiactl"));
+            let mut command = at_home(env!("CARGO_BIN_EXE_almadiactl"));
             let urls = self.cluster.urls("abc").join(",");
             command.args(line.split(' ')).env("ALMADIA_URL", urls);
             command

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::single::free_address;
+use crate::single::{at_home, free_address};
 use crate::wallet::{Answer, Command, Question, Reply, Transfer, Wallet, deliver};
 
 const SETTINGS: &str = "WALLET_SETTINGS";
@@ -188,7 +188,7 @@ impl Cluster {
 
     pub(crate) fn start_with_its_file(&mut self, name: char, is_new: bool) {
         let path = self.path(&format!("{name}.toml"));
-        let mut command = process::Command::new(env::current_exe().unwrap());
+        let mut command = at_home(env::current_exe().unwrap());
         command
             .args(["processes::host", "--exact", "--ignored", "--nocapture"])
             .env(SETTINGS, path);
@@ -201,7 +201,7 @@ impl Cluster {
 
     /// Returns the command that runs the example itself with the settings of a host.
     pub(crate) fn example(&self, name: char, arguments: &str) -> process::Command {
-        let mut command = process::Command::new(example("wallet"));
+        let mut command = at_home(example("wallet"));
         command
             .arg(format!("{name}.toml"))
             .args(arguments.split_whitespace());
@@ -233,7 +233,7 @@ impl Cluster {
 
     /// Runs `almadiactl` against these hosts. Returns its exit code, its output, and its messages.
     pub(crate) fn try_ctl(&self, names: &str, line: &str) -> (i32, String, String) {
-        let mut command = process::Command::new(env!("CARGO_BIN_EXE_almadiactl"));
+        let mut command = at_home(env!("CARGO_BIN_EXE_almadiactl"));
         command
             .args(line.split(' '))
             .env("ALMADIA_URL", self.urls(names).join(","));

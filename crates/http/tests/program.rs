@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::access::{CALLER, OPERATOR};
-use crate::single::{Address, JSON, free_address, read_until, until};
+use crate::single::{Address, JSON, at_home, free_address, read_until, until};
 use crate::tenants::bearer;
 use crate::wallet::{Question, Wallet};
 
@@ -28,7 +28,7 @@ pub(crate) struct Program {
 
 /// `shell` runs before the program, and can set limits and variables.
 fn command(shell: &str, folder: &Path) -> Command {
-    let mut command = Command::new("sh");
+    let mut command = at_home("sh");
     command
         .args(["-ec", &format!("{shell}\nexec \"$0\" \"$@\"")])
         .arg(example("wallet"));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::single::{JSON, Single, read_until};
+use crate::single::{JSON, Single, as_operator, read_until};
 
 const WATCH: &str = "GET /groups/acme/watch?question=%22balance%22";
 const EVENTS: &str = "accept: text/html, Text/Event-Stream;q=0.9";
@@ -45,7 +45,11 @@ async fn a_name_that_a_proxy_would_change_is_refused() {
     ] {
         let body = r#"{"kind": "wallet", "replicas": 1}"#;
         let created = single
-            .send(&format!("PUT /admin/groups/{name}"), &[JSON], body)
+            .send(
+                &format!("PUT /admin/groups/{name}"),
+                &[JSON, &as_operator()],
+                body,
+            )
             .await;
         assert_eq!(created.status, status, "{name}");
     }

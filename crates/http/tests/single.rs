@@ -1,6 +1,9 @@
 //! One host in the process of the test, and requests as bytes.
 
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, process};
 
 use almadia_host::{Host, Machine, Policy, Replicated, Served};
 use almadia_http::{Api, ServerConfig};
@@ -10,9 +13,28 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use crate::tenants::bearer;
 use crate::wallet::{Command, Wallet};
 
 pub(crate) const JSON: &str = "content-type: application/json";
+
+/// The home of all servers and tools of the tests, so that they leave that of the user alone.
+const HOME: &str = env!("CARGO_TARGET_TMPDIR");
+
+pub(crate) fn at_home(program: impl AsRef<OsStr>) -> process::Command {
+    let mut command = process::Command::new(program);
+    command.env("HOME", HOME).env("USERPROFILE", HOME);
+    command
+}
+
+fn own_token_file() -> PathBuf {
+    Path::new(HOME).join(".almadia-token")
+}
+
+/// Returns the header with the token that the servers have created.
+pub(crate) fn as_operator() -> String {
+    bearer(fs::read_to_string(own_token_file()).unwrap().trim())
+}
 
 pub(crate) fn free_address() -> String {
     almadia_processes::free_address().unwrap()
@@ -103,7 +125,8 @@ impl Single {
 
 impl Address {
     /// Returns when the server listens.
-    pub(crate) async fn serve(&self, api: Api<impl Machine>, config: ServerConfig) {
+    pub(crate) async fn serve(&self, api: Api<impl Machine>, mut config: ServerConfig) {
+        config.own_token_file.get_or_insert_with(own_token_file);
         let server = tokio::spawn(api.serve(config));
         while TcpStream::connect(&self.address).await.is_err() {
             assert!(!server.is_finished(), "{:?}", server.await);

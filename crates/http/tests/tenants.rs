@@ -181,7 +181,8 @@ async fn a_monitor_can_only_look() {
             .monitors([OPERATOR])
             .is_err()
     );
-    assert!(Access::open().monitors([MONITOR]).is_err());
+    let access = Access::open().operators([OPERATOR]).unwrap();
+    assert!(access.monitors([OPERATOR]).is_err());
 }
 
 #[tokio::test]

@@ -12,11 +12,11 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use crate::processes::Cluster;
-use crate::single::free_address;
+use crate::single::{at_home, free_address};
 use crate::wallet::{Command, Question, Wallet};
 
 fn ctl(urls: &[String], line: &str) -> process::Command {
-    let mut command = process::Command::new(env!("CARGO_BIN_EXE_almadiactl"));
+    let mut command = at_home(env!("CARGO_BIN_EXE_almadiactl"));
     command
         .args(line.split(' '))
         .env("ALMADIA_URL", urls.join(","));

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::single::{Address, JSON, Single, free_address, read_until};
+use crate::single::{Address, JSON, Single, as_operator, free_address, read_until};
 use crate::wallet::Wallet;
 
 /// A command waits here twice: until the test has seen it, and until the test lets it continue.
@@ -136,7 +136,9 @@ async fn a_waiting_call_outlasts_neither_its_key_nor_its_group() {
 
     let deletion = async {
         meet().await;
-        server.begin("DELETE /admin/groups/notes", &[], b"").await
+        server
+            .begin("DELETE /admin/groups/notes", &[&as_operator()], b"")
+            .await
     };
     let (lost, _deletion) = tokio::join!(server.send(call, &[JSON], pause), deletion);
     meet().await;
@@ -161,7 +163,10 @@ async fn a_route_refuses_input_that_it_does_not_know() {
         ("DELETE /admin/groups/acme", "{ }\n", 200),
     ] {
         assert_eq!(
-            single.send(line, &[JSON], body).await.status,
+            single
+                .send(line, &[JSON, &as_operator()], body)
+                .await
+                .status,
             status,
             "{line}"
         );

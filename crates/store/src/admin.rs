@@ -18,7 +18,9 @@ pub(crate) struct AdminOptions {
     /// Serve the routes for `almadiactl` at this address, with the certificate in `--tls-cert`.
     #[arg(long, value_name = "ADDRESS")]
     admin_listen: Option<String>,
-    /// The file with the tokens for `--admin-listen`, one in each line.
+    /// The file with the tokens for `--admin-listen`, one in each line. Default, at a loopback
+    /// address or with `--insecure`: the node creates `~/.almadia-token`, where `almadiactl` finds
+    /// it.
     #[arg(long, value_name = "FILE", requires = "admin_listen")]
     admin_tokens: Option<PathBuf>,
 }
@@ -57,13 +59,14 @@ pub(crate) async fn serve(options: &Options, database: Arc<Database>) -> Failure
     (config.tls_certificate, config.tls_key) = options.tls().map(|it| (it.cert, it.key)).unzip();
     config.operator_tokens = options.admin.admin_tokens.clone();
     config.insecure = options.insecure;
-    // Any program on this machine could otherwise bypass the certificates of the clients.
-    if config.operator_tokens.is_none() && config.tls_key.is_some() && !config.insecure {
-        return "with `--tls-cert`, `--admin-listen` needs `--admin-tokens`".into();
-    }
     let api = Api::new(&database.first).admin_with(move |it| check(&database, it));
     let Err(error) = api
         .serve_until::<std::convert::Infallible>(config, std::future::pending())
         .await;
-    format!("`--admin-listen`: {error}").into()
+    let names =
+        "here, these settings are `--tls-cert`, `--tls-key`, `--admin-tokens` and `--insecure`";
+    match error.to_string().contains("`operator_tokens`") {
+        true => format!("`--admin-listen`: {error}; {names}").into(),
+        false => format!("`--admin-listen`: {error}").into(),
+    }
 }

@@ -3,6 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use almadia_store::processes::{Processes, free_address};
@@ -61,4 +62,26 @@ async fn a_node_serves_the_routes_for_operators_that_cannot_harm_its_regions() {
     assert!(send(&address, "GET /admin/backup", TOKEN, "").contains("`almadia-store cli backup`"));
     wait_for("POST /admin/restore/abandon", "{}", r#""abandoned":0"#);
     cluster.stop_all().await;
+}
+
+#[test]
+fn without_a_file_of_tokens_a_node_creates_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let [clients, peers, address] = [(); 3].map(|()| free_address().unwrap());
+    let mut node = Command::new(env!("CARGO_BIN_EXE_almadia-store"));
+    node.args(["serve", "--id=1", "--data=data", "--listen", &clients])
+        .args(["--peers", &format!("1={peers}"), "--admin-listen", &address])
+        .current_dir(&dir)
+        .env("HOME", dir.path())
+        .stderr(Stdio::null());
+    let _node = almadia_processes::Process::start(&mut node).unwrap();
+    let status = |token: &str| send(&address, "GET /admin/status", token.trim(), "");
+    let start = Instant::now();
+    while status("").is_empty() {
+        assert!(start.elapsed().as_secs() < 120, "the node does not listen");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert!(status("").starts_with("HTTP/1.1 401"));
+    let token = std::fs::read_to_string(dir.path().join(".almadia-token")).unwrap();
+    assert!(status(&token).starts_with("HTTP/1.1 200"));
 }

@@ -2,6 +2,7 @@
 
 use std::error::Error as StdError;
 use std::io;
+use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,6 +86,26 @@ fn check_url(url: &str) -> Result<String, Error> {
         .to_string()
         .trim_end_matches('/')
         .to_owned())
+}
+
+/// Returns whether a request to this URL stays on this machine. A name other than `localhost` can
+/// lead anywhere later.
+pub(crate) fn is_on_this_machine(url: &str) -> bool {
+    let uri = url.trim().parse::<Uri>().unwrap_or_default();
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    // The system reaches an address of its own from that same address. This sends no packet.
+    let source = |to: IpAddr| {
+        let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let socket = UdpSocket::bind(any)?;
+        socket.connect((to, uri.port_u16().unwrap_or(80)))?;
+        socket.local_addr()
+    };
+    match host.parse::<IpAddr>().map(|it| it.to_canonical()) {
+        Ok(to) => {
+            to.is_loopback() || to.is_unspecified() || source(to).is_ok_and(|it| it.ip() == to)
+        }
+        Err(_) => host.eq_ignore_ascii_case("localhost"),
+    }
 }
 
 fn tls(authority: Option<&Path>, is_used: bool) -> Result<ClientConfig, Error> {

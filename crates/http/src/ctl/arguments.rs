@@ -31,7 +31,8 @@ pub(super) struct Options {
         default_value = "http://127.0.0.1:8001"
     )]
     pub(super) url: Vec<String>,
-    /// The file whose first token is that of an operator
+    /// The file whose first token is that of an operator. Default for hosts on this machine:
+    /// ~/.almadia-token
     #[arg(long, global = true, env = "ALMADIA_TOKEN_FILE")]
     pub(super) token_file: Option<PathBuf>,
     /// The PEM file with the authority that has signed the certificates of the hosts

@@ -19,9 +19,9 @@ use tokio::time::{sleep, timeout};
 use super::arguments::Options;
 use super::terminal;
 use crate::chunks;
-use crate::client::connection::{Connector, Request, read_all};
+use crate::client::connection::{Connector, Request, is_on_this_machine, read_all};
 use crate::error::{Error, ErrorKind};
-use crate::files::{failure, read_tokens};
+use crate::files::{failure, own_token_file, read_tokens};
 use crate::protocol::{FAILED, JSON};
 
 const PROGRESS_TIME: Duration = Duration::from_secs(2);
@@ -109,6 +109,13 @@ impl Reply {
     }
 }
 
+/// Returns the token that the servers of this user have created. It never leaves this machine.
+/// Without it, the refusal of the server names the remedy.
+fn own_token(urls: &[String]) -> Option<String> {
+    let file = own_token_file().filter(|_| urls.iter().all(|it| is_on_this_machine(it)))?;
+    read_tokens(&file).ok()?.into_iter().next()
+}
+
 pub(super) struct Session {
     connector: Connector,
     options: Options,
@@ -118,7 +125,9 @@ impl Session {
     pub(super) fn new(options: Options) -> Result<Self, Error> {
         let token = match &options.token_file {
             Some(path) => Some(read_tokens(path)?.swap_remove(0)),
-            None => std::env::var("ALMADIA_TOKEN").ok(),
+            None => std::env::var("ALMADIA_TOKEN")
+                .ok()
+                .or_else(|| own_token(&options.url)),
         };
         let connector =
             Connector::new(&options.url, token.as_deref(), options.authority.as_deref())?;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
 use axum::http::request::Parts;
@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, Method};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use subtle::ConstantTimeEq;
 
+use super::own_token;
 use crate::error::{Error, ErrorKind};
 use crate::files::{TOKEN_RULE, is_token};
 
@@ -35,16 +36,23 @@ pub(super) enum Role {
 /// The tokens of callers, of operators and of monitors.
 pub(super) type Tokens = [Vec<String>; 3];
 
-/// The credentials that the routes need. With each choice, pages of other sites cannot make calls.
+/// The credentials that the routes need.
+///
+/// With each choice, the routes of [`Api::admin`](crate::Api::admin) need a token, and pages of
+/// other sites cannot make calls. Without tokens for operators, the server creates one in
+/// `~/.almadia-token`, where `almadiactl` finds it.
 #[derive(Clone)]
 pub struct Access {
     rule: Rule,
+    tokens: Arc<RwLock<Tokens>>,
     has_open_probes: bool,
 }
 
-#[derive(Clone)]
-enum Rule {
-    Tokens(Arc<RwLock<Tokens>>),
+/// What callers and probes need. An address proves nothing about an operator, because a proxy on
+/// this machine passes on the requests of strangers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rule {
+    Tokens,
     Local,
     Open,
 }
@@ -52,7 +60,7 @@ enum Rule {
 impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.rule {
-            Rule::Tokens(_) => "Access::tokens(..)",
+            Rule::Tokens => "Access::tokens(..)",
             Rule::Local => "Access::local()",
             Rule::Open => "Access::open()",
         })
@@ -73,12 +81,19 @@ impl Access {
         callers: impl IntoIterator<Item = impl Into<String>>,
         operators: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Self, Error> {
-        Self::of_tokens([list(callers), list(operators), Vec::new()])
+        Self::of(Rule::Tokens).with(0, callers)?.with(1, operators)
     }
 
-    pub(super) fn of_tokens(tokens: Tokens) -> Result<Self, Error> {
-        check_tokens(&tokens)?;
-        Ok(Self::of(Rule::Tokens(Arc::new(tokens.into()))))
+    /// Sets the tokens of operators, in place of the one that the server would create.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`tokens`](Self::tokens).
+    pub fn operators(
+        self,
+        tokens: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<Self, Error> {
+        self.with(1, tokens)
     }
 
     /// Adds tokens for monitoring. They open the probes, the metrics, the page and the reports that
@@ -86,29 +101,25 @@ impl Access {
     ///
     /// # Errors
     ///
-    /// The same errors as [`tokens`](Self::tokens). Also if the other routes need no tokens.
+    /// The same errors as [`tokens`](Self::tokens).
     pub fn monitors(
         self,
         tokens: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Self, Error> {
-        let Rule::Tokens(_) = self.rule else {
-            return Err(Error::invalid("monitors need `Access::tokens`"));
-        };
-        let [callers, operators, _] = self.current_tokens();
-        let Self { rule, .. } = Self::of_tokens([callers, operators, list(tokens)])?;
-        Ok(Self { rule, ..self })
+        self.with(2, tokens)
     }
 
-    /// Requires no credentials, for a server that listens only on this machine. Requests must name
-    /// it as `localhost` or by a loopback address.
+    /// Requires no token of callers, for a server that listens only on this machine. Requests must
+    /// name it as `localhost` or by a loopback address.
     #[must_use]
-    pub const fn local() -> Self {
+    pub fn local() -> Self {
         Self::of(Rule::Local)
     }
 
-    /// Requires no credentials. Use this behind your own check, or in a network that you trust.
+    /// Requires no token of callers. Use this behind your own check, or in a network that you
+    /// trust.
     #[must_use]
-    pub const fn open() -> Self {
+    pub fn open() -> Self {
         Self::of(Rule::Open)
     }
 
@@ -120,38 +131,61 @@ impl Access {
         self
     }
 
-    const fn of(rule: Rule) -> Self {
+    pub(super) fn of(rule: Rule) -> Self {
         Self {
             rule,
+            tokens: Arc::default(),
             has_open_probes: false,
         }
     }
 
-    fn with_tokens<T>(&self, read: impl FnOnce(&Tokens) -> T) -> Option<T> {
-        match &self.rule {
-            Rule::Tokens(all) => Some(read(&all.read().unwrap_or_else(PoisonError::into_inner))),
-            Rule::Local | Rule::Open => None,
-        }
+    /// Replaces the list at this position of [`Tokens`]. Clones keep their tokens.
+    fn with(
+        self,
+        at: usize,
+        list: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<Self, Error> {
+        let mut all = self.current_tokens().clone();
+        all[at] = list.into_iter().map(Into::into).collect();
+        check_tokens(&all)?;
+        let tokens = Arc::new(all.into());
+        Ok(Self { tokens, ..self })
     }
 
-    pub(super) fn current_tokens(&self) -> Tokens {
-        self.with_tokens(Tokens::clone).unwrap_or_default()
+    /// Adds the token that the server creates, unless there are tokens for operators.
+    pub(super) fn or_own_token(self) -> Self {
+        if !self.current_tokens()[1].is_empty() {
+            return self;
+        }
+        let completed = own_token::read(None).and_then(|it| self.clone().operators(it));
+        completed.unwrap_or_else(|error| {
+            tracing::warn!(
+                "operators have no access, unless you call `Access::operators`: {error}"
+            );
+            self
+        })
+    }
+
+    pub(super) fn current_tokens(&self) -> RwLockReadGuard<'_, Tokens> {
+        self.tokens.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Changes the tokens of this value and of its clones. Returns whether they have differed.
     pub(super) fn replace_tokens(&self, tokens: Tokens) -> Result<bool, Error> {
-        let (Rule::Tokens(own), Some(true)) = (&self.rule, self.with_tokens(|it| *it != tokens))
-        else {
+        if *self.current_tokens() == tokens {
             return Ok(false);
-        };
+        }
         check_tokens(&tokens)?;
-        *own.write().unwrap_or_else(PoisonError::into_inner) = tokens;
+        *self.tokens.write().unwrap_or_else(PoisonError::into_inner) = tokens;
         Ok(true)
     }
 
     pub(super) fn is_caller(&self, token: Option<&str>) -> bool {
-        self.with_tokens(|it| contains(&it[..1], token))
-            .unwrap_or(true)
+        self.rule != Rule::Tokens || contains(&self.current_tokens()[..1], token)
+    }
+
+    pub(super) fn is_operator_or_monitor(&self, token: Option<&str>) -> bool {
+        contains(&self.current_tokens()[1..], token)
     }
 
     pub(super) fn check(&self, role: Role, request: &Parts) -> Result<(), Error> {
@@ -159,23 +193,25 @@ impl Access {
         if is_from_other_site(request, role) {
             return forbidden("pages of other sites cannot use this server");
         }
-        match &self.rule {
-            // A site can let its own name point to this machine.
-            Rule::Local if !names_this_machine(request) => {
-                forbidden("this server has no tokens, so call it as `localhost` or `127.0.0.1`")
-            }
-            Rule::Tokens(_) if role == Role::Probe && self.has_open_probes => Ok(()),
-            Rule::Local | Rule::Open | Rule::Tokens(_) => {
-                let check =
-                    |all: &Tokens| check_token(all, role, token_in(&request.headers).as_deref());
-                self.with_tokens(check).unwrap_or(Ok(()))
-            }
+        // A site can let its own name point to this machine.
+        if self.rule == Rule::Local && !names_this_machine(request) {
+            return forbidden(
+                "this server has no tokens for callers, so call it as `localhost` or `127.0.0.1`",
+            );
         }
+        let needs_token = match role {
+            Role::Operator | Role::Monitor => true,
+            Role::Probe if self.has_open_probes => false,
+            Role::Caller | Role::Tenant | Role::Any | Role::Probe | Role::Open => {
+                self.rule == Rule::Tokens
+            }
+        };
+        if !needs_token {
+            return Ok(());
+        }
+        let token = token_in(&request.headers);
+        check_token(&self.current_tokens(), role, token.as_deref())
     }
-}
-
-fn list(tokens: impl IntoIterator<Item = impl Into<String>>) -> Vec<String> {
-    tokens.into_iter().map(Into::into).collect()
 }
 
 fn check_tokens(all: &Tokens) -> Result<(), Error> {
@@ -213,13 +249,15 @@ fn check_token(all: &Tokens, role: Role, given: Option<&str>) -> Result<(), Erro
         Role::Any | Role::Probe => (contains(all, given), "a caller or an operator"),
         Role::Open => return Ok(()),
     };
-    let text = match given {
+    let mut text = match given {
         _ if is_allowed => return Ok(()),
         Some(_) => format!("this is not the token of {whose}"),
-        None => format!(
-            "send the token of {whose}, as `Authorization: Bearer TOKEN`. `almadiactl` has --token-file"
-        ),
+        None => format!("send the token of {whose}, as `Authorization: Bearer TOKEN`"),
     };
+    if matches!(role, Role::Operator | Role::Monitor) {
+        text += ". The server reads it from `operator_tokens`, or else from `own_token_file`, by default `~/.almadia-token` of its user. \
+                 `almadiactl` has --token-file, and a browser asks for it as the password";
+    }
     Err(Error::new(ErrorKind::Unauthorized, text))
 }
 

@@ -20,19 +20,23 @@ pub struct ServerConfig {
     pub tls_certificate: Option<PathBuf>,
     /// The PEM file with the private key of this certificate.
     pub tls_key: Option<PathBuf>,
-    /// The file with the [tokens](crate::Access::tokens) of callers, one in each line. If only some
-    /// roles have a file, the others have no access.
+    /// The file with the [tokens](crate::Access::tokens) of callers, one in each line. If only
+    /// other roles have a file, callers have no access.
     pub caller_tokens: Option<PathBuf>,
-    /// The file with the tokens of operators.
+    /// The file with the tokens of operators. Default: the server creates a token in
+    /// `own_token_file`.
     pub operator_tokens: Option<PathBuf>,
+    /// Where the server keeps the token that it creates without `operator_tokens`. Only its user
+    /// can read this file. Default: `~/.almadia-token`, where `almadiactl` finds it.
+    pub own_token_file: Option<PathBuf>,
     /// The file with the tokens for [monitoring](crate::Access::monitors), which can change
     /// nothing.
     pub monitor_tokens: Option<PathBuf>,
     /// See [`Access::open_probes`](crate::Access::open_probes).
     #[serde(default)]
     pub open_probes: bool,
-    /// Allows an address that other machines can reach, even without TLS or without tokens. Use
-    /// this only in a network that you trust.
+    /// Allows an address that other machines can reach, even without TLS or without tokens for
+    /// callers. Operators still need a token. Use this only in a network that you trust.
     #[serde(default)]
     pub insecure: bool,
     /// The time for which a host still serves after SIGTERM, so that load balancers notice that it

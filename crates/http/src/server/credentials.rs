@@ -13,8 +13,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::{self, crypto::ring};
 
-use super::access::{Access, Tokens};
+use super::access::{Access, Rule, Tokens};
 use super::config::ServerConfig;
+use super::own_token;
 use crate::error::Error;
 use crate::files::{failure, read_any_tokens, read_certificates, read_key};
 
@@ -31,6 +32,8 @@ struct Tls {
 pub(super) struct Credentials {
     config: Arc<ServerConfig>,
     pub(super) access: Access,
+    /// Whether operators use the token that the server creates.
+    has_own_token: bool,
     tls: Mutex<Option<Tls>>,
 }
 
@@ -101,15 +104,17 @@ fn check_expiry(chain: &[CertificateDer<'_>], now: SystemTime) -> Option<String>
 }
 
 impl Credentials {
-    /// `has_tenants` says whether a function of the user checks further tokens.
+    /// `has_tenants` says whether a function of the user checks further tokens, and `has_operators`
+    /// whether the server has routes for operators.
     pub(super) fn read(
         config: &ServerConfig,
         address: SocketAddr,
         has_tenants: bool,
+        has_operators: bool,
     ) -> Result<Self, Error> {
         let [callers, operators, monitors] =
             token_files(config).map(|it| it.map_or(Ok(Vec::new()), |it| read_any_tokens(it)));
-        let (tokens, tls) = ([callers?, operators?, monitors?], read_tls(config, None)?);
+        let (mut tokens, tls) = ([callers?, operators?, monitors?], read_tls(config, None)?);
         let is_local = address.ip().is_loopback();
         let is_guarded = !is_local && !config.insecure;
         // A file whose tokens were all revoked admits no request, as it did before the restart.
@@ -121,15 +126,25 @@ impl Credentials {
                  or set `insecure` if you trust the network"
             )));
         }
+        let has_own_token = has_operators && config.operator_tokens.is_none();
+        if has_own_token {
+            // Callers do not depend on this file, and `renew` keeps trying it.
+            match own_token::read(config.own_token_file.as_deref()) {
+                Ok(own) => tokens[1] = own,
+                Err(error) => tracing::warn!("operators have no access: {error}"),
+            }
+        }
         let access = match has_tokens {
-            true if config.open_probes => Access::of_tokens(tokens)?.open_probes(),
-            true => Access::of_tokens(tokens)?,
+            true if config.open_probes => Access::of(Rule::Tokens).open_probes(),
+            true => Access::of(Rule::Tokens),
             false if is_local => Access::local(),
             false => Access::open(),
         };
+        access.replace_tokens(tokens)?;
         Ok(Self {
             config: Arc::new(config.clone()),
             access,
+            has_own_token,
             tls: Mutex::new(tls),
         })
     }
@@ -155,14 +170,18 @@ impl Credentials {
     /// Returns the warnings. `last` contains the tokens of the last reading.
     async fn reload(&self, last: &mut Tokens) -> Vec<String> {
         let (config, current) = (Arc::clone(&self.config), self.tls.lock().clone());
+        let has_own_token = self.has_own_token;
         let read = move || {
-            let tokens = token_files(&config).map(|it| it.map(|it| read_any_tokens(it)));
+            let mut tokens = token_files(&config).map(|it| it.map(|it| read_any_tokens(it)));
+            if has_own_token {
+                tokens[1] = Some(own_token::read(config.own_token_file.as_deref()));
+            }
             (tokens, read_tls(&config, current))
         };
         let Ok((files, tls)) = spawn_blocking(read).await else {
             return Vec::new();
         };
-        let (mut tokens, mut errors) = (self.access.current_tokens(), Vec::new());
+        let (mut tokens, mut errors) = (self.access.current_tokens().clone(), Vec::new());
         for ((file, own), last) in files.into_iter().zip(&mut tokens).zip(last) {
             match file {
                 // An editor may be writing the file, so a change counts only when it is read for

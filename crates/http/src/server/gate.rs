@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::extract::{FromRequestParts, Path};
 use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -71,11 +72,17 @@ impl Gate {
         request: &mut Parts,
         operation: Operation,
     ) -> Result<Attempt, Error> {
+        let mut token = token_in(&request.headers);
+        // A browser that shows the page sends its token to all routes of a server.
+        if self.authorize.is_some() && self.access.is_operator_or_monitor(token.as_deref()) {
+            request.headers.remove(AUTHORIZATION);
+            token = None;
+        }
         Ok(Attempt {
             group: group_name(request).await?,
             operation,
             kind: None,
-            token: token_in(&request.headers),
+            token,
             is_caller: false,
             headers: match self.authorize {
                 Some(_) => request.headers.clone(),

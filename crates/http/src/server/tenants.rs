@@ -41,8 +41,8 @@ pub struct Attempt {
     pub kind: Option<String>,
     /// The bearer token, or the password of basic authentication. It is never empty.
     pub token: Option<String>,
-    /// Whether the token is one of the server's tokens for callers. On a server without tokens,
-    /// this is always true.
+    /// Whether the token is one of the server's tokens for callers. On a server without files of
+    /// tokens, this is true for each request, also for one that a proxy passes on.
     pub is_caller: bool,
     /// The headers, for other credentials such as cookies.
     pub headers: HeaderMap,
