@@ -80,14 +80,15 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", requires_all = ["tls_cert", "tls_key"])]
     tls_ca: Option<PathBuf>,
     /// Accept only clients that have a certificate from this authority (PEM). Use another authority
-    /// than for the nodes.
+    /// than for the nodes. Required if other machines can reach `--listen`.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_client_ca: Option<PathBuf>,
     /// Accept only clients that have a certificate. Without `--tls-client-ca`, it comes from the
     /// authority in `--tls-ca`, so it also passes the check between nodes.
     #[arg(long, requires = "tls_cert")]
     tls_client_auth: bool,
-    /// Allow connections from other machines without encryption.
+    /// Allow connections from other machines without encryption, or from clients without a
+    /// certificate. Each of them can read and change all data.
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Refuse writes while the disk has less free space than this, in bytes.

@@ -265,7 +265,7 @@ impl Listeners {
     async fn open(options: &Options) -> Result<Self, Failure> {
         let tls = options.tls().as_ref().map(tls::acceptor);
         let tls = tls.transpose().map_err(|error| format!("TLS: {error}"))?;
-        let clients = listen(options, &options.listen).await?;
+        let clients = listen_for_clients(options).await?;
         let peers = listen(options, &options.listen_peers()?).await?;
         if tls.is_none() {
             tracing::warn!("connections are not encrypted, because there is no certificate");
@@ -288,17 +288,40 @@ impl Listeners {
 }
 
 /// Listens at an address. Returns an error if other machines can reach it, unless connections are
-/// encrypted, or the operator has allowed connections without encryption.
+/// encrypted, or the operator trusts the network.
 pub(crate) async fn listen(options: &Options, address: &str) -> Result<TcpListener, Failure> {
-    let is_open = options.tls().is_some() || options.insecure;
+    let lack = "connections are not encrypted: add `--tls-cert`, `--tls-key` and `--tls-ca`";
+    bind(options, address, options.tls().is_none().then_some(lack)).await
+}
+
+/// A client can read and change all data and the members. TLS alone checks only the node, so a
+/// public address also needs certificates of the clients.
+async fn listen_for_clients(options: &Options) -> Result<TcpListener, Failure> {
+    let lack = match options.tls() {
+        None => Some(
+            "connections are neither encrypted nor authenticated: add `--tls-cert`, `--tls-key`, `--tls-ca` and `--tls-client-ca`",
+        ),
+        Some(files) if files.client_ca.is_none() => Some(
+            "any client could read and change all data: name the authority of the clients' certificates in `--tls-client-ca`",
+        ),
+        Some(_) => None,
+    };
+    bind(options, &options.listen, lack).await
+}
+
+/// `lack` says why this socket is not safe for other machines, if it is not.
+async fn bind(
+    options: &Options,
+    address: &str,
+    lack: Option<&str>,
+) -> Result<TcpListener, Failure> {
     let failed =
         |error| format!("{address}: {error}; is it in use, or not a HOST:PORT of this machine?");
     let found: Vec<SocketAddr> = lookup_host(address).await.map_err(failed)?.collect();
     let is_reachable = |address: &&SocketAddr| !address.ip().to_canonical().is_loopback();
-    match found.iter().find(is_reachable) {
-        Some(reachable) if !is_open => Err(format!(
-            "other machines can reach {reachable}, but connections are not encrypted: add `--tls-cert`, `--tls-key` and \
-             `--tls-ca`, listen on 127.0.0.1, or add `--insecure` if you trust the network"
+    match found.iter().find(is_reachable).zip(lack) {
+        Some((reachable, lack)) if !options.insecure => Err(format!(
+            "other machines can reach {reachable}, but {lack}. Or listen on 127.0.0.1, or add `--insecure` if you trust the network"
         )
         .into()),
         _ => Ok(TcpListener::bind(&*found).await.map_err(failed)?),

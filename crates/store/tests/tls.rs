@@ -359,6 +359,32 @@ fn plain_text_does_not_leave_the_machine_unasked() {
 }
 
 #[test]
+fn a_public_address_needs_certificates_of_the_clients() {
+    let dir = TempDir::new().unwrap();
+    let pem = Pem::write(dir.path(), "nodes", "127.0.0.1");
+    let refusal = |more: &[&str]| {
+        // This node lacks itself in `--peers`, so it ends right after the check of its sockets.
+        let sockets = [
+            "--peers=2=127.0.0.1:0",
+            "--listen-peers=127.0.0.1:0",
+            "--listen=0.0.0.0:0",
+        ];
+        let all = pem.arguments(&[&sockets, more].concat());
+        try_to_serve(&dir, &Vec::from_iter(all.iter().map(String::as_str))).1
+    };
+    let said = refusal(&[]);
+    assert!(
+        said.contains("any client") && said.contains("--tls-client-ca"),
+        "{said}"
+    );
+    let authority = format!("--tls-client-ca={}", pem.ca.display());
+    for remedy in [&authority, "--tls-client-auth", "--insecure"] {
+        let said = refusal(&[remedy]);
+        assert!(said.contains("does not contain node 1"), "{remedy}: {said}");
+    }
+}
+
+#[test]
 fn files_that_do_not_fit_are_named() {
     let dir = TempDir::new().unwrap();
     let one = Pem::write(dir.path(), "one", "127.0.0.1");
