@@ -74,7 +74,7 @@ groups:
         annotations:
           summary: "Groups on {{ $labels.instance }} have no leader. `almadiactl groups` lists them."
       - alert: RequestsFail
-        expr: rate(almadia_http_requests_total{status=~"5.."}[5m]) > 0.1
+        expr: rate(almadia_http_requests_total{status=~"424|5.."}[5m]) > 0.1
         for: 10m
         annotations:
           summary: "{{ $labels.instance }} answers with the status {{ $labels.status }}. Check `almadiactl health`."

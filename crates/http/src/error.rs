@@ -43,6 +43,9 @@ pub enum ErrorKind {
     TooLarge,
     /// The content type is neither JSON nor MessagePack. Status 415.
     WrongFormat,
+    /// A command without a key may have been applied, so a retry could apply it twice. Status 424,
+    /// because many clients and proxies repeat a request after a status from 500 on.
+    OutcomeUnknown,
     /// This host cannot serve the request now. Another host can, or a later attempt. Status 503.
     Unavailable,
     /// The service has failed, or a reply cannot be encoded or decoded. Status 500.

@@ -211,6 +211,9 @@ impl<M: Machine> Api<M> {
     /// They need the token of a caller, unless [`authorize`](Self::authorize) decides. It takes the
     /// parameter `{name}` as the group.
     ///
+    /// A POST or a PATCH that fails after a possible effect gets
+    /// [`OutcomeUnknown`](crate::ErrorKind::OutcomeUnknown), so that no client repeats it.
+    ///
     /// A handler can return an [`Error`], and can extract `ConnectInfo<SocketAddr>`. The fallback
     /// of your router is not used. As in axum, serving panics if two routes have the same path and
     /// method.

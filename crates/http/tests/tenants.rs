@@ -239,3 +239,29 @@ async fn the_certificate_changes_without_a_restart() {
     fs::write(path("key"), made[1].signing_key.serialize_pem()).unwrap();
     assert!(is_served(1, 60).await);
 }
+
+#[tokio::test]
+async fn an_own_route_invites_a_retry_only_if_it_is_safe() {
+    let doubt = async || Error::from(PlacementError::TimedOut);
+    let refusal = async || Error::from(PlacementError::NoMajority);
+    let own = Router::new()
+        .route("/doubt", routing::post(doubt).put(doubt))
+        .route("/refusal", routing::post(refusal))
+        .route("/slow", routing::post(std::future::pending::<()>))
+        .route("/panic", routing::post(async || assert_eq!(Some(1), None)));
+    let shorten = |config: &mut almadia_http::ServerConfig, _: &_| {
+        config.limits.timeout = Duration::from_secs(1);
+    };
+    let single = Single::start_with(|api| api.routes(own), shorten).await;
+    for (line, status, is_invited) in [
+        ("POST /doubt", 424, false),
+        ("POST /slow", 424, false),
+        ("POST /panic", 424, false),
+        ("PUT /doubt", 503, false),
+        ("POST /refusal", 503, true),
+    ] {
+        let response = single.send(line, &[], "").await;
+        let found = (response.status, response.head.contains("retry-after"));
+        assert_eq!(found, (status, is_invited), "{line}");
+    }
+}

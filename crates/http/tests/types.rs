@@ -15,6 +15,8 @@ use tokio::time::timeout;
 use crate::single::{Address, JSON, Single, as_operator, free_address, read_until};
 use crate::wallet::Wallet;
 
+const HOUR: Duration = Duration::from_secs(3600);
+
 /// A command waits here twice: until the test has seen it, and until the test lets it continue.
 static PAUSE: Barrier = Barrier::new(2);
 
@@ -53,7 +55,7 @@ impl Placeable for Notes {
 }
 
 /// Serves the placed group "notes" and the service "first".
-async fn start(keep_keys: Duration) -> (Address, TempDir) {
+async fn start(keep_keys: Duration, timeout: Duration) -> (Address, TempDir) {
     let (server, folder) = (
         Address {
             address: free_address(),
@@ -76,7 +78,7 @@ async fn start(keep_keys: Duration) -> (Address, TempDir) {
         .kind::<Notes>("notes")
         .service("first", &host);
     let mut config = ServerConfig::new(&server.address);
-    config.limits.timeout = Duration::from_secs(3600);
+    config.limits.timeout = timeout;
     server
         .serve(api.describe::<Wallet>().describe::<Notes>().admin(), config)
         .await;
@@ -85,7 +87,7 @@ async fn start(keep_keys: Duration) -> (Address, TempDir) {
 
 #[tokio::test]
 async fn a_watch_sees_the_order_of_a_vector_and_not_that_of_a_set() {
-    let (server, _folder) = start(Duration::from_secs(600)).await;
+    let (server, _folder) = start(HOUR, HOUR).await;
     for group in ["notes", "first"] {
         let mut watch = server
             .begin(&format!("POST /groups/{group}/watch"), &[JSON], b"0")
@@ -120,10 +122,10 @@ async fn a_watch_sees_the_order_of_a_vector_and_not_that_of_a_set() {
     }
 }
 
-/// One test has both cases, because they share the barrier.
+/// One test has all cases, because they share the barrier.
 #[tokio::test]
-async fn a_waiting_call_outlasts_neither_its_key_nor_its_group() {
-    let (server, _folder) = start(Duration::from_secs(6)).await;
+async fn a_waiting_call_outlasts_neither_its_key_nor_its_group_and_is_not_repeated_without_a_key() {
+    let (server, _folder) = start(Duration::from_secs(6), HOUR).await;
     let meet = async || tokio::task::spawn_blocking(|| PAUSE.wait()).await.unwrap();
     let (call, pause) = ("POST /groups/notes/call", r#""Pause""#);
     let keyed = [JSON, "idempotency-key: 1"];
@@ -133,6 +135,7 @@ async fn a_waiting_call_outlasts_neither_its_key_nor_its_group() {
         (late.status, &late.json()["may_be_applied"]),
         (503, &json!(true))
     );
+    assert_eq!(late.head.matches("retry-after").count(), 1);
 
     let deletion = async {
         meet().await;
@@ -146,6 +149,16 @@ async fn a_waiting_call_outlasts_neither_its_key_nor_its_group() {
         (lost.status, &lost.json()["may_be_applied"]),
         (404, &json!(true))
     );
+
+    let (server, _folder) = start(HOUR, Duration::from_secs(3)).await;
+    let (unknown, _) = tokio::join!(server.send(call, &[JSON], pause), meet());
+    meet().await;
+    let problem = unknown.json();
+    assert_eq!(
+        (unknown.status, &problem["kind"], &problem["may_be_applied"]),
+        (424, &json!("outcome_unknown"), &json!(true))
+    );
+    assert!(!unknown.head.contains("retry-after"));
 }
 
 #[tokio::test]
@@ -175,7 +188,7 @@ async fn a_route_refuses_input_that_it_does_not_know() {
 
 #[tokio::test]
 async fn the_document_has_the_types_of_each_service() {
-    let (server, _folder) = start(Duration::from_secs(600)).await;
+    let (server, _folder) = start(HOUR, HOUR).await;
     let response = server.send("GET /openapi.json", &[], "").await;
     let document = response.json();
     let resolve = |reference: &str| {

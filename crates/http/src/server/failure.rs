@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::error::{Error, ErrorKind};
 
 pub(super) const PROBLEM: &str = "application/problem+json";
+pub(super) const RETRY_SECONDS: &str = "1";
 
 /// The calls that the messages of the host recommend, and what an operator has in their place.
 const COMMANDS: &[(&str, &str)] = &[
@@ -89,9 +90,21 @@ impl Error {
             ErrorKind::KeyForgotten => StatusCode::GONE,
             ErrorKind::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             ErrorKind::WrongFormat => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            ErrorKind::OutcomeUnknown => StatusCode::FAILED_DEPENDENCY,
             ErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             ErrorKind::Failed => StatusCode::INTERNAL_SERVER_ERROR,
         }
+    }
+
+    /// Returns the error that replaces this one if a second application of the request would have
+    /// a second effect. Invariant: such a request gets a status from 500 on only if it had none.
+    pub(super) fn without_retry(&self) -> Option<Self> {
+        let text = format!(
+            "the request may have had its effect, so check that before you send it again. \
+             Only a call with the header `Idempotency-Key` can be repeated safely. The cause: {self}"
+        );
+        (self.may_be_applied() && self.status().is_server_error())
+            .then(|| Self::new(ErrorKind::OutcomeUnknown, text).maybe_applied(true))
     }
 
     pub(super) fn to_json(&self) -> String {
@@ -113,7 +126,9 @@ impl Error {
                 (WWW_AUTHENTICATE, "Bearer"),
                 (WWW_AUTHENTICATE, "Basic realm=\"almadia\""),
             ],
-            StatusCode::SERVICE_UNAVAILABLE => &[(RETRY_AFTER, "1")],
+            StatusCode::SERVICE_UNAVAILABLE if !self.may_be_applied() => {
+                &[(RETRY_AFTER, RETRY_SECONDS)]
+            }
             _ => &[],
         };
         let headers = ([(CONTENT_TYPE, PROBLEM)], AppendHeaders(further.to_vec()));
@@ -123,7 +138,10 @@ impl Error {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        self.respond_with(self.status())
+        let mut response = self.respond_with(self.status());
+        // A handler of the user returns only this response, and `own` needs the error.
+        response.extensions_mut().insert(self);
+        response
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) fn document(routes: &[Route], schemas: Schemas) -> Value {
         "properties": {
             "title": of("string", "The text of the status"),
             "status": of("integer", "The status of the response"),
-            "kind": of("string", "The sort of the error. After `unavailable`, try another host."),
+            "kind": of("string", "The sort of the error. After `unavailable`, try another host. After `outcome_unknown`, do not repeat the call."),
             "detail": of("string", "The cause, and what to do"),
             "may_be_applied": of("boolean", "Whether the command may have been applied. Then repeat it only with the same key."),
         },

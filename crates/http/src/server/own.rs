@@ -38,8 +38,15 @@ pub(super) fn guarded(routes: Router, role: Role, gate: &Arc<Gate>) -> Router {
         let gate = Arc::clone(&gate);
         async move {
             let from = client_address(request.extensions());
+            let is_idempotent = request.method().is_idempotent();
             let outcome = caught(serve(&gate, role, request, route)).await;
-            let response = outcome.unwrap_or_else(|error| failed(error, from));
+            let mut response = outcome.unwrap_or_else(|error| failed(error, from));
+            let error = response.extensions().get::<Error>();
+            // The handler can have chosen another status.
+            let error = error.filter(|it| !is_idempotent && it.status() == response.status());
+            if let Some(error) = error.and_then(Error::without_retry) {
+                response = failed(error, from);
+            }
             count_response(response.status());
             response
         }

@@ -137,7 +137,7 @@ pub(super) fn register_counter() {
         "almadia_http_certificate_needs_renewal",
         "1 if a certificate in that chain has less than 14 days and a sixth of its lifetime left"
     );
-    for status in ["200", "500", "503"] {
+    for status in ["200", "424", "500", "503"] {
         metrics::counter!(REQUESTS, "status" => status).increment(0);
     }
     let limits = [Connections, Watches, Memory, Stopping].map(Refusal::reason);

@@ -5,23 +5,25 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderValue, Method};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
 
 use super::access::Role;
+use super::failure::RETRY_SECONDS;
 use super::gate::Gate;
 use super::openapi::{Schemas, document};
 use super::routes::{Route, caught, changes_nothing, failed};
 use super::{refusal, watches};
 use crate::error::{Error, ErrorKind};
-use crate::protocol::JSON;
+use crate::protocol::{JSON, KEY};
 
 async fn serve(route: &Route, gate: &Gate, request: Request) -> Response {
     let (request, body) = request.into_parts();
     let from = refusal::client_address(&request.extensions);
     let wants_events = route.id == "listen" && watches::is_event_source(&request);
+    let (is_call, has_key) = (route.id == "call", request.headers.contains_key(KEY));
     let work = async {
         let _call = gate.enter(route.role, &request)?;
         route.check_parameters(&request)?;
@@ -33,6 +35,10 @@ async fn serve(route: &Route, gate: &Gate, request: Request) -> Response {
             watches::respond(watches::problem(error).into())
         }
         Err(error) if changes_nothing(&route.method, route.id) => failed(error.unapplied(), from),
+        Err(error) if is_call && !has_key => failed(error.without_retry().unwrap_or(error), from),
+        Err(error) if is_call && error.kind() == ErrorKind::Unavailable => {
+            ([(RETRY_AFTER, RETRY_SECONDS)], failed(error, from)).into_response()
+        }
         Err(error) => failed(error, from),
     })
 }

@@ -174,8 +174,7 @@ pub(super) async fn until<T>(
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
     let late = |_| {
-        let text =
-            "the group has not answered in time. Try another host, or check `almadiactl health`";
+        let text = "the group has not answered in time. `almadiactl health` shows why";
         Error::unavailable(text).maybe_applied(true)
     };
     timeout_at(deadline, work).await.map_err(late)?
