@@ -45,6 +45,17 @@ const ANOTHER_MAY: [i64; 3] = [UNAVAILABLE, -32001, -32004];
 /// The code of a call that had no effect.
 const UNAVAILABLE: i64 = -32000;
 
+/// The code of a numbered write that a region refuses, usually because it does not know the client.
+const OUT_OF_SEQUENCE: i64 = -32003;
+
+/// A node has refused a call, and no other node would accept it.
+#[derive(Debug, Error)]
+#[error("{message}")]
+struct Refused {
+    code: i64,
+    message: String,
+}
+
 /// No node has carried out the command. The list contains the reason of each node.
 #[derive(Debug, Error)]
 #[error("{}", .0.join("; "))]
@@ -320,6 +331,11 @@ async fn until(
     }
 }
 
+/// Returns a name for numbered writes that no other client has.
+fn new_client() -> String {
+    format!("cli-{:032x}", rand::random::<u128>())
+}
+
 fn encode(text: &str) -> String {
     BASE64.encode(text)
 }
@@ -501,7 +517,7 @@ impl Nodes {
     /// once, even if several nodes receive it.
     pub(crate) async fn write(&mut self, method: &str, mut params: Value) -> Result<(), Failure> {
         params["encoding"] = "base64".into();
-        params["client"] = format!("cli-{:032x}", rand::random::<u128>()).into();
+        params["client"] = new_client().into();
         params["sequence"] = 1.into();
         is_done(&self.call(method, &params).await?)
     }
@@ -525,7 +541,9 @@ impl Nodes {
                 Err(CallError::Refused { code, message }) if codes.contains(&code) => {
                     reasons.push(format!("{}: {message}", client.address()));
                 }
-                Err(CallError::Refused { message, .. }) => return Err(message.into()),
+                Err(CallError::Refused { code, message }) => {
+                    return Err(Refused { code, message }.into());
+                }
                 Err(error @ CallError::Unanswered(..)) => reasons.push(error.to_string()),
             }
             self.at = (self.at + 1) % self.clients.len();

@@ -1,10 +1,13 @@
 //! The command line for a person, as a person uses it: by the program.
 
 use std::io::{BufRead as _, BufReader, Read as _};
+use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use almadia_store::processes::free_address;
+use serde_json::{Value, json};
 
 use crate::local::three_nodes;
 
@@ -107,4 +110,58 @@ fn watch_ends_on_ctrl_c(nodes: &str) {
     let most = start.elapsed().as_secs() + 2;
     assert!(pictures as u64 <= most, "{pictures} pictures: {shown}");
     assert!(!shown.contains('\u{1b}'), "{shown}");
+}
+
+/// Listens like a node that hangs: it closes each connection without an answer, and keeps its call.
+fn swallow_calls() -> (String, mpsc::Receiver<Value>) {
+    let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, (sender, calls)) = (socket.local_addr().unwrap(), mpsc::channel());
+    std::thread::spawn(move || {
+        for stream in socket.incoming() {
+            let mut stream = BufReader::new(stream.unwrap());
+            let mut lines = stream.by_ref().lines();
+            lines.find(|it| it.as_ref().unwrap().is_empty());
+            let mut body = serde_json::Deserializer::from_reader(&mut stream).into_iter();
+            drop(sender.send(body.next().unwrap().unwrap()));
+        }
+    });
+    (address.to_string(), calls)
+}
+
+#[tokio::test]
+async fn a_late_write_of_an_import_overwrites_no_newer_value() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(dir.path()).await;
+    let (node, file) = (cluster.nodes[0].client.clone(), dir.path().join("keys.csv"));
+    std::fs::write(&file, "key,value\nfruit,apple\nfruit,pear\n").unwrap();
+    let mut client = cluster.client(0, Duration::from_secs(60));
+    for has_forgotten_clients in [false, true] {
+        if has_forgotten_clients {
+            let flood = (0..128).map(|task| {
+                let mut client = cluster.client(0, Duration::from_secs(60));
+                async move {
+                    for number in 0..129 {
+                        let name = format!("{task} {number}");
+                        let params = json!({ "key": "f", "client": name, "sequence": 1 });
+                        while client.call("delete", params.clone()).await.is_err() {}
+                    }
+                }
+            });
+            tokio::task::JoinSet::from_iter(flood).join_all().await;
+            let stranger = json!({ "key": "f", "client": "new", "sequence": 2 });
+            let refusal = client.call("delete", stranger).await.unwrap_err();
+            assert!(refusal.to_string().contains("-32003"), "{refusal}");
+        }
+        said(&node, &["delete", "fruit"]);
+        let (hanging, calls) = swallow_calls();
+        said(
+            &format!("{hanging},{node}"),
+            &["import", file.to_str().unwrap()],
+        );
+        let late = calls.try_recv().unwrap()["params"].take();
+        let refusal = client.call("put", late).await.unwrap_err();
+        assert!(refusal.to_string().contains("-32003"), "{refusal}");
+        assert_eq!(said(&node, &["get", "fruit"]), "pear\n");
+    }
+    cluster.stop_all().await;
 }

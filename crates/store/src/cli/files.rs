@@ -13,13 +13,15 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use clap::Args;
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::formats::{Format, Row, Writer, rows};
 use super::output::{about, is_stream, open_stream, replace};
-use super::{ANSWER_TIMEOUT, BASE64, Nodes, decode, is_done, page_of};
+use super::{
+    ANSWER_TIMEOUT, BASE64, Nodes, OUT_OF_SEQUENCE, Refused, decode, is_done, new_client, page_of,
+};
 use crate::Failure;
 
 /// The number of keys that an export reads with each request.
@@ -134,10 +136,15 @@ pub(super) async fn import(
     for _ in 0..WRITERS {
         let (sender, mut rows) = mpsc::channel(WRITERS);
         senders.push(sender);
-        let (mut nodes, progress) = (nodes.again(ANSWER_TIMEOUT), Arc::clone(&progress));
+        let mut importer = Importer {
+            nodes: nodes.again(ANSWER_TIMEOUT),
+            client: new_client(),
+            sequence: 1,
+        };
+        let progress = Arc::clone(&progress);
         writers.spawn(async move {
             while let Some(row) = rows.recv().await {
-                let is_set = put(&mut nodes, &row, keeps_existing).await?;
+                let is_set = importer.put(&row, keeps_existing).await?;
                 progress.lock().add(usize::from(is_set));
             }
             Ok(())
@@ -160,19 +167,44 @@ pub(super) async fn import(
     ended.into_iter().collect()
 }
 
-/// Returns whether the key was set.
-async fn put(nodes: &mut Nodes, row: &Row, keeps_existing: bool) -> Result<bool, Failure> {
-    let params = json!({
-        "key": BASE64.encode(&row.key),
-        "value": BASE64.encode(&row.value),
-        "encoding": "base64",
-    });
-    let result = nodes
-        .call(if keeps_existing { "cas" } else { "put" }, &params)
-        .await;
-    let is_set = result.and_then(|it| match keeps_existing && it["done"] == false {
-        true => Ok(false),
-        false => is_done(&it).map(|()| true),
-    });
-    Ok(is_set.map_err(|error| format!("line {}: {error}", row.line))?)
+/// One writer of an import. It numbers its writes, because a node that has not answered can still
+/// apply one later, over a newer value.
+///
+/// Invariant: no row has the number 1, which even a region that has forgotten the client accepts.
+struct Importer {
+    nodes: Nodes,
+    client: String,
+    /// The number of the last row.
+    sequence: u64,
+}
+
+impl Importer {
+    /// Returns whether the key was set.
+    async fn put(&mut self, row: &Row, keeps_existing: bool) -> Result<bool, Failure> {
+        let result = self
+            .write(if keeps_existing { "cas" } else { "put" }, row)
+            .await;
+        let is_set = result.and_then(|it| match keeps_existing && it["done"] == false {
+            true => Ok(false),
+            false => is_done(&it).map(|()| true),
+        });
+        Ok(is_set.map_err(|error| format!("line {}: {error}", row.line))?)
+    }
+
+    async fn write(&mut self, method: &str, row: &Row) -> Result<Value, Failure> {
+        self.sequence += 1;
+        let (client, key) = (&self.client, BASE64.encode(&row.key));
+        let numbered = |sequence: u64| json!({ "key": key, "encoding": "base64", "client": client, "sequence": sequence });
+        let mut params = numbered(self.sequence);
+        params["value"] = BASE64.encode(&row.value).into();
+        let is_unknown = |it: &Refused| it.code == OUT_OF_SEQUENCE;
+        match self.nodes.call(method, &params).await {
+            Err(error) if error.downcast_ref().is_some_and(is_unknown) => {}
+            result => return result,
+        }
+        // A `cas` without values changes no key, but the region then knows the client. If this
+        // fails, the next call shows it.
+        drop(self.nodes.call("cas", &numbered(1)).await);
+        self.nodes.call(method, &params).await
+    }
 }
