@@ -116,11 +116,16 @@ impl<M: Machine> Api<M> {
 
     /// Lets callers reach the placed groups of a [kind](almadia_host::HostBuilder::kind), under
     /// their names.
-    pub fn kind<S>(self, kind: impl Into<String>) -> Self
+    ///
+    /// Callers can send every command. Tenants must not send those of timers and of effects, which
+    /// only you can tell from the others. So with [`authorize`](Self::authorize), these groups
+    /// refuse all commands: use [`kind_with`](Self::kind_with) then.
+    pub fn kind<S>(mut self, kind: impl Into<String>) -> Self
     where
         S: Service + Placeable<Question: Send, Answer: Send>,
     {
-        self.kind_with::<S>(kind, |_| true)
+        self.services.add_kind::<S>(kind.into(), None);
+        self
     }
 
     /// Like [`kind`](Self::kind), but refuses each command for which `is_public` returns false. Use
@@ -133,17 +138,21 @@ impl<M: Machine> Api<M> {
     where
         S: Service + Placeable<Question: Send, Answer: Send>,
     {
-        self.services.add_kind::<S>(kind.into(), is_public);
+        self.services.add_kind::<S>(kind.into(), Some(is_public));
         self
     }
 
     /// Lets callers reach a service that is not placed, under this name. It hides a placed group
     /// with the same name.
-    pub fn service<S>(self, name: impl Into<String>, service: &ServiceHandle<S>) -> Self
+    ///
+    /// As for [`kind`](Self::kind), commands need [`service_with`](Self::service_with) if the API
+    /// has [`authorize`](Self::authorize).
+    pub fn service<S>(mut self, name: impl Into<String>, service: &ServiceHandle<S>) -> Self
     where
         S: Service + Placeable<Question: Send, Answer: Send>,
     {
-        self.service_with(name, service, |_| true)
+        self.services.add(name.into(), service.clone(), None);
+        self
     }
 
     /// Like [`service`](Self::service), but refuses each command for which `is_public` returns
@@ -157,7 +166,8 @@ impl<M: Machine> Api<M> {
     where
         S: Service + Placeable<Question: Send, Answer: Send>,
     {
-        self.services.add(name.into(), service.clone(), is_public);
+        self.services
+            .add(name.into(), service.clone(), Some(is_public));
         self
     }
 
@@ -183,6 +193,9 @@ impl<M: Machine> Api<M> {
     /// answer. It never sees the token of an operator or of a monitor. After `false`, the status is
     /// 401 without a token, and 403 with one. An error becomes the response, so `?` turns a failed
     /// query of another group into 503.
+    ///
+    /// Only groups of [`kind_with`](Self::kind_with) and [`service_with`](Self::service_with) then
+    /// accept commands.
     ///
     /// ```no_run
     /// # fn with(api: almadia_http::Api<()>) -> almadia_http::Api<()> {

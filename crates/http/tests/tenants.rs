@@ -265,3 +265,27 @@ async fn an_own_route_invites_a_retry_only_if_it_is_safe() {
         assert_eq!(found, (status, is_invited), "{line}");
     }
 }
+
+#[tokio::test]
+async fn tenants_send_only_the_commands_that_the_program_has_chosen() {
+    let extend =
+        |api: almadia_http::Api<_>| api.kind::<Wallet>("hidden").authorize(async |_| Ok(true));
+    let single = Single::start_with(extend, |_, _| {}).await;
+    for group in ["secret", "first"] {
+        for command in [r#""expire""#, DEPOSIT] {
+            let refusal = single.post(&format!("/groups/{group}/call"), command).await;
+            assert!(refusal.status == 403 && refusal.body.contains("kind_with"));
+        }
+        let query = format!("/groups/{group}/query");
+        assert_eq!(
+            single.post(&query, r#""balance""#).await.json()["balance"]["free"],
+            0
+        );
+    }
+    for (command, status) in [(r#""expire""#, 403), (DEPOSIT, 200)] {
+        assert_eq!(
+            single.post("/groups/acme/call", command).await.status,
+            status
+        );
+    }
+}

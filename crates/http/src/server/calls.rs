@@ -31,6 +31,9 @@ use crate::protocol::{AGE, HOST_ID, JSON, KEY, LEADER};
 /// A call with a key may wait this long, even if keys are kept for a shorter time.
 const MIN_KEY_TIME: Duration = Duration::from_secs(1);
 
+const NO_FILTER: &str = "the program has not chosen the commands that tenants may send, so they could send those of timers and effects. \
+                         With `authorize`, it must call `kind_with` or `service_with` in place of `kind` or `service`";
+
 struct Calls {
     host_id: u64,
     gate: Arc<Gate>,
@@ -196,7 +199,11 @@ impl Calls {
         let shed_at = caller_timeout
             .map_or(deadline, |it| arrival + it.min(deadline - arrival))
             .into_std();
+        let has_tenants = self.gate.has_tenants();
         let call = self.services.with_group(name, |it| async move {
+            if has_tenants && !it.has_filter() {
+                return Err(Error::new(ErrorKind::Forbidden, NO_FILTER));
+            }
             it.call(command, key.as_ref(), shed_at).await
         });
         let (reply, leader) = until(deadline, call).await?;

@@ -49,7 +49,7 @@ impl Gate {
         role: Role,
         request: &Parts,
     ) -> Result<Option<watch::Receiver<()>>, Error> {
-        let is_plain = role == Role::Tenant && self.authorize.is_none();
+        let is_plain = role == Role::Tenant && !self.has_tenants();
         let checked = if is_plain { Role::Caller } else { role };
         self.access.check(checked, request)?;
         // The own server of a user has no seats.
@@ -66,6 +66,10 @@ impl Gate {
         }
     }
 
+    pub(super) const fn has_tenants(&self) -> bool {
+        self.authorize.is_some()
+    }
+
     /// Describes a request of the role [`Role::Tenant`].
     pub(super) async fn attempt(
         &self,
@@ -74,7 +78,7 @@ impl Gate {
     ) -> Result<Attempt, Error> {
         let mut token = token_in(&request.headers);
         // A browser that shows the page sends its token to all routes of a server.
-        if self.authorize.is_some() && self.access.is_operator_or_monitor(token.as_deref()) {
+        if self.has_tenants() && self.access.is_operator_or_monitor(token.as_deref()) {
             request.headers.remove(AUTHORIZATION);
             token = None;
         }

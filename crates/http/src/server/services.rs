@@ -29,7 +29,11 @@ pub(super) type Answers = BoxStream<'static, Result<Vec<u8>, Error>>;
 /// The idempotency key of a call. A retry also has the time of the first attempt.
 pub(super) struct Key(pub(super) Bytes, pub(super) Option<Instant>);
 
+/// Says which commands callers may send. `None` if the program has not chosen them.
+type Filter<S> = Option<fn(&<S as Service>::Command) -> bool>;
+
 pub(super) trait Group: Send + Sync {
+    fn has_filter(&self) -> bool;
     /// Returns the reply, and the host of the leader if it is known. The caller gives up at the
     /// deadline.
     fn call<'a>(
@@ -46,12 +50,12 @@ pub(super) trait Group: Send + Sync {
 
 struct Exposed<H, S: Service> {
     handle: H,
-    is_public: fn(&S::Command) -> bool,
+    is_public: Filter<S>,
     turns: Turns,
 }
 
 impl<H, S: Service> Exposed<H, S> {
-    fn new(handle: H, is_public: fn(&S::Command) -> bool) -> Arc<Self> {
+    fn new(handle: H, is_public: Filter<S>) -> Arc<Self> {
         let turns = Turns::new();
         Arc::new(Self {
             handle,
@@ -79,6 +83,10 @@ macro_rules! group {
         where
             S: Service + Placeable<Question: Send, Answer: Send>,
         {
+            fn has_filter(&self) -> bool {
+                self.is_public.is_some()
+            }
+
             fn call<'a>(
                 &'a self,
                 encoded: &'a Encoded,
@@ -90,7 +98,7 @@ macro_rules! group {
                     let handle = self
                         .handle
                         .with_load_shedding(deadline.saturating_duration_since(Instant::now()));
-                    if !(self.is_public)(&command) {
+                    if self.is_public.is_some_and(|it| !it(&command)) {
                         return Err(Error::new(
                             ErrorKind::Forbidden,
                             "callers may not send this command",
@@ -169,19 +177,15 @@ impl Services {
         }
     }
 
-    pub(super) fn add<S>(
-        &mut self,
-        name: String,
-        handle: ServiceHandle<S>,
-        is_public: fn(&S::Command) -> bool,
-    ) where
+    pub(super) fn add<S>(&mut self, name: String, handle: ServiceHandle<S>, is_public: Filter<S>)
+    where
         S: Service + Placeable<Question: Send, Answer: Send>,
     {
         self.unplaced
             .insert(name, Exposed::<_, S>::new(handle, is_public));
     }
 
-    pub(super) fn add_kind<S>(&mut self, name: String, is_public: fn(&S::Command) -> bool)
+    pub(super) fn add_kind<S>(&mut self, name: String, is_public: Filter<S>)
     where
         S: Service + Placeable<Question: Send, Answer: Send>,
     {
