@@ -55,6 +55,7 @@ pub struct ClientBuilder {
     urls: Vec<String>,
     token: Option<String>,
     authority: Option<PathBuf>,
+    is_insecure: bool,
     timeout: Duration,
     attempt_timeout: Duration,
 }
@@ -68,9 +69,16 @@ impl fmt::Debug for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Sets the token of the caller.
+    /// Sets the token of the caller. URLs of other machines then need `https`.
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = Some(token.into());
+        self
+    }
+
+    /// Lets the token cross the network without encryption, to URLs with `http`. Use this only in a
+    /// network that you trust.
+    pub const fn insecure(mut self) -> Self {
+        self.is_insecure = true;
         self
     }
 
@@ -97,13 +105,16 @@ impl ClientBuilder {
     ///
     /// # Errors
     ///
-    /// If there is no URL, or if a URL, the token or the authority cannot be used.
+    /// If there is no URL, or if a URL, the token or the authority cannot be used. Also if the
+    /// token would leave this machine without encryption, unless the client is
+    /// [`insecure`](Self::insecure).
     pub fn build(self) -> Result<Client, Error> {
         Ok(Client(Arc::new(Shared {
             connector: Connector::new(
                 &self.urls,
                 self.token.as_deref(),
                 self.authority.as_deref(),
+                self.is_insecure,
             )?,
             // So the clients of many processes spread over the hosts.
             current: AtomicUsize::new(rand::random_range(0..self.urls.len())),
@@ -138,6 +149,7 @@ impl Client {
             urls: urls.into_iter().map(Into::into).collect(),
             token: None,
             authority: None,
+            is_insecure: false,
             timeout: Duration::from_secs(30),
             attempt_timeout: Duration::from_secs(5),
         }

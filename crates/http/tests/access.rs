@@ -265,3 +265,55 @@ async fn the_client_checks_the_certificate() {
     );
     assert_eq!(call("own", CALLER, 30).await, Ok(Reply::Free(1)));
 }
+
+#[test]
+fn a_client_sends_no_token_to_another_machine_without_encryption() {
+    // Building a client sends nothing.
+    let builder = |url: &str| Client::builder(["http://127.0.0.1:1", url]);
+    for url in [
+        "http://wallet.invalid",
+        "HTTP://localhost.invalid:1",
+        "http://localhost@wallet.invalid",
+    ] {
+        let refusal = builder(url).token(CALLER).build().unwrap_err();
+        assert!(refusal.to_string().contains("`insecure`"), "{url}");
+        assert!(builder(url).token(CALLER).insecure().build().is_ok());
+        assert!(builder(url).build().is_ok());
+    }
+    for url in [
+        "http://LOCALHOST:1",
+        "http://[::1]:1",
+        "http://127.0.0.2:1/api",
+    ] {
+        assert!(builder(url).token(CALLER).build().is_ok(), "{url}");
+    }
+}
+
+/// The resolver of Linux takes `127.1` for this machine. For the tool, it is a name like any other.
+#[tokio::test(flavor = "multi_thread")]
+#[cfg(target_os = "linux")]
+async fn the_tool_sends_a_token_to_another_machine_only_if_it_is_told_to() {
+    let single = Single::open().await;
+    let access = Access::open().operators([OPERATOR]).unwrap();
+    let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://127.1:{}", socket.local_addr().unwrap().port());
+    tokio::spawn(axum::serve(socket, single.api().router(access, Limits::default())).into_future());
+    fs::write(single.folder.path().join(".almadia-token"), OPERATOR).unwrap();
+    for (options, code) in [
+        ("", 3),
+        ("--insecure", 3),
+        ("--token-file .almadia-token", 2),
+        ("--token-file .almadia-token --insecure", 0),
+    ] {
+        let mut tool = at_home(env!("CARGO_BIN_EXE_almadiactl"));
+        tool.args(["status", "--url", &url])
+            .args(options.split_whitespace());
+        tool.current_dir(&single.folder)
+            .env("HOME", single.folder.path());
+        assert_eq!(
+            tool.output().unwrap().status.code(),
+            Some(code),
+            "{options}"
+        );
+    }
+}

@@ -168,6 +168,7 @@ impl Connector {
         urls: &[String],
         token: Option<&str>,
         authority: Option<&Path>,
+        is_insecure: bool,
     ) -> Result<Self, Error> {
         let urls: Vec<String> = urls
             .iter()
@@ -175,6 +176,14 @@ impl Connector {
             .collect::<Result<_, _>>()?;
         if urls.is_empty() {
             return Err(Error::invalid("name the URL of at least one host"));
+        }
+        let exposes = |url: &&String| {
+            token.is_some() && !is_insecure && url.starts_with("http:") && !is_on_this_machine(url)
+        };
+        if let Some(url) = urls.iter().find(exposes) {
+            return Err(Error::invalid(format!(
+                "the token would cross the network to {url} without encryption. Use https, or `insecure` (--insecure) if you trust the network"
+            )));
         }
         let token = token.map(|it| HeaderValue::try_from(format!("Bearer {}", it.trim())));
         let mut token = token

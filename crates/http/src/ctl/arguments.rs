@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use clap::builder::NonEmptyStringValueParser as NotEmpty;
+use clap::builder::{BoolishValueParser, NonEmptyStringValueParser as NotEmpty};
 use clap::{Args, Parser, Subcommand};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 a check has found something wrong, 2 wrong arguments, 3 refused or failed, \
@@ -38,6 +38,9 @@ pub(super) struct Options {
     /// The PEM file with the authority that has signed the certificates of the hosts
     #[arg(long, global = true, env = "ALMADIA_AUTHORITY")]
     pub(super) authority: Option<PathBuf>,
+    /// Lets the token cross the network without encryption, to URLs with http
+    #[arg(long, global = true, env = "ALMADIA_INSECURE", value_parser = BoolishValueParser::new())]
+    pub(super) insecure: bool,
     /// Prints the result, or the error, as JSON
     #[arg(long, global = true)]
     pub(super) json: bool,

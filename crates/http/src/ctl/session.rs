@@ -129,8 +129,12 @@ impl Session {
                 .ok()
                 .or_else(|| own_token(&options.url)),
         };
-        let connector =
-            Connector::new(&options.url, token.as_deref(), options.authority.as_deref())?;
+        let connector = Connector::new(
+            &options.url,
+            token.as_deref(),
+            options.authority.as_deref(),
+            options.insecure,
+        )?;
         Ok(Self { connector, options })
     }
 
