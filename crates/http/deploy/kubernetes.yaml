@@ -94,8 +94,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # The disruption budget counts the ready pods. With `/ready`, it would count one whose replicas are still behind.
           readinessProbe:
-            httpGet: {path: /ready, port: 8001, scheme: HTTPS}
+            httpGet: {path: /caught-up, port: 8001, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 2

@@ -13,7 +13,8 @@
 //! 5. `failure` turns an error of the host into a response, and `refusal` counts those of the
 //!    server.
 //!
-//! `monitoring` has the routes for probes and for people, and `own` guards those of the user.
+//! `monitoring` has the routes for probes and for people, and `catch_up` the state of one probe.
+//! `own` guards the routes of the user.
 //! `settings` and `config` describe a process, `credentials` renews its tokens and its certificate,
 //! `own_token` creates a token for its operators, and `stopping` ends it.
 
@@ -22,6 +23,7 @@ mod admin;
 mod body;
 mod budget;
 mod calls;
+mod catch_up;
 mod config;
 mod connection;
 mod credentials;

@@ -130,7 +130,7 @@ async fn each_route_refuses_missing_and_wrong_tokens() {
             format!("authorization: {OPERATOR}"),
         ];
         match line.split_once(' ').unwrap().1 {
-            "/live" | "/ready" | "/openapi.json" => {}
+            "/live" | "/ready" | "/caught-up" | "/openapi.json" => {}
             path if path == "/id" || path.starts_with("/groups/") => wrong.push(bearer(OPERATOR)),
             _ => wrong.push(bearer(CALLER)),
         }

@@ -4,6 +4,7 @@ mod access;
 #[cfg(unix)]
 mod backups;
 mod calls;
+mod evictions;
 mod exactly_once;
 #[cfg(unix)]
 mod files;

@@ -172,7 +172,7 @@ async fn a_monitor_can_only_look() {
     let all = [""]
         .into_iter()
         .chain(reports.iter().map(|it| &**it))
-        .chain(["live", "metrics", "ready"]);
+        .chain(["caught-up", "live", "metrics", "ready"]);
     open.sort();
     assert_eq!(open, Vec::from_iter(all.map(|it| format!("GET /{it}"))));
     assert!(

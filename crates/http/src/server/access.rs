@@ -123,8 +123,8 @@ impl Access {
         Self::of(Rule::Open)
     }
 
-    /// Lets `/live` and `/ready` answer without a token, for load balancers that cannot send one.
-    /// These routes show only their status code and one word.
+    /// Lets `/live`, `/ready` and `/caught-up` answer without a token, for load balancers that
+    /// cannot send one. These routes show only their status code and one word.
     #[must_use]
     pub const fn open_probes(mut self) -> Self {
         self.has_open_probes = true;

@@ -10,8 +10,10 @@ use almadia_host::Admin;
 use axum::http::Method;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::response::IntoResponse;
+use futures_util::FutureExt;
 
 use super::access::Role;
+use super::catch_up::CatchUp;
 use super::failure::with_commands;
 use super::gate::Gate;
 use super::routes::{Outcome, Route};
@@ -39,7 +41,13 @@ fn verdict(is_good: bool) -> Outcome {
 }
 
 pub(super) fn probes(host: &Admin, gate: Arc<Gate>) -> Vec<Route> {
+    let catch_up = Arc::new(CatchUp::new(host));
     let (live, host) = (host.clone(), host.with_timeout(READY_TIME));
+    let can_serve = move || {
+        let (host, is_leaving) = (host.clone(), gate.stop.has_reached(Phase::Leaving));
+        async move { !is_leaving && host.can_serve().await.is_ok() }
+    };
+    let is_ready = can_serve.clone();
     vec![
         Route::new(
             (Method::GET, "/live", Role::Probe),
@@ -50,9 +58,18 @@ pub(super) fn probes(host: &Admin, gate: Arc<Gate>) -> Vec<Route> {
         Route::new(
             (Method::GET, "/ready", Role::Probe),
             ("ready", "Fails unless calls through this host succeed"),
+            move |_, _| is_ready().map(verdict),
+        )
+        .returns(TEXT),
+        Route::new(
+            (Method::GET, "/caught-up", Role::Probe),
+            (
+                "caughtUp",
+                "Like `ready`, but also fails until the replicas of this host have caught up",
+            ),
             move |_, _| {
-                let (host, is_leaving) = (host.clone(), gate.stop.has_reached(Phase::Leaving));
-                async move { verdict(!is_leaving && host.can_serve().await.is_ok()) }
+                let (catch_up, can_serve) = (Arc::clone(&catch_up), can_serve());
+                async move { verdict(catch_up.passes(can_serve.await).await) }
             },
         )
         .returns(TEXT),
