@@ -195,8 +195,8 @@ enum Command {
     Import {
         #[command(flatten)]
         transfer: Transfer,
-        /// Set only keys that have no value. Use this for the output of `salvage`, which can be
-        /// older than the cluster's data.
+        /// Set only keys that have no value. The rows of `salvage` never overwrite a value, even
+        /// without this option.
         #[arg(long)]
         keep_existing: bool,
     },

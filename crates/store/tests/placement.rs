@@ -303,6 +303,8 @@ async fn salvage_lost_keys(
             .unwrap()
     };
     assert!(!salvage(0, "--start=").status.success(), "this node runs");
+    let unlimited = salvage(1, "--base64");
+    assert!(!unlimited.status.success() && unlimited.stdout.is_empty());
     // Neither a later deletion nor a later write is undone.
     let deleted = kept.keys().next().unwrap();
     let changed = data
@@ -317,6 +319,7 @@ async fn salvage_lost_keys(
     let file = directory.join("salvaged.jsonl").display().to_string();
     for range in ranges {
         std::fs::write(&file, salvage(1, &range).stdout).unwrap();
+        assert!(cli(cluster, &["import", &file]).0);
         assert!(cli(cluster, &["import", "--keep-existing", &file]).0);
     }
     assert_eq!(content(cluster, 0).await, data);
@@ -436,7 +439,7 @@ async fn regions_with_a_damaged_majority_are_salvaged_and_recovered() {
     (0..2).for_each(|at| damage(&cluster, at, b'b'));
     let folders = [0, 2, 1].map(|at| cluster.dir(at).join("regions"));
     let output = Command::new(PROGRAM)
-        .arg("salvage")
+        .args(["salvage", "--start="])
         .args(folders)
         .output()
         .unwrap();

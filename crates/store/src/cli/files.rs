@@ -117,8 +117,8 @@ async fn write_all(nodes: &mut Nodes, format: Format, out: &mut dyn Write) -> Re
     Ok(())
 }
 
-/// Sets all keys that a file contains to the values in this file. With `keeps_existing`, skips the
-/// keys that have a value.
+/// Sets all keys that a file contains to the values in this file. With `keeps_existing`, and for
+/// the rows of `salvage`, skips the keys that have a value.
 pub(super) async fn import(
     nodes: Nodes,
     transfer: Transfer,
@@ -144,7 +144,9 @@ pub(super) async fn import(
         let progress = Arc::clone(&progress);
         writers.spawn(async move {
             while let Some(row) = rows.recv().await {
-                let is_set = importer.put(&row, keeps_existing).await?;
+                let is_set = importer
+                    .put(&row, keeps_existing || row.is_salvaged)
+                    .await?;
                 progress.lock().add(usize::from(is_set));
             }
             Ok(())

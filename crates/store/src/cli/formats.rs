@@ -50,6 +50,8 @@ pub(super) struct Row {
     pub(super) line: u64,
     pub(super) key: Vec<u8>,
     pub(super) value: Vec<u8>,
+    /// Whether the row is from `salvage`, so that a value in the cluster is newer.
+    pub(super) is_salvaged: bool,
 }
 
 /// How a row represents the bytes of its key and its value as text.

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use clap::Args;
 
 use super::BASE64;
-use super::formats::{Format, Writer};
+use super::formats::Writer;
 use crate::Failure;
 use crate::region::{KeyRange, RegionId};
 use crate::state::{Question, State};
@@ -25,7 +25,7 @@ pub(crate) struct Salvage {
     #[arg(required = true)]
     folders: Vec<PathBuf>,
     /// The first key to print. `cli recover` names the ranges that are lost. Other keys can have
-    /// newer values in the cluster.
+    /// newer values in the cluster, or be deleted. This option or `--end` is required.
     #[arg(long)]
     start: Option<String>,
     /// The first key that is not printed any more.
@@ -137,9 +137,9 @@ fn show(range: &KeyRange, source: impl Display) {
 impl Salvage {
     fn range(&self) -> Result<KeyRange, Failure> {
         if self.start.is_none() && self.end.is_none() {
-            eprintln!(
-                "warning: this prints all keys, also those that the cluster has changed or deleted since; for an import, use the `--start` and `--end` that `cli recover` shows"
-            );
+            let text = "the files can contain keys that the cluster has deleted since, and an import would bring them back; \
+                        add the `--start` and `--end` that `cli recover` shows, or `--start=` for all keys";
+            return Err(text.into());
         }
         let key = |text: &String| match self.base64 {
             true => BASE64
@@ -159,14 +159,13 @@ impl Salvage {
     }
 
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let mut replicas = Vec::new();
+        let (wanted, mut replicas) = (self.range()?, Vec::new());
         for folder in &self.folders {
             replicas.extend(
                 replicas_in(folder).map_err(|error| format!("{}: {error}", folder.display()))?,
             );
         }
         replicas.sort_by_key(|it| Reverse(it.changes));
-        let wanted = self.range()?;
         let edges = replicas
             .iter()
             .flat_map(|it| it.range.end.iter().chain([&it.range.start]))
@@ -178,7 +177,7 @@ impl Salvage {
             .map(|&it| Some(it.clone()))
             .chain([wanted.end.clone()]);
         let mut out = BufWriter::new(io::stdout().lock());
-        let mut writer = Writer::new(Format::Jsonl, &mut out)?;
+        let mut writer = Writer::of_salvage(&mut out);
         let mut is_complete = true;
         for (&start, end) in edges.iter().zip(ends) {
             let range = KeyRange {

@@ -39,14 +39,19 @@ fn row_of(line: u64, [key, value, encoding]: [&str; 3]) -> Result<Row, Failure> 
     let (key, value) = read(key)
         .and_then(|key| Ok((key, read(value)?)))
         .map_err(|reason| error_at(line, reason))?;
-    Ok(Row { line, key, value })
+    Ok(Row {
+        line,
+        key,
+        value,
+        is_salvaged: false,
+    })
 }
 
-/// Collects the fields of a JSON object in the order of [`NAMES`].
+/// Collects the fields of a JSON object in the order of [`NAMES`], and its field `salvaged`.
 struct Fields;
 
 impl<'de> Visitor<'de> for Fields {
-    type Value = [Option<String>; 3];
+    type Value = ([Option<String>; 3], bool);
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
@@ -54,7 +59,7 @@ impl<'de> Visitor<'de> for Fields {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         use serde::de::Error as _;
-        let mut fields = [None, None, None];
+        let (mut fields, mut is_salvaged) = ([None, None, None], false);
         while let Some(name) = map.next_key::<String>()? {
             match name_of(&name) {
                 Some(at) if fields[at].is_some() => {
@@ -62,12 +67,15 @@ impl<'de> Visitor<'de> for Fields {
                 }
                 Some(2) => fields[2] = map.next_value()?,
                 Some(at) => fields[at] = Some(map.next_value()?),
+                None if name == "salvaged" => {
+                    is_salvaged = map.next_value::<&RawValue>()?.get() == "true"
+                }
                 None => drop(map.next_value::<&RawValue>()?),
             }
         }
         match fields[..2].iter().position(Option::is_none) {
             Some(at) => Err(A::Error::missing_field(NAMES[at])),
-            None => Ok(fields),
+            None => Ok((fields, is_salvaged)),
         }
     }
 }
@@ -82,7 +90,7 @@ fn next_object(text: &mut Text) -> Result<Option<Row>, Failure> {
         let fields = json
             .deserialize_map(Fields)
             .and_then(|it| json.end().map(|()| it));
-        let fields = fields.map_err(|error| {
+        let (fields, is_salvaged) = fields.map_err(|error| {
             let error = error.to_string();
             // Every line is read on its own, so its number would be 1.
             let reason = error.split(" at line ").next().unwrap_or_default();
@@ -97,7 +105,7 @@ fn next_object(text: &mut Text) -> Result<Option<Row>, Failure> {
                 .each_ref()
                 .map(|it| it.as_deref().unwrap_or_default()),
         )
-        .map(Some);
+        .map(|it| Some(Row { is_salvaged, ..it }));
     }
     Ok(None)
 }

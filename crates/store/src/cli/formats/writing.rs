@@ -11,7 +11,8 @@ use super::{Format, Kind, NAMES};
 
 /// A writer for keys and values in one of the formats.
 pub(in crate::cli) enum Writer<'a> {
-    Jsonl(&'a mut dyn Write),
+    /// JSON Lines, and whether they are marked as salvaged.
+    Jsonl(&'a mut dyn Write, bool),
     /// A table with this delimiter.
     Table(Box<csv::Writer<&'a mut dyn Write>>, char),
 }
@@ -22,6 +23,8 @@ struct Line<'a> {
     value: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     encoding: &'a str,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    salvaged: bool,
 }
 
 /// Returns whether a spreadsheet program could interpret the text of a cell as a formula.
@@ -46,7 +49,7 @@ fn contains_formula(text: &str, delimiter: char) -> bool {
 impl<'a> Writer<'a> {
     pub(in crate::cli) fn new(format: Format, out: &'a mut dyn Write) -> io::Result<Self> {
         let delimiter = match format {
-            Format::Jsonl => return Ok(Self::Jsonl(out)),
+            Format::Jsonl => return Ok(Self::Jsonl(out, false)),
             Format::Csv => b',',
             Format::Tsv => b'\t',
         };
@@ -55,6 +58,11 @@ impl<'a> Writer<'a> {
             .from_writer(out);
         writer.write_record(NAMES)?;
         Ok(Self::Table(Box::new(writer), delimiter.into()))
+    }
+
+    /// Writes JSON Lines with which an import overwrites no value.
+    pub(in crate::cli) fn of_salvage(out: &'a mut dyn Write) -> Self {
+        Self::Jsonl(out, true)
     }
 
     fn kind_of(&self, pair: [&[u8]; 2]) -> Kind {
@@ -75,7 +83,7 @@ impl<'a> Writer<'a> {
             {
                 Kind::Quoted
             }
-            Self::Table(..) | Self::Jsonl(_) => Kind::Text,
+            Self::Table(..) | Self::Jsonl(..) => Kind::Text,
         }
     }
 
@@ -93,13 +101,14 @@ impl<'a> Writer<'a> {
         });
         let (key, value, encoding) = (&*key, &*value, kind.name());
         match self {
-            Self::Jsonl(out) => {
+            Self::Jsonl(out, is_salvaged) => {
                 serde_json::to_writer(
                     &mut *out,
                     &Line {
                         key,
                         value,
                         encoding,
+                        salvaged: *is_salvaged,
                     },
                 )?;
                 out.write_all(b"\n")
@@ -110,7 +119,7 @@ impl<'a> Writer<'a> {
 
     pub(in crate::cli) fn end(self) -> io::Result<()> {
         match self {
-            Self::Jsonl(out) => out.flush(),
+            Self::Jsonl(out, _) => out.flush(),
             Self::Table(mut writer, _) => writer.flush(),
         }
     }
