@@ -64,15 +64,20 @@ pub(crate) fn read_tokens(path: &Path) -> Result<Vec<String>, Error> {
     tokens.ok_or_else(|| failure(path, "it contains no token. Write one into each line"))
 }
 
-/// A comment begins with `#`, at the start of a line or after a space.
+/// Returns the lines with content. A comment begins with `#`, at the start of a line or after a
+/// space.
 #[cfg(any(feature = "server", feature = "cli"))]
-pub(crate) fn read_any_tokens(path: &Path) -> Result<Vec<String>, Error> {
-    let text = read_text(path)?;
+pub(crate) fn token_lines(text: &str) -> impl Iterator<Item = String> {
     let lines = text.split(['\r', '\n', '\u{feff}']).map(|line| {
         let words = line.split_whitespace();
         Vec::from_iter(words.take_while(|it| !it.starts_with('#'))).join(" ")
     });
-    let tokens = Vec::from_iter(lines.filter(|it| !it.is_empty()));
+    lines.filter(|it| !it.is_empty())
+}
+
+#[cfg(any(feature = "server", feature = "cli"))]
+pub(crate) fn read_any_tokens(path: &Path) -> Result<Vec<String>, Error> {
+    let tokens = Vec::from_iter(token_lines(&read_text(path)?));
     match tokens.iter().position(|it| !is_token(it)) {
         Some(at) => Err(failure(
             path,

@@ -289,3 +289,17 @@ async fn tenants_send_only_the_commands_that_the_program_has_chosen() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_mistake_in_another_line_keeps_no_revoked_token() {
+    const KEPT: &str = "another-token-of-a-caller";
+    for mistake in ["short", OPERATOR] {
+        let single = Single::start(with_tokens).await;
+        let accepts = async |token| status(&single, token, "GET /id", "").await == 200;
+        assert!(accepts(CALLER).await);
+        let text = format!("{KEPT}\n# {CALLER}\n{mistake}");
+        fs::write(single.folder.path().join("callers"), text).unwrap();
+        until("the revocation", async || !accepts(CALLER).await).await;
+        assert!(accepts(KEPT).await && !accepts(mistake).await);
+    }
+}

@@ -17,7 +17,7 @@ use super::access::{Access, Rule, Tokens};
 use super::config::ServerConfig;
 use super::own_token;
 use crate::error::Error;
-use crate::files::{failure, read_any_tokens, read_certificates, read_key};
+use crate::files::{failure, read_any_tokens, read_certificates, read_key, read_text, token_lines};
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// A warning that still applies is repeated after this number of periods.
@@ -44,6 +44,17 @@ fn token_files(config: &ServerConfig) -> [Option<&PathBuf>; 3] {
         &config.monitor_tokens,
     ];
     files.map(Option::as_ref)
+}
+
+/// Returns the tokens that stay while their file cannot be used. A mistake in one line must not
+/// undo the revocation of another. A file with none of them may be the wrong one, so all stay.
+fn still_listed(tokens: &[String], text: &str) -> Vec<String> {
+    let lines = Vec::from_iter(token_lines(text));
+    let is_listed = |token: &&String| lines.iter().any(|it| it.contains(*token));
+    match Vec::from_iter(tokens.iter().filter(is_listed).cloned()) {
+        listed if listed.is_empty() => tokens.to_vec(),
+        listed => listed,
+    }
 }
 
 /// Keeps the `current` state while the certificates stay the same, because it has the sessions of
@@ -167,6 +178,20 @@ impl Credentials {
         }
     }
 
+    /// If two roles share a token, adds no token, but still revokes those that are gone.
+    fn use_tokens(&self, new: Tokens) -> Result<(), Error> {
+        let mut kept = self.access.current_tokens().clone();
+        for (kept, new) in kept.iter_mut().zip(&new) {
+            *kept = still_listed(kept, &new.join("\n"));
+        }
+        match self.access.replace_tokens(new) {
+            Ok(true) => tracing::info!("the HTTP server uses the changed tokens"),
+            Ok(false) => {}
+            Err(error) => return self.access.replace_tokens(kept).and(Err(error)),
+        }
+        Ok(())
+    }
+
     /// Returns the warnings. `last` contains the tokens of the last reading.
     async fn reload(&self, last: &mut Tokens) -> Vec<String> {
         let (config, current) = (Arc::clone(&self.config), self.tls.lock().clone());
@@ -176,20 +201,24 @@ impl Credentials {
             if has_own_token {
                 tokens[1] = Some(own_token::read(config.own_token_file.as_deref()));
             }
-            (tokens, read_tls(&config, current))
+            let texts = token_files(&config).map(|it| read_text(it?).ok());
+            (tokens, texts, read_tls(&config, current))
         };
-        let Ok((files, tls)) = spawn_blocking(read).await else {
+        let Ok((files, texts, tls)) = spawn_blocking(read).await else {
             return Vec::new();
         };
         let (mut tokens, mut errors) = (self.access.current_tokens().clone(), Vec::new());
-        for ((file, own), last) in files.into_iter().zip(&mut tokens).zip(last) {
-            match file {
-                // An editor may be writing the file, so a change counts only when it is read for
-                // the second time.
-                Some(Ok(new)) if new == *last => *own = new,
-                Some(Ok(new)) => *last = new,
-                Some(Err(error)) => errors.push(error),
-                None => {}
+        for (at, (file, text)) in files.into_iter().zip(texts).enumerate() {
+            let Some(file) = file else { continue };
+            let new = file.unwrap_or_else(|error| {
+                errors.push(error);
+                still_listed(&tokens[at], &text.unwrap_or_default())
+            });
+            // An editor may be writing the file, so a change counts only when it is read for the
+            // second time.
+            match new == last[at] {
+                true => tokens[at] = new,
+                false => last[at] = new,
             }
         }
         let empty = token_files(&self.config)
@@ -203,11 +232,7 @@ impl Credentials {
             )
             .to_string()
         }));
-        match self.access.replace_tokens(tokens) {
-            Ok(true) => tracing::info!("the HTTP server uses the changed tokens"),
-            Ok(false) => {}
-            Err(error) => errors.push(error),
-        }
+        errors.extend(self.use_tokens(tokens).err());
         let mut own = self.tls.lock();
         match tls {
             Ok(new) if new.as_ref().map(|it| &it.chain) != own.as_ref().map(|it| &it.chain) => {
