@@ -111,11 +111,12 @@ spec:
             - {name: host-tls, mountPath: /etc/wallet/host-tls}
             - {name: http-tls, mountPath: /etc/wallet/http-tls}
             - {name: tokens, mountPath: /etc/wallet/tokens}
+      # By default, each user in the pod could read the secrets.
       volumes:
         - {name: settings, configMap: {name: settings}}
-        - {name: host-tls, secret: {secretName: host-tls}}
-        - {name: http-tls, secret: {secretName: http-tls}}
-        - {name: tokens, secret: {secretName: tokens}}
+        - {name: host-tls, secret: {secretName: host-tls, defaultMode: 0440}}
+        - {name: http-tls, secret: {secretName: http-tls, defaultMode: 0440}}
+        - {name: tokens, secret: {secretName: tokens, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
@@ -169,4 +170,4 @@ spec:
           volumes:
             - {name: backups, persistentVolumeClaim: {claimName: backups}}
             - {name: http-tls, secret: {secretName: http-tls, items: [{key: ca.crt, path: ca.crt}]}}
-            - {name: tokens, secret: {secretName: tokens, items: [{key: operators, path: operators}]}}
+            - {name: tokens, secret: {secretName: tokens, defaultMode: 0440, items: [{key: operators, path: operators}]}}

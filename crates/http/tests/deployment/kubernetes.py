@@ -45,6 +45,9 @@ class StatefulSet(Site):
         folder.mkdir(parents=True, exist_ok=True)
         for file, text in files.items():
             (folder / file).write_text(text)
+            os.chown(folder / file, 0, spec["securityContext"]["fsGroup"])
+            (folder / file).chmod(mode := source.get("secret", {}).get("defaultMode", 0o644))
+            self.assertTrue(file in ["wallet.toml", "ca.crt"] or not mode & 0o007, f"other users can read {file}")
         # Only a persistent volume is writable, and only through `fsGroup`.
         if not files:
             os.chown(folder, 0, spec["securityContext"]["fsGroup"])
