@@ -104,14 +104,14 @@ async fn the_function_for_tenants_never_sees_the_own_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[cfg(unix)]
 async fn the_tool_finds_the_token_only_for_its_user() {
     let single = Single::start(|_, _| {}).await;
     assert_eq!(single.send("GET /live", &[], "").await.status, 200);
     let mut tool = at_home(env!("CARGO_BIN_EXE_almadiactl"));
     tool.args(["status", "--url", &format!("http://{}", single.address)]);
     assert!(tool.output().unwrap().status.success());
-    let stranger = tool.env("HOME", single.folder.path()).output().unwrap();
+    tool.envs(["HOME", "USERPROFILE"].map(|it| (it, single.folder.path())));
+    let stranger = tool.output().unwrap();
     assert_eq!(stranger.status.code(), Some(3));
     assert!(String::from_utf8_lossy(&stranger.stderr).contains("--token-file"));
 }
