@@ -94,8 +94,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # The disruption budget counts the ready pods. With `/ready`, it would count one whose replicas are still behind.
           readinessProbe:
-            httpGet: {path: /ready, port: 8001, scheme: HTTPS}
+            httpGet: {path: /caught-up, port: 8001, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 2
@@ -110,11 +111,12 @@ spec:
             - {name: host-tls, mountPath: /etc/wallet/host-tls}
             - {name: http-tls, mountPath: /etc/wallet/http-tls}
             - {name: tokens, mountPath: /etc/wallet/tokens}
+      # By default, each user in the pod could read the secrets.
       volumes:
         - {name: settings, configMap: {name: settings}}
-        - {name: host-tls, secret: {secretName: host-tls}}
-        - {name: http-tls, secret: {secretName: http-tls}}
-        - {name: tokens, secret: {secretName: tokens}}
+        - {name: host-tls, secret: {secretName: host-tls, defaultMode: 0440}}
+        - {name: http-tls, secret: {secretName: http-tls, defaultMode: 0440}}
+        - {name: tokens, secret: {secretName: tokens, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
@@ -168,4 +170,4 @@ spec:
           volumes:
             - {name: backups, persistentVolumeClaim: {claimName: backups}}
             - {name: http-tls, secret: {secretName: http-tls, items: [{key: ca.crt, path: ca.crt}]}}
-            - {name: tokens, secret: {secretName: tokens, items: [{key: operators, path: operators}]}}
+            - {name: tokens, secret: {secretName: tokens, defaultMode: 0440, items: [{key: operators, path: operators}]}}
