@@ -25,7 +25,7 @@ pub const MAX_WRITE_BYTES: usize = 16 << 20;
 pub(crate) const MAX_KEY_BYTES: usize = 1024;
 
 /// The error message of a host that stops because its directory is an old copy.
-pub(crate) const OUTDATED: &str = "this directory is an old copy, or a recovery has excluded it. Start the \
+pub(crate) const OUTDATED: &str = "this directory is an old copy or the copy of a running host, or a recovery has excluded it. Start the \
     host with an empty directory, and keep the old one";
 
 /// Why a host cannot start, or why it cannot open a group.
@@ -45,9 +45,22 @@ pub enum OpenError {
     #[error("directory {} is in use. Stop the other process, or use another directory", .0.display())]
     InUse(PathBuf),
     /// The directory is an old copy, for example from a backup of the disk. It lacks votes or
-    /// entries on which the other hosts rely. So the other hosts refuse connections from this host.
+    /// entries on which the other hosts rely. Or it is the copy of a host that still runs. So the
+    /// other hosts refuse connections from this host.
     #[error("directory {}: {OUTDATED}", .0.display())]
     Outdated(PathBuf),
+    /// The directory belongs to a member with another name, so it may be a copy. The host has
+    /// contacted no other one.
+    #[error(
+        "the cluster knows this directory under the name {known:?}, but the host was started as {configured:?}. Use the old name. For a new host, or to rename a member, start with an empty directory"
+    )]
+    #[non_exhaustive]
+    OtherName {
+        /// The name of the member to which the directory belongs.
+        known: String,
+        /// The name in the settings.
+        configured: String,
+    },
     /// The files of the log cannot be opened or written.
     #[error(transparent)]
     Log(#[from] LogError),

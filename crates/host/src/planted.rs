@@ -108,6 +108,8 @@ pub(crate) enum Fault {
     StartUncounted,
     OldCopy,
     OldCopyApplies,
+    CopyDisplaces,
+    CopyLooksNew,
     OutdatedForgotten,
     TwoClusters,
     PlanLost,

@@ -20,7 +20,7 @@
 //! 2. [`Transport::actions`] passes the bytes to the link. Without one, it first dials the peer and
 //!    sends a `Hello` (`dialing`, `connections`, `names`).
 //! 3. On the peer, [`Transport::handle`] buffers the bytes. `Transport::answer` admits the link or
-//!    refuses it (`admission`, `fencing`, `peer_settings`).
+//!    refuses it (`succession`, `admission`, `fencing`, `peer_settings`).
 //! 4. `Transport::receive_frames` decodes the frame, and [`Transport::next_event`] returns it to
 //!    the engine.
 //! 5. The peer acknowledges bytes periodically, and the sender replaces a link on which this stops.
@@ -51,6 +51,7 @@ mod receipts;
 mod receiving;
 mod sending;
 mod streams;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -74,6 +75,7 @@ use self::peer_settings::KnownSettings;
 use self::receiving::{Appended, Receiving};
 use self::sending::{FileChunk, Sending};
 use self::streams::Produced;
+use self::succession::Probe;
 use self::traffic::Measurements;
 use self::wire::Purpose;
 use crate::event_log::EventLog;
@@ -110,6 +112,8 @@ pub(crate) enum TransportEvent {
     OthersChanged,
     /// The directory of this host is an old copy, or a recovery has excluded it.
     Outdated,
+    /// A peer has admitted this start for the first time.
+    Admitted,
     /// Entries or commands for this host were lost.
     Unreachable(HostId),
     /// Entries and commands reach this host again.
@@ -150,6 +154,7 @@ fn job(work: impl FnOnce() -> Option<TransferJobResult> + Send + 'static) -> Tra
 /// The use of a link, which decides where its events go.
 enum Role {
     Greeting(String),
+    Probing(Probe),
     Channel(HostId, ChannelKind),
     Sending(HostId),
     Asking(HostId, RequestStream),
@@ -242,6 +247,7 @@ impl Transport {
                 name: settings.name.clone(),
                 listed: settings.cluster.iter().cloned().collect(),
                 has_leader: None,
+                start: Some(directory.start),
             },
             cluster: None,
             starts: directory.starts(),
@@ -460,6 +466,8 @@ impl Transport {
                 inbound.tick(link, is_at_limit, &mut self.connections);
             } else if let Role::Asking(_, exchange) | Role::Asked(exchange) = role {
                 exchange.tick(link, &mut self.connections);
+            } else if let Role::Probing(probe) = role {
+                probe.tick(link, &mut self.connections);
             }
         }
         self.sending.tick(elapsed, &mut self.connections);
@@ -487,7 +495,7 @@ impl Transport {
                 return Some(report);
             }
             match self.connections.events.pop_front()? {
-                LinkEvent::Called(link, hello) => self.called(link, &hello),
+                LinkEvent::Called(link, hello) => self.called(link, hello),
                 LinkEvent::Answered(link, address, answer) => self.answered(link, address, *answer),
                 LinkEvent::Received(link) => self.received(link, accepts),
                 LinkEvent::Sent(link) => self.sent(link),
@@ -513,7 +521,7 @@ impl Transport {
             Some(Role::Sending(_)) => self.sending.received(link, connections),
             Some(Role::Receiving) => self.receiving.received(link, accepts, connections),
             Some(Role::Asking(..) | Role::Asked(_)) => self.receive_exchange(link),
-            Some(Role::Greeting(_)) | None => {}
+            Some(Role::Greeting(_) | Role::Probing(_)) | None => {}
         }
     }
 
@@ -530,7 +538,8 @@ impl Transport {
             Some(Role::Asking(_, exchange) | Role::Asked(exchange)) => {
                 exchange.progress(self.connections.now)
             }
-            Some(Role::Greeting(_) | Role::Inbound(_) | Role::Receiving) | None => {}
+            Some(Role::Greeting(_) | Role::Probing(_) | Role::Inbound(_) | Role::Receiving)
+            | None => {}
         }
     }
 
@@ -555,6 +564,7 @@ impl Transport {
                 self.sending.ended(link, &mut self.connections);
             }
             Some(Role::Receiving) => self.receiving.ended(link, now),
+            Some(Role::Probing(probe)) => self.probe_failed(&probe),
             // A spare link has had its reply, and was only kept for a further request.
             Some(Role::Asking(_, exchange)) if exchange.is_spare => {}
             Some(Role::Asking(..)) => self.events.push_back(TransportEvent::Replied(link, None)),

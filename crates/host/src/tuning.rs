@@ -114,6 +114,10 @@ pub(crate) const INBOUND_SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for connecting to one address and for the handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The time for which a new start of a host waits for an answer of its earlier one. The rest of
+/// [`CONNECT_TIMEOUT`] remains for its own handshake.
+pub(crate) const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The network is asked to report its progress after this number of bytes.
 pub(crate) const RECEIPT_BYTES: u64 = 64 << 10;
 

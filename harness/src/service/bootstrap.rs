@@ -78,6 +78,7 @@ fn greeting(identity: Identity, hosts: usize) -> Greeting {
         name: None,
         listed: addresses(hosts).collect(),
         has_leader: None,
+        start: None,
     }
 }
 

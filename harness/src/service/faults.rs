@@ -418,10 +418,7 @@ impl Faults {
         if fault.has_effect(&cluster.config) {
             self.record_active(fault, until);
         }
-        // An old copy could be restarted until it looks new.
-        if !cluster.machines[at].is_old_copy {
-            self.break_process(cluster, hit, until);
-        }
+        self.break_process(cluster, hit, until);
         self.break_network(cluster, hit, until);
         self.break_machine(cluster, hit, until);
     }

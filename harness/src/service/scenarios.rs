@@ -9,6 +9,7 @@ mod balance;
 mod checksums;
 mod clocks;
 mod compatibility;
+mod copies;
 mod damage;
 mod databases;
 mod disk_space;

@@ -7,6 +7,7 @@
 //! counts which of them meet. `offline_tasks` runs the programs that prepare a directory.
 
 mod collisions;
+pub(crate) mod copies;
 mod disasters;
 mod late_hosts;
 mod name_reuse;

@@ -91,6 +91,8 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("other-owner", "the data of another group is accepted", Scenario("foreign_data_is_refused")),
     ("start-uncounted", "a start is not counted", Runs(GROUPS, 0)),
     ("old-copy", "an old copy of a directory is admitted", Scenario("an_old_copy_applies_no_replaced_entries")),
+    ("copy-displaces", "a copy of a directory displaces the running original", Scenario("a_started_copy_leaves_the_original_running")),
+    ("copy-looks-new", "an old copy of a directory is admitted after enough restarts", Scenario("an_old_copy_stays_old_after_many_starts")),
     ("old-copy-applies", "an old copy of a directory applies entries that were replaced", Scenario("an_old_copy_applies_no_replaced_entries")),
     ("outdated-forgotten", "an old copy starts again", Scenario("an_old_copy_applies_no_replaced_entries")),
     ("two-clusters", "a host starts before all others have stored the plan", Test("a_host_starts_only_when_all_others_have_stored_the_plan")),

@@ -112,7 +112,8 @@ impl HostBuilder {
     /// which it listens.
     ///
     /// A host can get a new name while it is the only member, or if it has had no name. Otherwise a
-    /// host that starts under another name stops with [`State::Failed`](crate::State::Failed).
+    /// start under another name fails with [`OpenError::OtherName`]. A directory that has not
+    /// stored its name yet stops with [`State::Failed`](crate::State::Failed) instead.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.settings.name = Some(name.into());
         self

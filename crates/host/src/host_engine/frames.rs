@@ -54,6 +54,10 @@ impl Engine {
                     planted!(OutdatedForgotten => (), else write_outdated(storage.report(Written::Nothing)));
                     self.life_cycle.fail_all(&State::Outdated, groups);
                 }
+                TransportEvent::Admitted => {
+                    storage.metadata.first_attempt = None;
+                    storage.store_metadata(Written::Nothing);
+                }
                 TransportEvent::Unreachable(host) => groups.unreachable(host),
                 TransportEvent::Reachable(host) => {
                     // Frames may have been lost meanwhile, so the router looks again for the

@@ -216,5 +216,6 @@ impl Engine {
         if let Some(error) = self.members.check_name(name, groups, &self.transport) {
             self.life_cycle.fail_all(&State::Failed(error), groups);
         }
+        self.members.store_name(groups, &mut self.storage);
     }
 }

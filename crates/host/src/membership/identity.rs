@@ -6,6 +6,7 @@ use almadia::ConfState;
 use serde::{Deserialize, Serialize};
 
 use super::ids::HostId;
+use super::starts::Start;
 
 /// The id of a cluster: a random number below 2^53.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -85,4 +86,7 @@ pub struct Greeting {
     /// sender have not started yet.
     #[serde(default)]
     pub has_leader: Option<bool>,
+    /// The start of the sender, which distinguishes it from a copy of its directory. 0.1.4 sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<Start>,
 }

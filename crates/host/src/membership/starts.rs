@@ -8,6 +8,11 @@
 //! number of starts must then be higher than the stored one, and the number of the last write must
 //! not be lower. Otherwise the directory of this host is an old copy.
 //!
+//! Each start raises both numbers, so a copy would look new after enough starts. A host therefore
+//! also reports the first of its starts that no peer has admitted, and that one has to pass too.
+//!
+//! The numbers cannot reveal the copy of an idle host: see `transport::succession`.
+//!
 //! This code uses no connections.
 
 use serde::{Deserialize, Serialize};
@@ -23,13 +28,32 @@ const WRITES: u64 = 100;
 
 /// The description of one start of a replica, which the replica sends to the other hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Start {
+pub struct Start {
     /// The number of starts of the replica, including this one.
     pub count: u32,
     /// A random number for this start. It differs if two copies of the same directory are started.
     pub random: u64,
     /// The number of the last write in the replica's log when the replica started.
     pub last_write: u64,
+    /// The first start since a peer has last admitted the directory, which can be this one. 0.1.4
+    /// neither sends nor stores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_attempt: Option<Attempt>,
+}
+
+/// The numbers of a start that may not have reached any peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attempt {
+    pub(crate) count: u32,
+    pub(crate) random: u64,
+    pub(crate) last_write: u64,
+}
+
+impl Start {
+    /// Returns whether both describe the same process, even if 0.1.4 has stored one of them.
+    fn is_same(self, other: Self) -> bool {
+        (self.count, self.random, self.last_write) == (other.count, other.random, other.last_write)
+    }
 }
 
 /// The last known start of each other replica.
@@ -80,8 +104,22 @@ impl Starts {
     /// Returns whether this is an earlier start than the known one, or that of an old copy of the
     /// directory.
     pub(crate) fn is_outdated(&self, replica: HostId, start: Start) -> bool {
-        let known = self.0.get(&replica).filter(|it| it.start != start);
-        known.is_some_and(|it| start.count <= it.start.count || start.last_write < it.last_write)
+        let Some(known) = self.0.get(&replica).filter(|it| !it.start.is_same(start)) else {
+            return false;
+        };
+        let attempts = start.first_attempt.zip(known.start.first_attempt);
+        planted!(CopyLooksNew => let attempts = attempts.filter(|_| false));
+        let (count, last_write) = match attempts {
+            Some((first, of_known)) if first != of_known => (first.count, first.last_write),
+            // The known start can itself be one of the attempts.
+            Some(_) | None => (start.count, start.last_write),
+        };
+        count <= known.start.count || last_write < known.last_write
+    }
+
+    /// Returns whether another start of this replica is recorded.
+    pub(crate) fn has_other(&self, replica: HostId, start: Start) -> bool {
+        self.0.contains_key(&replica) && !self.is_last(replica, start)
     }
 
     /// Returns the number of starts that a replica has reported, or 0.
@@ -98,7 +136,7 @@ impl Starts {
     #[must_use]
     pub(crate) fn is_last(&self, replica: HostId, start: Start) -> bool {
         let known = self.0.get(&replica);
-        known.is_some_and(|known| known.start == start)
+        known.is_some_and(|known| known.start.is_same(start))
     }
 
     /// Records the number of the last durable write that a replica has reported.
@@ -143,6 +181,7 @@ mod tests {
             count,
             random,
             last_write,
+            first_attempt: None,
         }
     }
 
@@ -163,6 +202,26 @@ mod tests {
         assert_eq!(starts.admit(REPLICA, start(4, 2, 20)), Verdict::New);
         assert!(!starts.is_last(REPLICA, start(3, 1, 10)));
         assert!(starts.is_last(REPLICA, start(4, 2, 20)));
+    }
+
+    #[test]
+    fn further_starts_do_not_make_a_copy_new() {
+        let after = |(count, random, last_write), start| Start {
+            first_attempt: Some(Attempt {
+                count,
+                random,
+                last_write,
+            }),
+            ..start
+        };
+        let mut starts = Starts::default();
+        starts.admit(REPLICA, after((3, 1, 10), start(3, 1, 10)));
+        starts.reported(REPLICA, 20);
+        assert!(starts.is_outdated(REPLICA, after((3, 2, 20), start(9, 3, 90))));
+        assert!(starts.is_outdated(REPLICA, after((4, 2, 19), start(9, 3, 90))));
+        assert!(!starts.is_outdated(REPLICA, after((4, 2, 20), start(9, 3, 90))));
+        // The host has crashed before it has stored its admission.
+        assert!(!starts.is_outdated(REPLICA, after((3, 1, 10), start(4, 3, 20))));
     }
 
     #[test]

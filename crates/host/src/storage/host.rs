@@ -11,7 +11,7 @@ use crate::clock::Tick;
 use crate::error::OpenError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId, GroupLog, Log, LogError};
-use crate::membership::{Features, HostFence, HostId, Identity, Start, Starts};
+use crate::membership::{Attempt, Features, HostFence, HostId, Identity, Start, Starts};
 use crate::settings::Settings;
 use crate::small::SortedMap;
 use crate::snapshots::Snapshots;
@@ -99,6 +99,12 @@ pub(crate) struct HostMetadata {
     /// milliseconds. `None` without leases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lease_millis: Option<u64>,
+    /// See [`Start::first_attempt`]. `None` once a peer has admitted the last start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) first_attempt: Option<Attempt>,
+    /// The name of this host, while it cannot change because the cluster has other members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) fixed_name: Option<String>,
 }
 
 /// Returns the data that a host has stored about itself, or `None` if the log has none. The flag is
@@ -129,8 +135,8 @@ pub(crate) struct HostDirectory {
 
 impl HostDirectory {
     /// Opens the log and the snapshots. Also stores that the host was started one more time.
-    /// Creates an id for a new host. Fails if the directory is marked as an old copy, or has
-    /// snapshots but no data about its host.
+    /// Creates an id for a new host. Fails if the directory is marked as an old copy, belongs to
+    /// another name, or has snapshots but no data about its host.
     pub(crate) fn open(files: AnyFiles, settings: &Settings) -> Result<Self, OpenError> {
         let failed = |error| OpenError::Directory {
             path: settings.directory.clone(),
@@ -159,20 +165,38 @@ impl HostDirectory {
                     held_version: None,
                     formats: Features::NONE,
                     lease_millis: None,
+                    first_attempt: None,
+                    fixed_name: None,
                 },
             },
         };
         check_values(&log).map_err(failed)?;
+        // This is probably a copy. If the original is down now, a handshake would displace it.
+        if let (Some(known), Some(configured)) = (&metadata.fixed_name, &settings.name) {
+            if known != configured {
+                return Err(OpenError::OtherName {
+                    known: known.clone(),
+                    configured: configured.clone(),
+                });
+            }
+        }
         planted!(StartUncounted => metadata.starts = 0);
         metadata.starts += 1;
         // A leader may still rely on the promise of the last run not to vote, even if the new
         // settings promise less.
         metadata.lease_millis = metadata.lease_millis.max(settings.lease_millis());
-        let start = Start {
-            count: metadata.starts,
+        // This is read before anything is written.
+        let (count, last_write) = (metadata.starts, log.group(HOST).last_write());
+        let attempt = Attempt {
+            count,
             random: random.id(),
-            // This is read before anything is written.
-            last_write: log.group(HOST).last_write(),
+            last_write,
+        };
+        let start = Start {
+            count,
+            random: attempt.random,
+            last_write,
+            first_attempt: Some(*metadata.first_attempt.get_or_insert(attempt)),
         };
         let mut directory = Self {
             log,

@@ -60,13 +60,12 @@ impl Transport {
     /// Answers the handshake of another host. After a welcome, records the address of the caller
     /// and assigns the link to the part that serves its purpose. After any other answer, closes the
     /// link.
-    pub(super) fn called(&mut self, link: Link, hello: &Hello) {
+    pub(super) fn admit(&mut self, link: Link, hello: &Hello) {
         let answer = self.answer(hello);
-        self.connections.answer(link, &answer);
-        self.log_refusal(hello, &answer);
         if !matches!(answer, HelloAnswer::WelcomeWith(_)) || hello.from == HostId::NONE {
-            return self.connections.close(link);
+            return self.turn_away(link, hello, &answer);
         }
+        self.connections.answer(link, &answer);
         let from = hello.from;
         let now = self.connections.now;
         let peer = self.peers.entry(from).or_default();
@@ -96,13 +95,20 @@ impl Transport {
         self.roles.insert(link, role);
     }
 
+    /// Sends the last answer on a link, and closes it.
+    pub(super) fn turn_away(&mut self, link: Link, hello: &Hello, answer: &HelloAnswer) {
+        self.connections.answer(link, answer);
+        self.log_refusal(hello, answer);
+        self.connections.close(link);
+    }
+
     /// Logs an answer that turns a caller away. The caller tries again several times in a second,
     /// so the event log has to limit the rate.
     fn log_refusal(&self, hello: &Hello, answer: &HelloAnswer) {
         let reason = match answer {
             HelloAnswer::Refused(reason) => reason,
             HelloAnswer::Outdated => {
-                "it uses an old copy of its directory, or a recovery has excluded it. Give it its current directory, or a new one"
+                "it uses an old copy of its directory or the copy of a running host, or a recovery has excluded it. Give it its current directory, or a new one"
             }
             HelloAnswer::Greeting(_)
             | HelloAnswer::Welcome

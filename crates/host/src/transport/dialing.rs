@@ -95,6 +95,9 @@ impl Transport {
     /// the link begins its work, and the address is remembered. If another host answers or refuses,
     /// the link tries its next address.
     pub(super) fn answered(&mut self, link: Link, address: String, answer: HelloAnswer) {
+        if matches!(self.roles.get(&link), Some(Role::Probing(_))) {
+            return self.probe_answered(link, &answer);
+        }
         match answer {
             HelloAnswer::WelcomeWith(_) => {}
             HelloAnswer::Greeting(greeting)
@@ -144,12 +147,21 @@ impl Transport {
                 self.send_request(link);
                 peer
             }
-            Some(Role::Greeting(_) | Role::Inbound(_) | Role::Receiving | Role::Asked(_))
+            Some(
+                Role::Greeting(_)
+                | Role::Probing(_)
+                | Role::Inbound(_)
+                | Role::Receiving
+                | Role::Asked(_),
+            )
             | None => {
                 return self.connections.close(link);
             }
         };
         self.connections.set_peer(link, peer);
+        if !self.peers.values().any(|it| it.has_admitted) {
+            self.events.push_back(TransportEvent::Admitted);
+        }
         let peer = self.peers.entry(peer).or_default();
         peer.address = Some(address);
         // The welcome shows that the peer does not know this directory as an old copy.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::connections::{Connections, LinkEvent};
 use super::net::{Link, NetAction, NetEvent};
-use super::wire::{Hello, HelloAnswer, Purpose, VERSION};
-use crate::membership::{Features, Greeting, HostId, Start};
+use super::wire::{Hello, HelloAnswer};
+use crate::membership::Greeting;
 use crate::small::SortedMap;
 use crate::tuning::GREETING_INTERVAL;
 
@@ -49,20 +49,7 @@ impl Discovery {
         for (address, probe) in &mut self.addresses {
             let is_wanted = !probe.was_asked || now < self.duration;
             if is_wanted && probe.link.is_none() && now >= probe.next {
-                let hello = Hello {
-                    peer_settings: None,
-                    version: VERSION,
-                    from: HostId::NONE,
-                    cluster: None,
-                    name: None,
-                    address: None,
-                    purpose: Purpose::Greet,
-                    start: Start::default(),
-                    features: Features::NONE,
-                    others: Vec::new(),
-                    fence: None,
-                    has_no_history: false,
-                };
+                let hello = Hello::anonymous();
                 probe.link = Some(self.connections.dial(&hello, [address.clone()].into()));
             }
         }

@@ -46,6 +46,7 @@ impl Transport {
                 // Their senders try again.
                 Role::Receiving => false,
                 Role::Greeting(_)
+                | Role::Probing(_)
                 | Role::Channel(..)
                 | Role::Sending(_)
                 | Role::Asking(..)

@@ -91,6 +91,26 @@ pub(crate) struct Hello {
     pub(crate) peer_settings: Option<PeerSettings>,
 }
 
+impl Hello {
+    /// Returns a request for a greeting that names no sender.
+    pub(super) fn anonymous() -> Self {
+        Self {
+            version: VERSION,
+            from: HostId::NONE,
+            cluster: None,
+            name: None,
+            address: None,
+            purpose: Purpose::Greet,
+            start: Start::default(),
+            features: Features::NONE,
+            others: Vec::new(),
+            fence: None,
+            has_no_history: false,
+            peer_settings: None,
+        }
+    }
+}
+
 /// The settings of a host on which others depend. Unlike features, these are neither stored nor
 /// passed on.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -138,8 +158,8 @@ pub(crate) enum HelloAnswer {
     /// The host refuses the connection. The text contains the reason, for example that the caller
     /// belongs to another cluster.
     Refused(String),
-    /// The sender of the [`Hello`] uses an old copy of its directory, or a recovery has excluded
-    /// it. So the sender must not take part in the cluster.
+    /// The sender of the [`Hello`] uses an old copy of its directory or the copy of a running host,
+    /// or a recovery has excluded it. So the sender must not take part in the cluster.
     Outdated,
 }
 

@@ -316,8 +316,7 @@ impl Cluster<'_> {
         } else {
             1
         };
-        let crashes =
-            self.crashes_in_jobs && !is_apply && !machine.is_old_copy && self.dice.chance(chance);
+        let crashes = self.crashes_in_jobs && !is_apply && self.dice.chance(chance);
         let injector = Arc::clone(&machine.injector);
         if crashes {
             machine.disk.begin();

@@ -214,6 +214,8 @@ pub(crate) struct Machine {
     pub(crate) has_recovered: bool,
     /// Whether the directory is an old copy.
     pub(crate) is_old_copy: bool,
+    /// The machine whose directory and name this one has copied.
+    pub(crate) copy_of: Option<usize>,
 }
 
 impl Machine {
@@ -255,6 +257,7 @@ impl Machine {
             has_damaged_file: false,
             has_recovered: false,
             is_old_copy: false,
+            copy_of: None,
         }
     }
 

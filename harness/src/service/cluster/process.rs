@@ -86,7 +86,7 @@ impl Cluster<'_> {
             self.machines.len()
         };
         let mut builder = Host::builder(name(at))
-            .name(name(at))
+            .name(name(machine.copy_of.unwrap_or(at)))
             .advertise(self.address(at))
             .cluster((0..listed).map(|it| self.address(it)))
             .replace_after(Duration::from_secs(2))
@@ -377,15 +377,9 @@ impl Cluster<'_> {
     /// false if this is not possible.
     pub(crate) fn shut_down(&mut self, at: usize, until: Time) -> bool {
         let machine = &mut self.machines[at];
-        // An old copy could be restarted until it looks new. But one that has failed reaches no
-        // host that could reject it.
-        let has_failed =
-            |it: &Running| matches!(it.application.first.status().state, State::Failed(_));
-        let running = machine
+        let Some(application) = machine
             .running
             .as_mut()
-            .filter(|it| !machine.is_old_copy || has_failed(it));
-        let Some(application) = running
             .map(|it| &mut it.application)
             .filter(|it| !it.is_leaving)
         else {
@@ -449,7 +443,7 @@ impl Cluster<'_> {
             machine.is_old_copy,
             machine.has_recovered,
         ) = (false, false, false);
-        machine.has_damaged_file = false;
+        (machine.has_damaged_file, machine.copy_of) = (false, None);
         machine.may_form &= !self.config.has_formed;
         // A restored cluster gives the ids to other groups.
         machine.injector.effects().clear();

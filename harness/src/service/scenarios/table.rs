@@ -13,6 +13,10 @@ scenarios! {
     clocks::a_time_that_is_ahead_is_reported: Services(Upgrade::None), SERVICE;
     compatibility::the_operator_ends_an_upgrade: Hosts(3), ALL;
     compatibility::an_upgrade_can_end_with_the_formats_of_the_last_release: Hosts(3), MEMORY;
+    copies::a_started_copy_leaves_the_original_running: Hosts(3), MEMORY;
+    copies::a_copy_waits_while_the_original_is_heard: Hosts(3), MEMORY;
+    copies::a_copy_under_another_name_contacts_no_host: Hosts(3), MEMORY;
+    copies::an_old_copy_stays_old_after_many_starts: Hosts(3), MEMORY;
     damage::snapshots_of_sleeping_groups_are_replaced: Placement, IN_MEMORY;
     damage::damaged_log_files_are_replaced: Placement, ALL;
     damage::damage_of_a_closed_group_is_reported: Hosts(3), MEMORY;

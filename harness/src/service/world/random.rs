@@ -337,6 +337,11 @@ fn lose_in_turn(world: &mut World<'_>) {
             break;
         }
         if world.faults.is_enabled(Fault::OldCopy) && world.dice.chance(200) {
+            world.heal();
+            super::copies::start_any_copy(world);
+            world.heal();
+        }
+        if world.faults.is_enabled(Fault::OldCopy) && world.dice.chance(200) {
             // The next loss puts the copy back.
             world.faults.drop_old_copy();
             world

@@ -3,10 +3,12 @@
 //!
 //! With two different names, the host could not replace a lost directory. The cluster takes over
 //! the new name if the host has had none, or if it is the only member. Otherwise the host stops.
+//! It stores a name that cannot change, so that a start under another one contacts no host.
 
 use super::{MemberChanges, OwnRequest};
-use crate::group::Groups;
+use crate::group::{Groups, GroupsView};
 use crate::membership::{FIRST_GROUP, Member, NamesChange};
+use crate::storage::{Storage, Written};
 use crate::transport::Transport;
 
 #[derive(PartialEq)]
@@ -17,6 +19,24 @@ pub(super) enum Naming {
 }
 
 impl MemberChanges {
+    /// Stores the name of this host when the cluster gets a second member, and forgets it when the
+    /// host is alone again.
+    pub(crate) fn store_name(&self, groups: &GroupsView, storage: &mut Storage) {
+        let Some(first) = groups.first().filter(|_| self.naming == Naming::Correct) else {
+            return;
+        };
+        let (me, members) = (first.replica(), first.members());
+        let lists = [members.incoming(), members.outgoing(), members.learners()];
+        let is_fixed = lists.into_iter().flatten().any(|&it| it != me);
+        if is_fixed != storage.metadata.fixed_name.is_some() {
+            let name = first.name(me).filter(|it| is_fixed && !it.is_empty());
+            if name != storage.metadata.fixed_name {
+                storage.metadata.fixed_name = name;
+                storage.store_metadata(Written::Nothing);
+            }
+        }
+    }
+
     /// Compares the configured name of this host with the one that the cluster has recorded, and
     /// begins a rename where that is allowed. Returns an error message if the names conflict, so
     /// that the host has to stop.

@@ -20,6 +20,7 @@ fn greeting(identity: Identity, hosts: usize) -> Greeting {
         name: None,
         listed: addresses(hosts).collect(),
         has_leader: None,
+        start: None,
     }
 }
 
