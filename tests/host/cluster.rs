@@ -340,13 +340,20 @@ fn nobody_reads_a_state_that_is_half_changed() {
 fn a_cluster_grows_from_one_host() {
     let (sockets, addresses) = sockets(2);
     let directories = [(); 2].map(|()| TempDir::new().unwrap());
-    let host = |at: usize, cluster: &[String]| {
-        let host = builder(directories[at].path(), &sockets[at], cluster).name(["a", "b"][at]);
-        host.open(Counter::default()).unwrap()
+    let named = |at: usize, cluster: &[String]| {
+        builder(directories[at].path(), &sockets[at], cluster).name(["a", "b"][at])
     };
-    let first = host(0, &[]);
-    assert_eq!(first.write_blocking("abc"), Ok(3));
+    let host = |at, cluster| named(at, cluster).open(Counter::default()).unwrap();
+    assert_eq!(host(0, &[]).write_blocking("abc"), Ok(3));
     let second = host(1, &addresses[..1]);
+    for own_list in [&[], &addresses[..1]] {
+        let first = host(0, own_list);
+        let refusal = Err(WriteError::MayFormCluster);
+        assert_eq!(pollster::block_on(first.add_member("b")), refusal);
+        assert_eq!(pollster::block_on(first.add_learner("b")), refusal);
+        assert_eq!(pollster::block_on(first.replace_member("a", "b")), refusal);
+    }
+    let first = named(0, &[]).join().open(Counter::default()).unwrap();
     assert_eq!(pollster::block_on(first.add_member("b")), Ok(()));
     assert_eq!(second.write_blocking("x"), Ok(4));
     drop(first);

@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use almadia_host::{Command, Host, HostBuilder, Placeable, StateMachine};
+use almadia_host::{Command, Host, HostBuilder, Machine, Placeable, Replicated, StateMachine};
 
 /// Far more than anything here takes, also on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
@@ -69,6 +69,17 @@ pub fn builder(directory: &Path, socket: &TcpListener, cluster: &[String]) -> Ho
         .cluster(cluster)
         .election_timeout(Duration::from_millis(500))
         .replace_after(Duration::from_secs(1))
+}
+
+/// Starts the first host of a cluster that is going to grow. It forms the cluster alone, and is
+/// then restarted with `join`. `open` passes its builder through the given function.
+pub fn founder<M: Machine>(
+    open: impl Fn(fn(HostBuilder) -> HostBuilder) -> Replicated<M>,
+) -> Replicated<M> {
+    let alone = open(|it| it);
+    wait_until(|| alone.status().leader.is_some());
+    drop(alone);
+    open(HostBuilder::join)
 }
 
 /// Waits for a condition, for at most [`TIMEOUT`].

@@ -22,6 +22,7 @@
 pub(crate) mod admission;
 pub(crate) mod bootstrap;
 pub(crate) mod discovery;
+pub(crate) mod growth;
 mod hand_over;
 mod members;
 mod neighbors;

@@ -80,7 +80,7 @@ pub enum OpenError {
     /// The host was first started without a list of hosts, so it formed a cluster with only itself.
     /// Now its settings list other hosts. With this directory, it cannot form a cluster with them.
     #[error(
-        "directory {} belongs to a cluster with only this host. To form a cluster with others, use an empty directory, and keep the old one",
+        "directory {} belongs to a cluster with only this host. To keep its data, start it with `join = true` and without `cluster`, and call `add_member` for each new host. To form a new cluster with the listed hosts, use an empty directory, and keep the old one",
         .0.display()
     )]
     Alone(PathBuf),
@@ -285,6 +285,13 @@ pub enum WriteError {
         "not applied: a placed group needs more hosts than would remain. Add a member first, or lower the policy"
     )]
     TooFewHosts,
+    /// The cluster cannot grow, because a member lists no other host and lacks
+    /// [`join`](crate::HostBuilder::join). After the loss of its directory, it would form a second
+    /// cluster. This is usually the host that has begun alone.
+    #[error(
+        "not applied: a member would form a second cluster if it lost its directory, because it lists no other host. Add `join = true` to its settings, restart it, and try again"
+    )]
+    MayFormCluster,
     /// The placed group was deleted.
     #[error("the group was deleted. A new group with its name needs a new handle")]
     GroupDeleted,
@@ -312,6 +319,7 @@ impl WriteError {
             | Self::Paused
             | Self::NotCompared
             | Self::TooFewHosts
+            | Self::MayFormCluster
             | Self::Fenced
             | Self::DiskFull => false,
             Self::DiskHasFilled

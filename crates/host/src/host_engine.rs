@@ -221,6 +221,7 @@ impl Engine {
     /// Opens the first group if this host already belongs to a cluster. Otherwise begins to look
     /// for one.
     fn begin(&mut self) -> Result<(), OpenError> {
+        self.transport.review_own_settings(&self.settings);
         if !self.storage.metadata.identity.has_started {
             let cluster = ClusterId(self.random.id());
             let only_joins = self.settings.only_joins;
@@ -245,6 +246,7 @@ impl Engine {
     fn use_stored_cluster(&mut self) -> Option<Plan> {
         let plan = self.storage.metadata.identity.plan.clone()?;
         self.transport.cluster = Some(plan.cluster);
+        self.transport.review_own_settings(&self.settings);
         self.reporter.published.hosts.lock().cluster = Some(plan.cluster.0);
         Some(plan)
     }

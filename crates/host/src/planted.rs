@@ -125,6 +125,7 @@ pub(crate) enum Fault {
     TransferPathUntested,
     ServiceOtherReplica,
     StrangersIgnored,
+    LoneHostGrows,
     ServiceGroupClocks,
     CutUnpaused,
     BackupLeaderChanged,

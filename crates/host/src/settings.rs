@@ -313,6 +313,12 @@ impl Settings {
         self.cluster.iter().filter(is_other)
     }
 
+    /// Returns whether these settings would form a cluster of only this host in an empty directory.
+    /// `aliases` are further addresses at which the host is known to reach itself.
+    pub(crate) fn may_form_alone(&self, aliases: &[Option<&String>]) -> bool {
+        !self.only_joins && self.others().all(|it| aliases.contains(&Some(it)))
+    }
+
     /// Returns the options of the WAL. A file has at most a quarter of the size limit, because
     /// space is freed by removing whole files. `salt` is the random number by which the log tells
     /// its own frames from the data of entries.

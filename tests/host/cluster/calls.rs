@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
+use std::net::TcpListener;
 use std::pin::pin;
 use std::sync::{Mutex, mpsc};
 use std::task::{Context, Poll, Waker};
 use std::thread;
 
+use almadia_host::Replicated;
 use almadia_host::{Command, Obstacle, StateMachine, WriteError};
+use almadia_host_tests::{Counter, builder, founder};
 use pollster::block_on;
 use tempfile::TempDir;
 
-use super::{TIMEOUT, alone, open, sockets, wait_until};
+use super::{TIMEOUT, alone, sockets, wait_until};
 
 #[test]
 fn find_cluster_works_in_an_async_program() {
@@ -23,10 +26,18 @@ fn find_cluster_works_in_an_async_program() {
     assert_eq!(found.unwrap(), None);
 }
 
+fn growing(directory: &TempDir, socket: &TcpListener, addresses: &[String]) -> Replicated<Counter> {
+    founder(|adjust| {
+        adjust(builder(directory.path(), socket, addresses))
+            .open(Counter::default())
+            .unwrap()
+    })
+}
+
 #[test]
 fn an_addition_shows_its_obstacle_and_can_be_cancelled() {
     let (directory, (sockets, addresses)) = (TempDir::new().unwrap(), sockets(1));
-    let host = open(directory.path(), &sockets[0], &addresses);
+    let host = growing(&directory, &sockets[0], &addresses);
     thread::scope(|scope| {
         let adding = scope.spawn(|| block_on(host.add_member("absent")));
         wait_until(|| !host.status().pending_changes.is_empty());
@@ -41,7 +52,7 @@ fn an_addition_shows_its_obstacle_and_can_be_cancelled() {
 #[test]
 fn a_replacement_is_cancelled_as_its_obstacle_advises() {
     let (directory, (sockets, addresses)) = (TempDir::new().unwrap(), sockets(1));
-    let host = open(directory.path(), &sockets[0], &addresses);
+    let host = growing(&directory, &sockets[0], &addresses);
     assert_eq!(block_on(host.add_member("")), Err(WriteError::NoSuchMember));
     thread::scope(|scope| {
         let replacing = scope.spawn(|| block_on(host.replace_member(&addresses[0], "absent")));

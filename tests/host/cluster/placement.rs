@@ -8,8 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use almadia_host::{
-    CallError, Context, OpenError, Placeable, Placed, Placement, PlacementError, PlacementReport,
-    Policy, Replicated, Served, Service, State, WriteError,
+    CallError, Context, HostBuilder, OpenError, Placeable, Placed, Placement, PlacementError,
+    PlacementReport, Policy, Replicated, Served, Service, State, WriteError,
 };
 use pollster::block_on;
 use serde::{Deserialize, Serialize};
@@ -90,17 +90,25 @@ impl Cluster {
             sockets: sockets(count),
             directory: TempDir::new().unwrap(),
         };
-        cluster.hosts = (0..count).map(|at| cluster.open(at)).collect();
+        cluster.hosts = vec![almadia_host_tests::founder(|adjust| {
+            cluster.open_with(0, adjust)
+        })];
+        (1..count).for_each(|at| cluster.hosts.push(cluster.open(at)));
         (1..count).for_each(|at| block_on(cluster.hosts[0].add_learner(at.to_string())).unwrap());
         cluster
     }
 
     fn open(&self, at: usize) -> Replicated<Counter> {
-        builder(
-            &self.directory.path().join(at.to_string()),
+        self.open_with(at, HostBuilder::join)
+    }
+
+    fn open_with(&self, at: usize, adjust: fn(HostBuilder) -> HostBuilder) -> Replicated<Counter> {
+        let directory = self.directory.path().join(at.to_string());
+        adjust(builder(
+            &directory,
             &self.sockets.0[at],
             &self.sockets.1[..1],
-        )
+        ))
         .name(at.to_string())
         .repair_after(Duration::from_secs(5))
         .min_free_bytes(0)

@@ -99,7 +99,6 @@ fn a_leader_whose_database_fails_reports_it_and_hands_over() {
 fn a_panic_in_a_snapshot_is_reported_and_leaves_no_file() {
     let (root, (sockets, addresses)) = (TempDir::new().unwrap(), sockets(2));
     let database = Database::default();
-    database.0.panics_in_snapshots.store(true, SeqCst);
     let host = |at: usize| {
         builder(
             &root.path().join(at.to_string()),
@@ -108,7 +107,10 @@ fn a_panic_in_a_snapshot_is_reported_and_leaves_no_file() {
         )
         .max_log_bytes(MIB)
     };
-    let first = host(0).open(OnDisk(database.clone())).unwrap();
+    let first = almadia_host_tests::founder(|adjust| {
+        adjust(host(0)).open(OnDisk(database.clone())).unwrap()
+    });
+    database.0.panics_in_snapshots.store(true, SeqCst);
     super::fill(&first, 3);
     // Only another host needs a snapshot of a database.
     let _second = host(1)

@@ -93,6 +93,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("old-copy", "an old copy of a directory is admitted", Scenario("an_old_copy_applies_no_replaced_entries")),
     ("copy-displaces", "a copy of a directory displaces the running original", Scenario("a_started_copy_leaves_the_original_running")),
     ("copy-looks-new", "an old copy of a directory is admitted after enough restarts", Scenario("an_old_copy_stays_old_after_many_starts")),
+    ("lone-host-grows", "a cluster grows although its first host could form another one", Scenario("the_first_host_loses_its_disk")),
     ("old-copy-applies", "an old copy of a directory applies entries that were replaced", Scenario("an_old_copy_applies_no_replaced_entries")),
     ("outdated-forgotten", "an old copy starts again", Scenario("an_old_copy_applies_no_replaced_entries")),
     ("two-clusters", "a host starts before all others have stored the plan", Test("a_host_starts_only_when_all_others_have_stored_the_plan")),

@@ -86,7 +86,8 @@ impl HostBuilder {
     /// of them run. After that, a host uses the list only to find the other hosts.
     ///
     /// Without a list, this host forms a cluster with only itself, unless [`join`](Self::join) is
-    /// set.
+    /// set. To add members later, restart it with `join`, so that the loss of its directory cannot
+    /// form a second cluster.
     pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.settings.cluster = addresses.into_iter().map(Into::into).collect();
         self.has_only_empty_addresses = false;

@@ -63,7 +63,7 @@ impl HostBuilder {
     /// ```no_run
     /// # fn restore(builder: almadia_host::HostBuilder, machine: impl almadia_host::Machine) -> Result<(), almadia_host::BackupError> {
     /// let backup = almadia_host::BackupFile::open("monday.backup")?;
-    /// let host = builder.name("a").cluster_restore(&backup).members(["b", "c"]).open(machine)?;
+    /// let host = builder.name("a").join().cluster_restore(&backup).members(["b", "c"]).open(machine)?;
     /// # Ok(())
     /// # }
     /// ```
@@ -80,7 +80,8 @@ impl HostBuilder {
 impl<'a> ClusterRestore<'a> {
     /// Adds the hosts with these names as voters. The restore begins when all have joined, or ten
     /// election timeouts after a majority has. The log and the status name the missing ones, which
-    /// can join later. After a wrong name, call [`Admin::remove_member`].
+    /// can join later. After a wrong name, call [`Admin::remove_member`]. This host needs
+    /// [`join`](HostBuilder::join), or another host in its [list](HostBuilder::cluster).
     pub fn members(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.members
             .extend(names.into_iter().map(|it| (it.into(), false)));
@@ -122,6 +123,9 @@ impl<'a> ClusterRestore<'a> {
             .map_err(failed)?;
         let archive = &self.backup.archive;
         let host = self.builder.start(|settings, files, environment| {
+            if !self.members.is_empty() && settings.may_form_alone(&[]) {
+                return Err(BackupError::Refused(WriteError::MayFormCluster.to_string()));
+            }
             prepare(settings, files, (archive, machine), environment)
         })?;
         block_on(

@@ -21,6 +21,8 @@ impl Admin {
     /// # Errors
     ///
     /// If the name is empty, if a later call cancels the change, or if this host stops.
+    /// [`WriteError::MayFormCluster`] until a host that has begun alone is restarted with
+    /// [`join`](crate::HostBuilder::join).
     pub async fn add_member(&self, name: impl Into<String>) -> Result<(), WriteError> {
         let add = Some(name.into());
         self.change_names(NamesChange { add, remove: None }).await

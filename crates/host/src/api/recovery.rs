@@ -23,8 +23,9 @@ use crate::tuning::ELECTION_TICKS;
 
 impl HostBuilder {
     /// Starts a new cluster that has only this host and the data of a [backup](Replicated::backup).
-    /// The directory must be new. Add other hosts with [`Replicated::add_member`]. Call this only
-    /// once, and only on one host. At later starts, call [`open`](Self::open).
+    /// The directory must be new. Set [`join`](Self::join), and add other hosts with
+    /// [`Replicated::add_member`]. Call this only once, and only on one host.
+    /// At later starts, call [`open`](Self::open).
     ///
     /// # Errors
     ///

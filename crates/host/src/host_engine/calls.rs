@@ -8,11 +8,12 @@ use tokio::sync::oneshot::Sender;
 use super::Engine;
 use super::admission::{HostCall, StreamKey};
 use super::event::{CallerRequest, Destination};
-use crate::cluster::OwnRequest;
+use crate::cluster::{OwnRequest, growth};
 use crate::error::WriteError;
 use crate::jobs::reply;
+use crate::machine::Waiter;
 use crate::machine::{Caller, Guard};
-use crate::membership::{FIRST_GROUP, Features};
+use crate::membership::{FIRST_GROUP, Features, NamesChange, RoleChange};
 use crate::storage::{HostMetadata, Written};
 
 /// Returns whether a call has to wait until the first group runs.
@@ -58,10 +59,8 @@ impl Engine {
                     group.verify(caller);
                 }
             }
-            CallerRequest::ChangeMembers(change, caller) => {
-                members.change_names(change, caller, groups.wanted(), &self.placement.catalog)
-            }
-            CallerRequest::ChangeRole(change, caller) => members.change_role(change, caller),
+            CallerRequest::ChangeMembers(change, caller) => self.change_names(change, caller),
+            CallerRequest::ChangeRole(change, caller) => self.change_role(change, caller),
             CallerRequest::KeepVoters(count, it) => members.keep_voters(count, it),
             CallerRequest::HealthCheck(request) => self.serve_health_request(*request),
             CallerRequest::CallHost(address) => transport.call(address),
@@ -87,6 +86,31 @@ impl Engine {
             CallerRequest::Stop(true) => self.hand_over_leaderships(None),
             CallerRequest::Stop(false) => self.stop(),
         }
+    }
+
+    /// Begins a call that adds, removes or replaces a member, unless the cluster must not grow.
+    fn change_names(&mut self, change: NamesChange, caller: Waiter) {
+        match change.add.as_ref().and_then(|it| self.growth_refusal(it)) {
+            Some(error) => reply(caller, Err(error)),
+            None => self.members.change_names(
+                change,
+                caller,
+                self.groups.wanted(),
+                &self.placement.catalog,
+            ),
+        }
+    }
+
+    /// Like `change_names`, for a call that adds a learner or changes a role.
+    fn change_role(&mut self, change: RoleChange, caller: Waiter) {
+        match self.growth_refusal(&change.name).filter(|_| change.is_new) {
+            Some(error) => reply(caller, Err(error)),
+            None => self.members.change_role(change, caller),
+        }
+    }
+
+    fn growth_refusal(&self, name: &String) -> Option<WriteError> {
+        growth::refusal(name, &self.groups, &self.neighbors, &self.transport)
     }
 
     /// Passes a write to admission control. Refuses a transaction before the cluster has begun its

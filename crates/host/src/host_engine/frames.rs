@@ -29,6 +29,7 @@ impl Engine {
             match report {
                 TransportEvent::Frame(from, frame) => self.receive(from, frame),
                 TransportEvent::Greeted(address, greeting) => {
+                    transport.review_own_settings(&self.settings);
                     let neighbors = &mut self.neighbors;
                     let now = groups.now();
                     match &mut self.bootstrap {

@@ -6,7 +6,7 @@ use metrics::Label;
 
 use super::Engine;
 use crate::cluster::report::{clock_offset_gauge, reachable_gauge};
-use crate::cluster::upgrade;
+use crate::cluster::{growth, upgrade};
 use crate::group::RunningGroup;
 use crate::log::GroupId;
 use crate::membership::{Features, HostId, ReplicaId};
@@ -92,6 +92,11 @@ impl Engine {
             .chain(self.reporter.joining_problem(&self.groups, &self.transport))
             .chain(self.groups.clock_problems())
             .chain(upgrade::problem(&self.settings, &self.storage))
+            .chain(growth::problems(
+                &self.groups,
+                &self.neighbors,
+                &self.transport,
+            ))
             .chain(of_groups.take(MAX_GROUP_PROBLEMS))
             .chain(self.transport.problems())
             .chain(self.neighbors.problems(&self.groups, &self.transport))

@@ -351,6 +351,14 @@ pub enum Problem {
         /// The release in the setting.
         release: String,
     },
+    /// A member of a cluster of several hosts lists no other host, and lacks
+    /// [`join`](crate::HostBuilder::join). After the loss of its directory, it would form a second
+    /// cluster, and acknowledge writes there.
+    #[non_exhaustive]
+    MayFormCluster {
+        /// The name of the member.
+        name: String,
+    },
     /// Writes or a replica that catches up have waited for a resource for about two election
     /// timeouts. The cluster still works at the speed of this resource.
     #[non_exhaustive]
@@ -543,6 +551,9 @@ impl Problem {
             Self::EntriesPileUp { .. } => {
                 "Complete the upgrade or take it back, or correct the state that cannot be saved. Otherwise the disk fills. \
                  The old program may be unable to read the snapshots from now on, so try a rollback on one host first"
+            }
+            Self::MayFormCluster { .. } => {
+                "Add `join = true` to the settings of that host, and restart it"
             }
             Self::UpgradeEnded { .. } => {
                 "Remove `compatible_with`. To go back, restore a backup from before the upgrade in a new cluster"

@@ -1,5 +1,6 @@
 //! What follows from the settings and the releases of other hosts: whether an upgrade may end, and
-//! whether leases are safe. Also finds the hosts with another election timeout.
+//! whether leases are safe. Also finds the hosts with another election timeout, and
+//! those that could form a second cluster.
 //!
 //! Each handshake carries the storage formats that its sender allows, and its lease time. That is
 //! the time for which the sender promises not to vote after it has heard a leader.
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use super::Transport;
 use super::wire::{Hello, HelloAnswer, PeerSettings};
-use crate::membership::{Features, HostId};
+use crate::membership::{Features, HostId, Identity};
 use crate::settings::Settings;
 use crate::small::SortedMap;
 
@@ -30,6 +31,7 @@ impl KnownSettings {
                 formats: settings.allowed_formats(),
                 lease_millis: settings.lease_millis(),
                 election_millis: Some(settings.election_timeout.as_millis() as u64),
+                may_form_alone: false,
             },
             others: SortedMap::new(),
             with_shorter_lease: BTreeSet::new(),
@@ -77,18 +79,37 @@ impl KnownSettings {
 }
 
 impl Transport {
+    fn settings_of(&self, host: HostId) -> Option<&PeerSettings> {
+        if host == self.identity().replica {
+            Some(&self.peer_settings.own)
+        } else {
+            self.peer_settings.others.get(&host)
+        }
+    }
+
     /// Returns the formats that the cluster may begin, as far as a host has informed this process.
     pub(crate) fn allowed_formats(&self, host: HostId) -> Features {
-        let peer_settings = match host {
-            id if id == self.identity().replica => Some(&self.peer_settings.own),
-            id => self.peer_settings.others.get(&id),
-        };
-        peer_settings.map_or(Features::NONE, |it| it.formats)
+        self.settings_of(host)
+            .map_or(Features::NONE, |it| it.formats)
     }
 
     /// Returns whether a host has announced another election timeout than that of this one.
     pub(crate) fn has_other_election_timeout(&self, host: HostId) -> bool {
         self.peer_settings.other_election_millis(host).is_some()
+    }
+
+    /// Records whether this host would form a cluster alone in an empty directory. Call this again
+    /// when it may have learned an address of itself.
+    pub(crate) fn review_own_settings(&mut self, settings: &Settings) {
+        let Identity { replica, plan, .. } = self.identity();
+        let founder = plan.as_ref().and_then(|it| it.members.get(replica));
+        let aliases = [self.address.as_ref(), founder.map(|it| &it.address)];
+        self.peer_settings.own.may_form_alone = settings.may_form_alone(&aliases);
+    }
+
+    /// Returns whether a host is known to form a cluster alone if it loses its directory.
+    pub(crate) fn may_form_alone(&self, host: HostId) -> bool {
+        self.settings_of(host).is_some_and(|it| it.may_form_alone)
     }
 
     /// Refuses hosts that lack these storage formats from now on, except the `removed` ones.

@@ -122,6 +122,9 @@ pub(crate) struct PeerSettings {
     /// The election timeout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) election_millis: Option<u64>,
+    /// Whether the sender would form a cluster alone if it lost its directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) may_form_alone: bool,
 }
 
 /// The purpose for which a host has opened a connection.

@@ -25,6 +25,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("`Status::notices`", "`almadiactl status`"),
     ("`BackupFile::extract`", "`almadiactl restore --group`"),
     ("`status`", "`almadiactl status`"),
+    ("`add_member`", "`almadiactl member add`"),
     ("`replace_member`", "`almadiactl member replace`"),
     ("`Placement::enable`", "`almadiactl group create`"),
     ("`cluster_restore`", "the program with `--restore`"),
@@ -160,6 +161,7 @@ impl From<WriteError> for Error {
             | WriteError::NeedsUpgrade
             | WriteError::NotCompared
             | WriteError::Fenced
+            | WriteError::MayFormCluster
             | WriteError::TooFewHosts => ErrorKind::Conflict,
             _ => ErrorKind::Unavailable,
         };

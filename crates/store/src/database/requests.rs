@@ -204,6 +204,10 @@ impl Database {
             ServiceError::Full(self.disk.describe())
         } else if matches!(error, WriteError::NoSuchMember | WriteError::AlreadyMember) {
             invalid(&error.to_string())
+        } else if error == WriteError::MayFormCluster {
+            invalid(
+                "a node would form a second cluster if it lost its directory, because its `--peers` name no other node; restart it with `--join` first",
+            )
         } else if error == WriteError::TooFewHosts {
             invalid(
                 "fewer nodes than replicas would remain; add a node first, or restart one with fewer `--replicas`",

@@ -147,6 +147,7 @@ impl Causes {
         let is_short = self.is_recovered || remaining < operator.placed.most_replicas();
         let is_possible = result.is_ok()
             || result == Err(WriteError::Stopped) && is_stopping(view, at)
+            || result == Err(WriteError::MayFormCluster) && view.cluster.config.listed == 1
             || may_be_undone
             || result == Err(WriteError::TooFewHosts) && operator.placed.is_enabled && is_short;
         assert!(

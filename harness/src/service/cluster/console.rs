@@ -246,6 +246,12 @@ impl<'c, 'a> Console<'c, 'a> {
         (machine.starts_at, machine.may_form) = (machine.starts_at.or(Some(self.0.now)), false);
     }
 
+    /// Adds `join` to the settings of the first host, and restarts it.
+    pub(crate) fn restart_with_join(&mut self) {
+        self.0.machines[0].may_form = false;
+        self.shut_down(0);
+    }
+
     /// Stops a host at once, and does not start it again.
     pub(crate) fn switch_off(&mut self, at: usize) {
         self.0.end_process(at, false);

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use almadia_host::host_engine::{self, AnyFiles, Engine, Features, Mailbox, Replica, Settings};
-use almadia_host::{Divergence, Host, OpenError, ReplicaError, Replicated, State};
+use almadia_host::{Divergence, Host, OpenError, ReplicaError, Replicated};
 
 use super::console::{Application, Signal};
 use super::disk::Unreliable;
@@ -436,6 +436,15 @@ impl Cluster<'_> {
         self.note(format_args!("{} loses its directory", name(at)));
         self.end_process(at, false);
         let directory = self.next_number();
+        // The first host of a grown cluster comes back with the settings that it has had.
+        let is_member = |it: &Running| {
+            it.application
+                .first
+                .status()
+                .members
+                .contains_key(&name(at))
+        };
+        let keeps_settings = self.config.listed == 1 && self.running().any(|it| is_member(it.1));
         let machine = &mut self.machines[at];
         (machine.disk, machine.directory) = (SimDisk::default(), directory);
         (
@@ -444,7 +453,7 @@ impl Cluster<'_> {
             machine.has_recovered,
         ) = (false, false, false);
         (machine.has_damaged_file, machine.copy_of) = (false, None);
-        machine.may_form &= !self.config.has_formed;
+        machine.may_form &= keeps_settings || !self.config.has_formed;
         // A restored cluster gives the ids to other groups.
         machine.injector.effects().clear();
         self.signals.push_back(Signal::Record(Record::Wiped));
@@ -454,5 +463,6 @@ impl Cluster<'_> {
     pub(crate) fn retire(&mut self, at: usize) {
         self.wipe(at);
         self.machines[at].starts_at = None;
+        self.machines[at].may_form &= !self.config.has_formed;
     }
 }

@@ -322,6 +322,7 @@ impl Operator {
                     .into_iter()
                     .for_each(|it| console.put_into_service(it));
             }
+            Err(WriteError::MayFormCluster) => return console.restart_with_join(),
             Err(WriteError::AlreadyMember) => return self.members.extend(change.add.take()),
             Err(_) if is_kept && !is_undone => {
                 self.learners.extend(add.filter(|_| is_learner));

@@ -56,6 +56,9 @@ pub(super) fn a_single_host_grows(world: &mut World<'_>) {
     world.cluster.machines[0].adjust = |it| it.cluster::<String>([]);
     world.wait_until_healthy();
 
+    world.cluster.end_process(0, false);
+    world.cluster.machines[0].may_form = false;
+    world.wait_until_healthy();
     world.cluster.machines[1].adjust = |it| it.cluster::<String>([]);
     world.begin_change(Some(1), None);
     world.pass(SECOND);
@@ -67,14 +70,46 @@ pub(super) fn a_single_host_grows(world: &mut World<'_>) {
     assert_eq!(added, Ok(()));
     world.wait_until_healthy();
     world.cluster.end_process(0, false);
-    (
-        world.cluster.machines[0].adjust,
-        world.cluster.machines[0].may_form,
-    ) = (identity, false);
+    world.cluster.machines[0].adjust = identity;
     assert!(
         world.error_of_start(0).is_none(),
         "a host that has grown refuses a list"
     );
+}
+
+/// The operator changes the settings of the first host only because of a refusal. That host then
+/// starts with an empty directory while the others are cut off.
+pub(super) fn the_first_host_loses_its_disk(world: &mut World<'_>) {
+    world.wait_until_healthy();
+    for at in [1, 2] {
+        world.begin_change(Some(at), None);
+        world.wait_until_healthy();
+    }
+    world.cluster.wipe(0);
+    world.cluster.network.isolate(0, world.now() + 10 * SECOND);
+    world.pass(9 * SECOND);
+    assert_eq!(world.status(0, FIRST).cluster, None);
+    world.wait_until_healthy();
+}
+
+/// A cluster can have grown with 0.1.4, and settings can change.
+pub(super) fn a_member_that_could_form_a_cluster_is_a_problem(world: &mut World<'_>) {
+    world.wait_until_healthy();
+    world.cluster.end_process(0, false);
+    world.cluster.machines[0].adjust = |it| it.cluster::<String>([]);
+    world.start(0);
+    for at in 0..3 {
+        wait_for_problem(
+            world,
+            at,
+            |it| matches!(it, Problem::MayFormCluster { name, .. } if name == "a"),
+        );
+    }
+    let added = world.complete_on(1, |it| async move { it.add_member(name(3)).await });
+    assert_eq!(added, Err(almadia_host::WriteError::MayFormCluster));
+    world.cluster.end_process(0, false);
+    world.cluster.machines[0].adjust = identity;
+    world.wait_until_healthy();
 }
 
 pub(super) fn hosts_with_a_state_found_a_cluster(world: &mut World<'_>) {

@@ -237,6 +237,8 @@ scenarios! {
     splits::a_parent_does_not_wait_forever_for_its_command: Placement, ALL;
     splits::a_parent_does_not_wait_forever_for_its_snapshot: Placement, ALL;
     starts::wrong_settings_form_no_cluster: Hosts(3), BOTH;
+    starts::the_first_host_loses_its_disk: Hosts(1), MEMORY;
+    starts::a_member_that_could_form_a_cluster_is_a_problem: Hosts(3), MEMORY;
     starts::a_single_host_grows: Hosts(1), BOTH;
     starts::hosts_with_a_state_found_a_cluster: Hosts(3), BOTH;
     starts::another_cluster_is_reported: Hosts(3), BOTH;

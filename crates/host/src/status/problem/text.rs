@@ -425,6 +425,10 @@ impl fmt::Display for Problem {
                 f,
                 "the time of {group} is ahead of the clocks: its timers wait for {seconds} s"
             ),
+            Self::MayFormCluster { name } => write!(
+                f,
+                "the member {name:?} would form a second cluster if it lost its directory"
+            ),
             Self::UpgradeEnded { release } => write!(
                 f,
                 "no host can go back to {release}: the upgrade had ended before `compatible_with` was set"
