@@ -74,7 +74,7 @@ use tokio::sync::oneshot::{self, Receiver, Sender};
 
 pub use self::backup::NewBackup;
 pub use self::backup_file::{BackupFile, check_backup};
-pub use self::builder::HostBuilder;
+pub use self::builder::{HostBuilder, ListenAddress};
 pub use self::cluster_backup::ClusterBackup;
 pub use self::cluster_restore::ClusterRestore;
 pub use self::config::Config;
@@ -95,6 +95,7 @@ use crate::host_engine::Engine;
 use crate::host_engine::event::{Call, CallerRequest, Event};
 use crate::membership::CATALOG;
 use crate::placement::Kinds;
+use crate::runtime::connector::Connector;
 use crate::runtime::mailbox::{Address, Mailbox};
 use crate::service::Bounds;
 use crate::status::published::Published;
@@ -113,6 +114,7 @@ pub struct Host {
     bounds: Mutex<Bounds>,
     /// Whether the first group has a state machine of the user.
     has_first_state: bool,
+    connector: Option<Connector>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -143,6 +145,7 @@ impl Host {
             creations: Semaphore::new(MAX_CREATIONS),
             bounds: Mutex::default(),
             has_first_state: first != TypeId::of::<()>(),
+            connector: None,
             thread: Mutex::default(),
         };
         (host, mailbox)

@@ -88,6 +88,14 @@ pub enum OpenError {
     /// address. So the other hosts could not identify it.
     #[error("the host listens on all addresses of its machine. Set `name` or `advertise`")]
     NoName,
+    /// The [name](crate::HostBuilder::name) is empty, perhaps because a variable is not set.
+    #[error("`name` is empty. Give the host a name, or remove the setting")]
+    EmptyName,
+    /// This address in `advertise` or `cluster` is empty or a wildcard.
+    #[error(
+        "no host can connect to {0:?}. In `advertise` and `cluster`, write the name or the IP address at which the other hosts reach a machine"
+    )]
+    UnusableAddress(String),
     /// The election timeout is out of range, or `replace_after` is shorter than the election
     /// timeout.
     #[error(
@@ -292,6 +300,11 @@ pub enum WriteError {
         "not applied: a member would form a second cluster if it lost its directory, because it lists no other host. Add `join = true` to its settings, restart it, and try again"
     )]
     MayFormCluster,
+    /// The cluster cannot grow, because this host has no address that it could give a new one.
+    #[error(
+        "not applied: this host does not know at which address other hosts can reach it. Set `advertise`, or a `listen` that is no wildcard, restart it, and try again"
+    )]
+    NoAddress,
     /// The placed group was deleted.
     #[error("the group was deleted. A new group with its name needs a new handle")]
     GroupDeleted,
@@ -320,6 +333,7 @@ impl WriteError {
             | Self::NotCompared
             | Self::TooFewHosts
             | Self::MayFormCluster
+            | Self::NoAddress
             | Self::Fenced
             | Self::DiskFull => false,
             Self::DiskHasFilled

@@ -268,6 +268,13 @@ impl Engine {
                 if self.settings.listening.is_none() && self.settings.advertised.is_none() {
                     reason += ". No host can reach this one until you set `listen`";
                 }
+                // The own name of a machine often has a loopback address.
+                if let (Some(name), Some(socket)) =
+                    (&self.settings.listening_name, self.settings.listening)
+                {
+                    reason +=
+                        &format!(". The name {name} in `listen` has bound this host to {socket}");
+                }
                 self.reporter.publish_waiting(reason);
             }
             Some(Ok(false)) | None => {}

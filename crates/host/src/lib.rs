@@ -53,9 +53,9 @@ mod tuning;
 pub use almadia::LogIndex;
 pub use api::{
     Admin, BackupFile, ClusterBackup, ClusterRestore, Config, DirectorySummary, EffectRunner,
-    Fence, Finding, FirstMember, Health, Host, HostBuilder, LocalReplica, NewBackup, Placed,
-    Placement, Replicated, Restore, Restored, ServiceHandle, StoredGroup, Watch, check_backup,
-    inspect_directory, register_counters,
+    Fence, Finding, FirstMember, Health, Host, HostBuilder, ListenAddress, LocalReplica, NewBackup,
+    Placed, Placement, Replicated, Restore, Restored, ServiceHandle, StoredGroup, Watch,
+    check_backup, inspect_directory, register_counters,
 };
 pub use backup::format::{BackupSummary, GroupBackup};
 pub use backup::saving::BackupProgress;

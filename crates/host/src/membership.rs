@@ -31,7 +31,7 @@ pub(crate) mod steps;
 
 pub(crate) use self::features::Features;
 pub(crate) use self::fence::{FenceStatus, HostFence};
-pub(crate) use self::identity::{ClusterId, Greeting, Identity, Member, Plan};
+pub(crate) use self::identity::{ClusterId, Greeting, Identity, Member, Plan, is_unusable};
 pub(crate) use self::ids::{HostId, ROUTE, ReplicaId, known_host};
 pub(crate) use self::key::{CallTarget, FIRST_GROUP, ReplicaKey};
 pub(crate) use self::liveness::{ALIVE_TICKS, Liveness, PartialPartitions};

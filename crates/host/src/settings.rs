@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{Tick, WallClock};
+use crate::error::OpenError;
 use crate::event_log::EventLog;
 use crate::log::Options;
-use crate::membership::Features;
+use crate::membership::{Features, is_unusable};
 use crate::snapshots::{LARGE_BYTES, SYNC_BYTES};
 use crate::status::published::KeySettings;
 use crate::tuning::{
@@ -139,6 +140,8 @@ pub struct Settings {
     pub(crate) directory: PathBuf,
     /// The address at which the host listens.
     pub listening: Option<SocketAddr>,
+    /// The DNS name from which the user has got that address.
+    pub(crate) listening_name: Option<String>,
     pub(crate) cluster: Vec<String>,
     pub(crate) name: Option<String>,
     pub(crate) advertised: Option<String>,
@@ -197,6 +200,7 @@ impl Settings {
             event_log: EventLog::default(),
             directory,
             listening: None,
+            listening_name: None,
             cluster: Vec::new(),
             name: None,
             advertised: None,
@@ -283,12 +287,31 @@ impl Settings {
         zone_key(&self.zone).collect()
     }
 
+    /// Fails if the name is empty, or if other hosts would get a wildcard as an address.
+    pub(crate) fn check_names(&self) -> Result<(), OpenError> {
+        if self.name.as_ref().is_some_and(|it| it.trim().is_empty()) {
+            return Err(OpenError::EmptyName);
+        }
+        let mut addresses = self.advertised.iter().chain(&self.cluster);
+        addresses
+            .find(|it| is_unusable(it))
+            .map_or(Ok(()), |it| Err(OpenError::UnusableAddress(it.clone())))
+    }
+
+    /// Returns the address at which this host listens as the user has written it, unless it is a
+    /// wildcard.
+    fn written_address(&self) -> Option<String> {
+        let socket = self.listening.filter(|it| !it.ip().is_unspecified())?;
+        let name = self.listening_name.as_ref();
+        Some(name.map_or_else(
+            || socket.to_string(),
+            |it| format!("{it}:{}", socket.port()),
+        ))
+    }
+
     /// Returns the address at which other hosts can reach this one, if the settings show it.
     pub(crate) fn address(&self) -> Option<String> {
-        let listening = self.listening.filter(|it| !it.ip().is_unspecified());
-        self.advertised
-            .clone()
-            .or_else(|| listening.map(|it| it.to_string()))
+        self.advertised.clone().or_else(|| self.written_address())
     }
 
     /// Returns the addresses at which other hosts may reach this one. A listed name can also belong
@@ -308,7 +331,7 @@ impl Settings {
     /// Returns the listed addresses that are not known to be those of this host.
     pub(crate) fn others(&self) -> impl Iterator<Item = &String> {
         let listening = self.listening.map(|it| it.to_string());
-        let own = [self.advertised.clone(), listening];
+        let own = [self.advertised.clone(), listening, self.written_address()];
         let is_other = move |&listed: &&String| !own.iter().flatten().any(|own| own == listed);
         self.cluster.iter().filter(is_other)
     }

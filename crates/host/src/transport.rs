@@ -84,7 +84,7 @@ use crate::jobs::TypedJob;
 use crate::log::GroupId;
 use crate::membership::{
     ClusterId, Features, Greeting, HostFence, HostId, Identity, Member, Members, ReplicaId, Start,
-    Starts, known_host,
+    Starts, is_unusable, known_host,
 };
 use crate::settings::Settings;
 use crate::small::SortedMap;
@@ -93,7 +93,7 @@ use crate::storage::HostDirectory;
 use crate::tuning::{FOREIGN_HOST_TIME, MAX_CHUNK_BYTES, PROBLEM_TIME, RELOAD_INTERVAL};
 
 pub(crate) use self::discovery::Discovery;
-pub(crate) use self::net::{ConnectionId, Link, NetAction, NetEvent};
+pub(crate) use self::net::{ConnectionId, Link, NetAction, NetEvent, PeerCertificate};
 pub(crate) use self::receiving::{Accepts, Announcement};
 pub(crate) use self::sending::{SendError, Transferred};
 pub(crate) use self::streams::StreamHead;
@@ -200,9 +200,12 @@ pub(crate) struct Transport {
     peer_settings: KnownSettings,
     fence: Option<HostFence>,
     start: Start,
-    /// The address at which other hosts reach this host. If the host reaches itself at a listed
-    /// address, it is that one.
-    address: Option<String>,
+    /// The address in the settings, and whether the user has chosen it with `advertise`.
+    configured_address: Option<String>,
+    is_advertised: bool,
+    /// The address at which this host has last reached itself. One stream can be misrouted, so this
+    /// is forgotten when another host answers there.
+    reached_address: Option<String>,
     /// The addresses of the hosts that have connected to this one. `None` unless this host has to
     /// join a cluster, and its settings name no other host.
     callers: Option<BTreeSet<String>>,
@@ -256,7 +259,9 @@ impl Transport {
             peer_settings: KnownSettings::new(settings),
             fence: directory.fence(),
             start: directory.start,
-            address: settings.address(),
+            configured_address: settings.address(),
+            is_advertised: settings.advertised.is_some(),
+            reached_address: None,
             callers: takes_calls.then(BTreeSet::new),
             foreign_hosts: SortedMap::new(),
             path_tests: SortedMap::new(),
@@ -292,16 +297,28 @@ impl Transport {
         for (id, member) in members.known.iter().filter(|&(&id, _)| id != me) {
             if let Some(id) = id.non_zero() {
                 let peer = self.peers.entry(id).or_default();
-                peer.address.get_or_insert_with(|| member.address.clone());
-                peer.announced.get_or_insert_with(|| member.address.clone());
+                // Data of 0.1.4 can contain a wildcard, which would lead to this machine.
+                if !is_unusable(&member.address) {
+                    peer.address.get_or_insert_with(|| member.address.clone());
+                    peer.announced.get_or_insert_with(|| member.address.clone());
+                }
             }
         }
+    }
+
+    /// Returns the address that this host announces.
+    fn own_address(&self) -> Option<&String> {
+        let reached = self
+            .reached_address
+            .as_ref()
+            .filter(|_| !self.is_advertised);
+        reached.or(self.configured_address.as_ref())
     }
 
     /// Returns the address at which a host was reached last, if that is known.
     pub(crate) fn address(&self, of: HostId) -> Option<&String> {
         if of == self.identity().replica {
-            return self.address.as_ref();
+            return self.own_address();
         }
         self.peers.get(&of)?.address.as_ref()
     }

@@ -1,4 +1,4 @@
-//! Connections that die without a reset.
+//! The addresses that hosts announce, and connections that die without a reset.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -7,6 +7,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread::spawn;
 
+use almadia_host::{Host, OpenError, WriteError};
+use almadia_host_tests::founder;
+use pollster::block_on;
 use tempfile::TempDir;
 
 use super::{Counter, builder, sockets, wait_until};
@@ -61,4 +64,43 @@ fn a_cluster_continues_after_all_its_connections_have_died() {
         .map(|host| spawn(move || host.write_blocking("x")));
     wait_until(|| writes.iter().all(|it| it.is_finished()));
     assert_eq!(hosts[0].read_blocking(|it| it.0), Ok(6));
+}
+
+#[test]
+fn wildcards_and_empty_names_are_refused() {
+    let directory = TempDir::new().unwrap();
+    let host = || Host::builder(directory.path());
+    assert!(matches!(
+        host().name(" ").open(()),
+        Err(OpenError::EmptyName)
+    ));
+    for address in ["0.0.0.0:7001", "[::]:7001", ""] {
+        for wrong in [host().advertise(address), host().cluster([address])] {
+            assert!(matches!(wrong.open(()), Err(OpenError::UnusableAddress(_))));
+        }
+    }
+}
+
+#[test]
+fn a_single_host_on_all_addresses_starts_but_grows_only_with_an_address() {
+    let directory = TempDir::new().unwrap();
+    let host = founder(|adjust| {
+        let host = Host::builder(directory.path()).name("a").insecure();
+        adjust(host.listen("0.0.0.0:0")).open(()).unwrap()
+    });
+    block_on(host.ready()).unwrap();
+    assert_eq!(block_on(host.add_member("b")), Err(WriteError::NoAddress));
+}
+
+#[test]
+fn a_host_announces_the_name_at_which_it_listens() {
+    let directory = TempDir::new().unwrap();
+    let host = Host::builder(directory.path()).listen(("localhost", 0));
+    let host = host.open(()).unwrap();
+    wait_until(|| !host.status().members.is_empty());
+    let names = host.status().members;
+    assert!(
+        names.keys().all(|it| it.starts_with("localhost:")),
+        "{names:?}"
+    );
 }

@@ -1,14 +1,16 @@
 //! The settings of a host, and the calls that start it.
 
+mod address;
 mod streams;
 
 use std::any::TypeId;
 use std::io;
-use std::net::{TcpListener, ToSocketAddrs};
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+pub use self::address::ListenAddress;
 use super::Host;
 use super::replicated::Replicated;
 use crate::clock::WallClock;
@@ -69,14 +71,18 @@ impl Host {
 impl HostBuilder {
     /// Sets the address at which this host accepts connections from the other hosts. The host binds
     /// the address immediately, but reports an error only in [`open`](Self::open).
-    pub fn listen(self, address: impl ToSocketAddrs) -> Self {
+    ///
+    /// The host announces this address as you have written it, so a name stays a name.
+    pub fn listen(mut self, address: impl ListenAddress) -> Self {
+        self.settings.listening_name = address::name_in(&address);
         let listener = Some(TcpListener::bind(address));
         Self { listener, ..self }
     }
 
     /// Accepts connections from the other hosts on a socket that is already bound. Replaces
     /// [`listen`](Self::listen).
-    pub fn listener(self, listener: TcpListener) -> Self {
+    pub fn listener(mut self, listener: TcpListener) -> Self {
+        self.settings.listening_name = None;
         let listener = Some(Ok(listener));
         Self { listener, ..self }
     }
@@ -105,7 +111,7 @@ impl HostBuilder {
 
     /// Sets the name by which the cluster identifies this host. The name stays the same when the
     /// address of the host changes or its directory is lost. Each host of a cluster needs a
-    /// different name.
+    /// different name, which must not be empty.
     ///
     /// By default, the name is the address of this host in the [list of the
     /// cluster](Self::cluster). If the list does not contain this host, the name is the address
@@ -123,7 +129,8 @@ impl HostBuilder {
     /// Sets the address at which the other hosts can reach this one. This is needed only if two
     /// conditions are true. First, the host listens on all addresses of its machine, for example on
     /// `0.0.0.0`. Second, the [list of the cluster](Self::cluster) does not contain the address of
-    /// this host. A host with [`connect_with`](Self::connect_with) always needs it.
+    /// this host. A host with [`connect_with`](Self::connect_with) always needs it. The host
+    /// announces exactly this address, and refuses a wildcard such as `0.0.0.0`.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.settings.advertised = Some(address.into());
         self
@@ -396,7 +403,7 @@ impl HostBuilder {
     /// Encrypts the connections between the hosts with TLS. `certificate` must be valid for the
     /// address at which the other hosts reach this host, and for both server and client use. `key`
     /// is the private key of this certificate. The hosts accept only certificates that `authority`
-    /// has signed. All files have the PEM format.
+    /// has signed, and that name the address of their host. All files have the PEM format.
     ///
     /// The host reads the files again every two seconds, so renewed certificates need no restart.
     /// It keeps a working certificate while other hosts would refuse the new one.
@@ -472,6 +479,7 @@ impl HostBuilder {
             return Err(OpenError::IncompleteTls);
         }
         self.check_connector()?;
+        self.settings.check_names()?;
         let listening = match &self.listener {
             Some(Ok(listener)) => Some(listener.local_addr().map_err(OpenError::Listen)?),
             Some(Err(error)) => {
@@ -583,7 +591,8 @@ impl HostBuilder {
     ) -> Result<Host, OpenError> {
         let mut engine = launch::engine(settings, directory, first, Instant::now())?;
         engine.set_kinds(self.kinds);
-        let (host, mailbox) = Host::of_engine(&engine, first_type);
+        let (mut host, mailbox) = Host::of_engine(&engine, first_type);
+        host.connector = self.connector;
         let listener = self.listener.transpose().map_err(OpenError::Listen)?;
         let thread = runtime::start((engine, mailbox), listener, self.backlog, environment, lock);
         host.set_thread(thread.map_err(OpenError::Threads)?);

@@ -12,10 +12,6 @@ use super::Host;
 use super::builder::HostBuilder;
 use crate::settings::Divergence;
 
-const DAY_SECONDS: u64 = 24 * 3600;
-/// The unit `M` of `humantime`, which has 30.44 days.
-const MONTH_SECONDS: u64 = 2_630_016;
-
 /// The settings of a host, for any format of serde. [`Host::from_config`] uses them.
 ///
 /// Each field sets the method of [`HostBuilder`] with the same name, and has its default. Durations
@@ -119,6 +115,15 @@ fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Err
     let Some(text) = Option::<String>::deserialize(from).map_err(no_text)? else {
         return Ok(None);
     };
+    // Sizes accept both cases, so `5M` is easily written for five minutes.
+    if text
+        .split(|it: char| !it.is_alphabetic())
+        .any(|unit| unit == "M")
+    {
+        return Err(D::Error::custom(format!(
+            "\"{text}\" is ambiguous. Write `m` for minutes, or `months`"
+        )));
+    }
     let wrong = |error| format!("\"{text}\" is not a duration such as \"30s\": {error}");
     let duration = humantime::parse_duration(text.trim()).map_err(wrong);
     duration.map(Some).map_err(D::Error::custom)
@@ -181,26 +186,6 @@ fn directory<'a, D: Deserializer<'a>>(from: D) -> Result<PathBuf, D::Error> {
     Ok(path)
 }
 
-impl Config {
-    /// Returns the durations that look like a number of months, each with the name of its setting.
-    /// Sizes accept both cases, so `5M` is easily written for five minutes.
-    fn durations_in_months(&self) -> impl Iterator<Item = (&'static str, Duration)> {
-        let all = [
-            ("election_timeout", self.election_timeout),
-            ("replace_after", self.replace_after),
-            ("max_clock_offset", self.max_clock_offset),
-            ("keep_keys", self.keep_keys),
-            ("repair_after", self.repair_after),
-        ];
-        all.into_iter().filter_map(|(setting, duration)| {
-            // The rest can come from a text such as `1h 30M`.
-            let seconds = duration?.as_secs();
-            let is_months = seconds >= MONTH_SECONDS && seconds % MONTH_SECONDS < DAY_SECONDS;
-            is_months.then_some((setting, duration?))
-        })
-    }
-}
-
 impl HostBuilder {
     /// Calls a method of the builder if the setting has a value.
     fn with<T>(self, value: Option<T>, set: impl FnOnce(Self, T) -> Self) -> Self {
@@ -218,14 +203,7 @@ impl HostBuilder {
 
 impl Host {
     /// Returns a builder with these settings. It reports wrong settings when the host is started.
-    /// Logs a warning for a duration in months, such as `5M`.
     pub fn from_config(config: Config) -> HostBuilder {
-        for (setting, duration) in config.durations_in_months() {
-            let duration = humantime::format_duration(duration);
-            tracing::warn!(
-                "`{setting}` is {duration}. In a duration, `M` means months. For minutes, write `m`"
-            );
-        }
         let builder = Self::builder(config.directory);
         let files = [config.tls_certificate, config.tls_key, config.tls_authority];
         let has_empty_path = files.iter().flatten().any(|it| it.as_os_str().is_empty());
@@ -282,15 +260,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn months_are_noticed_and_other_long_durations_are_not() {
-        let count = |text| {
-            let config = Config {
-                repair_after: Some(humantime::parse_duration(text).unwrap()),
-                ..Config::default()
-            };
-            config.durations_in_months().count()
+    fn a_capital_m_is_refused() {
+        let seconds = |text: &str| {
+            duration(serde_json::json!(text))
+                .ok()
+                .flatten()
+                .map(|it| it.as_secs())
         };
-        assert_eq!(["1M", "5M", "1h 30M", "5M 30s"].map(count), [1; 4]);
-        assert_eq!(["5m", "30d", "365d", "1y"].map(count), [0; 4]);
+        assert_eq!(["1M", "5 M", "1h 30M", "5M 30s"].map(seconds), [None; 4]);
+        assert_eq!(
+            ["5m", "30d", "1month"].map(seconds),
+            [300, 2_592_000, 2_630_016].map(Some)
+        );
     }
 }

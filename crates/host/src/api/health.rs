@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::Admin;
 use crate::escape::Escaped;
 use crate::placement::PlacementReport;
+use crate::runtime::connector::Connector;
 use crate::status::problem::Problem;
 use crate::status::{PendingChange, State, Status};
 use crate::tuning::MAX_NAMED;
@@ -75,13 +76,17 @@ impl Admin {
         }
     }
 
-    /// Returns false if only a restart can help this host, because it has stopped or is stuck. Use
-    /// this for a liveness probe.
+    /// Returns false if only a restart can help this host, because it has stopped, is stuck, or has
+    /// lost the runtime of its [connector](crate::HostBuilder::connect_with). Use this for a
+    /// liveness probe.
     #[must_use]
     #[doc(alias = "liveness")]
     pub fn is_alive(&self) -> bool {
         let status = self.status();
-        !status.state.has_ended() && !self.is_stuck(&status)
+        let connector = self.client.host.connector.as_ref();
+        !status.state.has_ended()
+            && !self.is_stuck(&status)
+            && !connector.is_some_and(Connector::has_shut_down)
     }
 
     /// Returns whether the engine has not updated the status for `STALE_TIME`.

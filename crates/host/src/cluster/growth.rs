@@ -6,11 +6,14 @@
 //!
 //! **Invariant:** no call adds a name while a running member is known to have such settings. They
 //! never prevent a start, so a cluster that has them anyway reports a problem.
+//!
+//! A host that has begun alone on a wildcard address adds no member either, because the members
+//! could not pass its address on.
 
 use super::neighbors::Neighbors;
 use crate::error::WriteError;
 use crate::group::GroupsView;
-use crate::membership::HostId;
+use crate::membership::{HostId, is_unusable};
 use crate::status::problem::Problem;
 use crate::transport::Transport;
 
@@ -39,8 +42,13 @@ pub(crate) fn refusal(
     // A new host knows no members yet.
     let me = transport.greeting.identity.replica;
     let hosts = groups.member_ids().into_iter().chain([me]);
-    let founder = lone_founders(hosts, neighbors, transport).next();
-    founder.map(|_| WriteError::MayFormCluster)
+    if lone_founders(hosts, neighbors, transport).next().is_some() {
+        return Some(WriteError::MayFormCluster);
+    }
+    let recorded = groups.wanted().members.known.get(&me);
+    let has_no_address =
+        transport.address(me).is_none() && recorded.is_some_and(|it| is_unusable(&it.address));
+    has_no_address.then_some(WriteError::NoAddress)
 }
 
 /// Returns a problem for each member of a larger cluster that would form a cluster alone.

@@ -166,7 +166,6 @@ fn alone(
     if name.is_none() && address.is_none() && settings.listening.is_some() {
         return Err(OpenError::NoName);
     }
-    let address = address.or(settings.listening.map(|it| it.to_string()));
     let address = address.unwrap_or_default();
     let name = name.unwrap_or_else(|| address.clone());
     Ok(Plan {

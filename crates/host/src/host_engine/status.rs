@@ -67,6 +67,17 @@ impl Engine {
         self.reporter.keep_peers(peers);
     }
 
+    /// Returns false if the connector fails at an address that a member no longer needs. The list
+    /// can keep the address of a host that has moved, or that was removed.
+    fn matters(&self, problem: &Problem) -> bool {
+        let Problem::Connector { address, .. } = problem else {
+            return true;
+        };
+        let members = self.groups.member_ids();
+        let is_there = |&id: &HostId| self.transport.address(id) == Some(address);
+        !members.contains(&self.storage.me()) || members.iter().any(is_there)
+    }
+
     /// Collects the problems of all parts for the status, and adds the names of their groups and
     /// members.
     fn problems(&self) -> Vec<Problem> {
@@ -98,7 +109,7 @@ impl Engine {
                 &self.transport,
             ))
             .chain(of_groups.take(MAX_GROUP_PROBLEMS))
-            .chain(self.transport.problems())
+            .chain(self.transport.problems().filter(|it| self.matters(it)))
             .chain(self.neighbors.problems(&self.groups, &self.transport))
             .chain(self.health.voters.problem.clone())
             .chain(self.health.duplicate_names.problems())

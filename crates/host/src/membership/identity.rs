@@ -1,5 +1,6 @@
 //! The ids of clusters and replicas, and what a host tells other hosts about itself.
 
+use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::ConfState;
@@ -21,6 +22,14 @@ pub struct Member {
     pub name: String,
     /// The address of the host when it joined the cluster. The host may have another address now.
     pub address: String,
+}
+
+/// Returns whether no other host can use an address, because it is empty or a wildcard.
+pub(crate) fn is_unusable(address: &str) -> bool {
+    address.trim().is_empty()
+        || address
+            .parse::<SocketAddr>()
+            .is_ok_and(|it| it.ip().is_unspecified())
 }
 
 /// The plan for a new cluster: its id and its first members.

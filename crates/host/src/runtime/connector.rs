@@ -131,6 +131,11 @@ impl Connector {
         })
     }
 
+    /// Returns whether the runtime has shut down. It then cancels each new task at once.
+    pub(crate) fn has_shut_down(&self) -> bool {
+        matches!(self.runtime.spawn(async {}).now_or_never(), Some(Err(_)))
+    }
+
     /// Records a failure that says nothing about the other host, and returns its text.
     pub(super) fn note_own_fault(&self, error: String) -> String {
         self.faults.lock().last = Some(error.clone());

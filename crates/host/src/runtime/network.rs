@@ -23,7 +23,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::AbortHandle;
 
 use super::connector::Connector;
-use super::tls::{PeerStream, Tls, is_tls_error};
+use super::tls::{PeerStream, Socket, Tls, is_tls_error};
 use crate::host_engine::event::Event;
 use crate::transport::{ConnectionId, NetAction, NetEvent};
 
@@ -166,14 +166,25 @@ impl Sockets {
     /// handshake if TLS is on.
     fn accept(&self, id: ConnectionId, stream: TcpStream, caller: SocketAddr) {
         report(&self.events, NetEvent::Accepted(id));
-        let tls = self.tls.clone();
+        let network = self.clone();
         self.serve(id, Some(caller), async move {
             stream.set_nodelay(true)?;
-            match tls {
-                Some(tls) => tls.accept(stream).await,
-                None => Ok(Box::new(stream) as PeerStream),
-            }
+            network.secure_incoming(id, stream).await
         });
+    }
+
+    /// Does the TLS handshake of an incoming connection if TLS is on, and reports the certificate.
+    async fn secure_incoming(
+        self,
+        id: ConnectionId,
+        stream: impl Socket + 'static,
+    ) -> io::Result<PeerStream> {
+        let Some(tls) = &self.tls else {
+            return Ok(Box::new(stream));
+        };
+        let (stream, certificate) = tls.accept(stream).await?;
+        report(&self.events, NetEvent::Certified(id, certificate));
+        Ok(stream)
     }
 
     /// Starts the task of an outgoing connection, which tries the resolved `sockets` in order. TLS

@@ -2,7 +2,8 @@
 //!
 //! Owns the certificates and the handshakes. Both hosts must show a certificate that the same
 //! authority has signed. The certificate of the host that accepts a connection must be valid for
-//! the address to which the other host connects. Does not know the messages.
+//! the address to which the other host connects. The transport checks the name in that of the
+//! caller, because it knows the messages.
 //!
 //! `pem` reads the files, `own` checks the certificate of this host, `expiry` warns before it or
 //! an issuer expires, and `socket` carries the encrypted bytes.
@@ -30,6 +31,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use self::own::OwnCertificate;
 use self::socket::NoSigpipe;
 use crate::error::TlsError;
+use crate::transport::PeerCertificate;
 
 /// A connection to another host, with or without encryption.
 pub(super) type PeerStream = Box<dyn Socket>;
@@ -231,10 +233,23 @@ impl Tls {
         Ok(Box::new(connector.connect(name, NoSigpipe(stream)).await?))
     }
 
-    /// Encrypts a connection that another host has made.
-    pub(super) async fn accept(&self, stream: impl Socket + 'static) -> io::Result<PeerStream> {
+    /// Encrypts a connection that another host has made. Also returns its certificate.
+    pub(super) async fn accept(
+        &self,
+        stream: impl Socket + 'static,
+    ) -> io::Result<(PeerStream, PeerCertificate)> {
         let acceptor = self.current.lock().acceptor.clone();
-        Ok(Box::new(acceptor.accept(NoSigpipe(stream)).await?))
+        let stream = acceptor.accept(NoSigpipe(stream)).await?;
+        let chain = stream.get_ref().1.peer_certificates();
+        let first = chain.and_then(<[_]>::first).cloned();
+        let covers = move |address: &str| {
+            let name = server_name(address).ok();
+            first
+                .as_ref()
+                .zip(name)
+                .is_some_and(|(it, name)| own::verify_name(it, &name).is_ok())
+        };
+        Ok((Box::new(stream), PeerCertificate(Box::new(covers))))
     }
 }
 

@@ -95,6 +95,27 @@ impl Transport {
         self.roles.insert(link, role);
     }
 
+    /// Refuses a caller whose certificate names neither the address that it announces, nor a known
+    /// address of its host, nor a listed one. An anonymous request for a greeting needs no name.
+    pub(super) fn certificate_refusal(&self, link: Link, hello: &Hello) -> Option<HelloAnswer> {
+        let certificate = self.connections.certificate(link)?;
+        let is_anonymous = hello.purpose == Purpose::Greet
+            && hello.from == HostId::NONE
+            && hello.cluster.is_none()
+            && hello.address.is_none();
+        let peer = self.peers.get(&hello.from).into_iter();
+        let known = peer.flat_map(|it| it.address.iter().chain(&it.announced));
+        let mut addresses = hello
+            .address
+            .iter()
+            .chain(known)
+            .chain(&self.greeting.listed);
+        (!is_anonymous && !addresses.any(|it| certificate.0(it))).then(|| {
+let address = hello.address.as_deref().unwrap_or("which is unknown");
+HelloAnswer::Refused(format!("the certificate of the caller is not valid for its address, {address}. Set its `advertise` to a name in its certificate, or give it a certificate for that address"))
+})
+    }
+
     /// Sends the last answer on a link, and closes it.
     pub(super) fn turn_away(&mut self, link: Link, hello: &Hello, answer: &HelloAnswer) {
         self.connections.answer(link, answer);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::names::Names;
-use super::net::{ConnectionId, Link, NetAction, NetEvent};
+use super::net::{ConnectionId, Link, NetAction, NetEvent, PeerCertificate};
 use super::wire::{
     Hello, HelloAnswer, MAX_HELLO_BYTES, read_frame, report_undecodable, write_json,
 };
@@ -83,6 +83,7 @@ struct Connection {
     sent: u64,
     dial: Option<Dial>,
     peer: Option<HostId>,
+    certificate: Option<PeerCertificate>,
 }
 
 impl Connection {
@@ -349,23 +350,11 @@ impl Connections {
     pub(super) fn handle(&mut self, event: NetEvent) {
         match event {
             NetEvent::Resolved(address, sockets) => self.resolved(&address, sockets),
-            // Accepted links sort after all dialed ones, so this counts the incoming links.
-            NetEvent::Accepted(id)
-                if self.all.range(Link::Accepted(0)..).count() >= self.limits.accepted =>
-            {
-                self.has_refused = true;
-                let line =
-                    LogLine::warn("this host refuses a connection").because("too many are open");
-                self.event_log.record(line);
-                self.actions.push_back(NetAction::Close(id));
-            }
-            NetEvent::Accepted(id) => {
-                let connection = Connection {
-                    stage: ConnectionStage::Handshake,
-                    deadline: self.now + self.extended(CONNECT_TIMEOUT),
-                    ..Connection::default()
-                };
-                self.all.insert(id.link, connection);
+            NetEvent::Accepted(id) => self.accepted(id),
+            NetEvent::Certified(id, certificate) => {
+                if let Some(connection) = self.current(id) {
+                    connection.certificate = Some(certificate);
+                }
             }
             NetEvent::Received(id, bytes) => {
                 if let Some(connection) = self.current(id) {
@@ -409,6 +398,33 @@ impl Connections {
                 self.report(&address, problem);
             }
         }
+    }
+
+    /// Registers an incoming connection. At the limit, it takes the place of the oldest unfinished
+    /// handshake, so that silent connections cannot keep a member out.
+    fn accepted(&mut self, id: ConnectionId) {
+        // Accepted links sort after all dialed ones, in the order of their arrival.
+        let mut incoming = self.all.range(Link::Accepted(0)..);
+        if incoming.clone().count() >= self.limits.accepted {
+            self.has_refused = true;
+            let line = LogLine::warn("this host refuses a connection").because("too many are open");
+            self.event_log.record(line);
+            match incoming.find(|(_, it)| it.stage == ConnectionStage::Handshake) {
+                Some((&oldest, _)) => self.close(oldest),
+                None => return self.actions.push_back(NetAction::Close(id)),
+            }
+        }
+        let connection = Connection {
+            stage: ConnectionStage::Handshake,
+            deadline: self.now + self.extended(CONNECT_TIMEOUT),
+            ..Connection::default()
+        };
+        self.all.insert(id.link, connection);
+    }
+
+    /// Returns the certificate of a caller, or `None` without TLS.
+    pub(super) fn certificate(&self, link: Link) -> Option<&PeerCertificate> {
+        self.all.get(&link)?.certificate.as_ref()
     }
 
     /// Returns the state of a connection, unless its link has ended or has moved on to another

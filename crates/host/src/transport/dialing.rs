@@ -18,8 +18,9 @@ impl Transport {
             version: VERSION,
             from: self.identity().replica,
             cluster: self.cluster,
-            name: self.greeting.name.clone(),
-            address: self.address.clone(),
+            // By default, the name of a host is its address in the list.
+            name: (self.greeting.name.clone()).or_else(|| self.reached_address.clone()),
+            address: self.own_address().cloned(),
             purpose,
             start: self.start,
             features: self.own_features,
@@ -51,7 +52,7 @@ impl Transport {
         let peer = self.peers.get(&to).into_iter();
         let known = peer.flat_map(|it| it.address.iter().chain(&it.announced));
         let listed = self.greeting.listed.iter();
-        let listed = listed.filter(|&it| Some(it) != self.address.as_ref());
+        let listed = listed.filter(|&it| Some(it) != self.own_address());
         let mut seen = BTreeSet::new();
         let addresses = known.chain(listed).filter(|&it| seen.insert(it));
         let cluster = self.cluster.unwrap_or(ClusterId(0));
@@ -105,7 +106,9 @@ impl Transport {
             {
                 // This host has reached itself, and so learns its own address.
                 if greeting.identity.replica == self.identity().replica {
-                    self.address = Some(address.clone());
+                    self.reached_address = Some(address.clone());
+                } else {
+                    self.reached_address.take_if(|it| *it == address);
                 }
                 self.events
                     .push_back(TransportEvent::Greeted(address, Box::new(greeting)));

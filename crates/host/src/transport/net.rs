@@ -1,5 +1,6 @@
 //! What the engine asks of the network, and what the network reports.
 
+use core::fmt;
 use core::net::SocketAddr;
 
 use bytes::{Bytes, BytesMut};
@@ -51,6 +52,15 @@ pub enum NetAction {
     ReloadCertificates,
 }
 
+/// The certificate of a caller, as a function that returns whether it is valid for an address.
+pub struct PeerCertificate(pub(crate) Box<dyn Fn(&str) -> bool + Send + Sync>);
+
+impl fmt::Debug for PeerCertificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PeerCertificate").finish_non_exhaustive()
+    }
+}
+
 /// A report of the network.
 #[derive(Debug)]
 pub enum NetEvent {
@@ -58,6 +68,9 @@ pub enum NetEvent {
     Resolved(String, Result<Vec<SocketAddr>, String>),
     /// Another host has connected.
     Accepted(ConnectionId),
+    /// The caller has shown this certificate, which the authority has signed. With TLS, this
+    /// precedes its first bytes.
+    Certified(ConnectionId, PeerCertificate),
     /// Bytes have arrived.
     Received(ConnectionId, BytesMut),
     /// The system has accepted the bytes of the [`NetAction::Send`] with this number.

@@ -103,7 +103,7 @@ impl Transport {
     pub(crate) fn review_own_settings(&mut self, settings: &Settings) {
         let Identity { replica, plan, .. } = self.identity();
         let founder = plan.as_ref().and_then(|it| it.members.get(replica));
-        let aliases = [self.address.as_ref(), founder.map(|it| &it.address)];
+        let aliases = [self.reached_address.as_ref(), founder.map(|it| &it.address)];
         self.peer_settings.own.may_form_alone = settings.may_form_alone(&aliases);
     }
 

@@ -46,6 +46,9 @@ impl Probe {
 impl Transport {
     /// Answers a caller, after a probe if another start of its host is recorded.
     pub(super) fn called(&mut self, caller: Link, hello: Box<Hello>) {
+        if let Some(refusal) = self.certificate_refusal(caller, &hello) {
+            return self.turn_away(caller, &hello, &refusal);
+        }
         let has_other_start = hello.cluster.is_some()
             && hello.cluster == self.cluster
             && self.starts.has_other(hello.from, hello.start);

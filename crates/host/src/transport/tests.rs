@@ -1,8 +1,8 @@
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use super::net::{ConnectionId, NetAction, NetEvent};
-use super::wire::{Frame, Purpose};
+use super::net::{ConnectionId, NetAction, NetEvent, PeerCertificate};
+use super::wire::{Frame, HelloAnswer, Purpose};
 use super::{Transport, TransportEvent};
 use crate::log::GroupId;
 use crate::membership::{ClusterId, Features, HostFence, HostId, Member, Members};
@@ -16,6 +16,8 @@ struct Pair {
     /// The id of each connection at both ends.
     connections: Vec<[ConnectionId; 2]>,
     accepted: u64,
+    /// The one address for which the certificate of each caller is valid. `None` without TLS.
+    certified: Option<&'static str>,
     events: [Vec<TransportEvent>; 2],
     _folders: [TempDir; 2],
 }
@@ -48,6 +50,7 @@ impl Pair {
             ends,
             connections: Vec::new(),
             accepted: 0,
+            certified: None,
             events: Default::default(),
             _folders: folders,
         }
@@ -69,6 +72,10 @@ impl Pair {
                 self.accepted += 1;
                 let mut ids = [ConnectionId::accepted(self.accepted); 2];
                 self.ends[1 - at].handle(NetEvent::Accepted(ids[0]));
+                if let Some(address) = self.certified {
+                    let certificate = PeerCertificate(Box::new(move |it| it == address));
+                    self.ends[1 - at].handle(NetEvent::Certified(ids[0], certificate));
+                }
                 ids[at] = id;
                 self.connections.push(ids);
             }
@@ -242,4 +249,37 @@ fn a_lost_connection_is_reported_changes_the_epoch_and_is_replaced() {
             .iter()
             .any(|it| matches!(it, TransportEvent::Reachable(id) if *id == peer))
     );
+}
+
+#[test]
+fn a_certificate_has_to_name_the_address_of_its_caller() {
+    for (name, expected) in [("127.0.0.1:1", commands()), ("client:1", Vec::new())] {
+        let mut pair = Pair::new([1, 1], [Features::ALL; 2]);
+        pair.certified = Some(name);
+        assert_eq!(pair.send(&commands()), expected);
+        let is_explained = pair.ends[0]
+            .problems()
+            .any(|it| it.to_string().contains("`advertise`"));
+        assert_eq!(is_explained, expected.is_empty());
+    }
+}
+
+#[test]
+fn silent_connections_keep_no_member_out() {
+    let mut pair = Pair::new([1, 1], [Features::ALL; 2]);
+    while pair.accepted < 2 * pair.ends[1].connections.limits.accepted as u64 {
+        pair.accepted += 1;
+        pair.ends[1].handle(NetEvent::Accepted(ConnectionId::accepted(pair.accepted)));
+    }
+    assert_eq!(pair.send(&commands()), commands());
+}
+
+#[test]
+fn a_misrouted_greeting_does_not_replace_the_advertised_address() {
+    let mut pair = Pair::new([1, 1], [Features::ALL; 2]);
+    let (end, other) = (&mut pair.ends[0], "127.0.0.1:2".to_owned());
+    end.call(other.clone());
+    let link = *end.roles.keys().next().unwrap();
+    end.answered(link, other, HelloAnswer::Greeting(end.greeting.clone()));
+    assert_eq!(end.hello(Purpose::Greet).address.unwrap(), "127.0.0.1:1");
 }

@@ -162,6 +162,7 @@ impl From<WriteError> for Error {
             | WriteError::NotCompared
             | WriteError::Fenced
             | WriteError::MayFormCluster
+            | WriteError::NoAddress
             | WriteError::TooFewHosts => ErrorKind::Conflict,
             _ => ErrorKind::Unavailable,
         };

@@ -381,3 +381,39 @@ fn wrong_settings_change_nothing() {
     refuses(listening.advertise("a").insecure(), "cannot also listen");
     assert!(!site.path("data").exists());
 }
+
+#[test]
+fn a_host_is_not_alive_without_its_runtime() {
+    let (site, runtime) = (Site::new(Link::Unix, Security::Insecure, 2), runtime());
+    let host = site.serve(0, &runtime).open(()).unwrap();
+    assert!(host.admin().is_alive());
+    drop(runtime);
+    assert!(!host.admin().is_alive());
+}
+
+#[test]
+fn a_listed_address_without_a_member_is_no_problem() {
+    let (directory, switch, runtime) = (TempDir::new().unwrap(), Switch::default(), runtime());
+    let _entered = runtime.enter();
+    let open = |name: &str, address: &str| {
+        let host = quick(directory.path().join(name))
+            .name(name)
+            .cluster(["a", "b"]);
+        switch
+            .attach(host, address, Ok)
+            .open(Counter::default())
+            .unwrap()
+    };
+    let [first, second] = ["a", "b"].map(|it| open(it, it));
+    assert_eq!(second.write_blocking("x"), Ok(1));
+    drop(second);
+    switch.0.lock().unwrap().remove("b");
+    wait_for_error(&first, "b", "refused");
+    let moved = open("b", "moved");
+    assert_eq!(moved.write_blocking("x"), Ok(2));
+    // The problem itself is kept for ten seconds, and each check of the list renews it.
+    let start = std::time::Instant::now();
+    wait_until(|| connector_error(&first, "b").is_none());
+    assert!(start.elapsed().as_secs() < 8);
+    wait_until(|| first.admin().health().is_healthy());
+}

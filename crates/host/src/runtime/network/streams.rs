@@ -89,13 +89,7 @@ impl Sockets {
                 };
                 let id = ConnectionId::accepted(number);
                 report(&network.events, NetEvent::Accepted(id));
-                let tls = network.tls.clone();
-                network.serve(id, None, async move {
-                    match tls {
-                        Some(tls) => tls.accept(pipe).await,
-                        None => Ok(Box::new(pipe) as PeerStream),
-                    }
-                });
+                network.serve(id, None, network.clone().secure_incoming(id, pipe));
             }
         });
     }

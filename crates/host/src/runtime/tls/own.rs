@@ -18,15 +18,18 @@ pub(super) struct OwnCertificate {
     pub(super) provider: Arc<CryptoProvider>,
 }
 
-impl OwnCertificate {
-    fn verify_name(&self, name: &ServerName<'_>) -> Result<(), Error> {
-        verify_server_name(&ParsedCertificate::try_from(&self.chain[0])?, name)
-    }
+pub(super) fn verify_name(
+    certificate: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+) -> Result<(), Error> {
+    verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
+}
 
+impl OwnCertificate {
     /// Returns whether the certificate is issued for this name. Checks neither its signature nor
     /// its expiry.
     pub(super) fn covers(&self, name: &ServerName<'_>) -> bool {
-        self.verify_name(name).is_ok()
+        verify_name(&self.chain[0], name).is_ok()
     }
 
     /// Returns why a host with the same authority would refuse the certificate. It must be valid
@@ -45,6 +48,8 @@ impl OwnCertificate {
             return Ok(());
         }
         // The certificate covers none of the names, so the error is that of the first one.
-        names.first().map_or(Ok(()), |name| self.verify_name(name))
+        names
+            .first()
+            .map_or(Ok(()), |name| verify_name(&self.chain[0], name))
     }
 }
