@@ -90,14 +90,12 @@ pub(super) fn names_stay_consistent(world: &mut World<'_>) {
     world.wait_until_healthy();
     world.cluster.machines[0].adjust = |it| it.name("z");
     world.cluster.end_process(0, false);
-    world.start(0);
-    world.next_look = world.cluster.now + 5 * SECOND;
-    world.wait_until("a host runs under another name", 4 * SECOND, |world| {
-        matches!(world.status(0, FIRST).state, State::Failed(_))
-    });
+    let error = world.error_of_start(0);
+    assert!(
+        matches!(error, Some(almadia_host::OpenError::OtherName { .. })),
+        "a host runs under another name"
+    );
     world.cluster.machines[0].adjust = std::convert::identity;
-    world.cluster.end_process(0, false);
-    world.next_look = world.cluster.now;
     a_replacement_is_refused_only_with_current_members(world);
 }
 

@@ -43,7 +43,7 @@ fn keep_writing(world: &mut World<'_>) {
 
 pub(super) fn a_large_snapshot_leaves_the_disk_to_writers(world: &mut World<'_>) {
     use_steps(world, 800);
-    world.wait_until_healthy();
+    world.prepare_growth();
     if world.has_disk() {
         // Such a state machine writes snapshots only for other hosts.
         return;

@@ -54,11 +54,7 @@ pub(super) fn a_single_host_grows(world: &mut World<'_>) {
         "a single host ignores a new list"
     );
     world.cluster.machines[0].adjust = |it| it.cluster::<String>([]);
-    world.wait_until_healthy();
-
-    world.cluster.end_process(0, false);
-    world.cluster.machines[0].may_form = false;
-    world.wait_until_healthy();
+    world.prepare_growth();
     world.cluster.machines[1].adjust = |it| it.cluster::<String>([]);
     world.begin_change(Some(1), None);
     world.pass(SECOND);

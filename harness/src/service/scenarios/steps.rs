@@ -118,6 +118,14 @@ impl World<'_> {
         });
     }
 
+    /// Lets a single host form its cluster, and restarts it with `join`, so that it can grow later.
+    pub(super) fn prepare_growth(&mut self) {
+        self.wait_until_healthy();
+        self.cluster.end_process(0, false);
+        self.cluster.machines[0].may_form = false;
+        self.wait_until_healthy();
+    }
+
     pub(super) fn begin_change(&mut self, add: Option<usize>, remove: Option<usize>) {
         self.operate(|operator, console| operator.begin_change(console, add, remove));
     }

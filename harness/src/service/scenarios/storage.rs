@@ -62,7 +62,7 @@ pub(super) fn entries_are_replaced_during_their_copy(world: &mut World<'_>) {
     let at = world.wait_until_healthy();
     let other = (at + 1) % 3;
     // A result opens the window of admission control for the next writes.
-    world.write(at, FIRST, 0);
+    world.write(at, FIRST, SMALL_LOG_BYTES / 8);
     world.pass(SECOND / 4);
     world.cluster.network.isolate(at, FOREVER);
     world.cluster.machines[at].has_hanging_copies = true;
@@ -87,7 +87,7 @@ pub(super) fn entries_are_replaced_during_their_copy(world: &mut World<'_>) {
     world.cluster.crash(at);
 }
 
-/// A host learns of a new member from its log, but cannot learn the features of this member.
+/// A host learns of a new member from its log, but never hears this member.
 pub(super) fn an_unknown_member_does_not_lift_the_limit(world: &mut World<'_>) {
     let group = world.second_group();
     let leader = world.wait_until_healthy();

@@ -95,7 +95,7 @@ pub(super) fn a_transfer_keeps_its_rate(world: &mut World<'_>) {
     world.cluster.config.snapshot_padding = 1200 << 10;
     world.cluster.config.max_log_bytes = Some(16 * SMALL_LOG_BYTES);
     world.cluster.config.limits.gain_bytes = 1;
-    world.wait_until_healthy();
+    world.prepare_growth();
     (0..10).for_each(|_| world.fill_log(0, FIRST));
     world.pass(SECOND);
     world.begin_change(Some(1), None);
@@ -153,7 +153,7 @@ fn a_replica_catches_up_beside_the_writers(world: &mut World<'_>) {
 
 pub(super) fn a_transfer_outlives_its_connection(world: &mut World<'_>) {
     world.cluster.config.snapshot_padding = 400 << 10;
-    world.wait_until_healthy();
+    world.prepare_growth();
     world.fill_log(0, FIRST);
     world.begin_change(Some(1), None);
     world.wait_until("no transfer is reported", 5 * SECOND, |world| {
@@ -192,7 +192,7 @@ pub(super) fn a_long_transfer_is_not_repeated(world: &mut World<'_>) {
     world.cluster.config.snapshot_padding = 75 << 10;
     world.cluster.config.limits.step_bytes = 1 << 20;
     (0..5).for_each(|_| world.create_group());
-    world.wait_until_healthy();
+    world.prepare_growth();
     let groups = world.operator.group_ids();
     groups.iter().for_each(|&it| world.fill_log(0, it));
     world.pass(3 * SECOND);
