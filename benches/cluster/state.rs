@@ -36,7 +36,7 @@ impl Clone for Book {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Notes {
     first: u64,
     count: u64,

@@ -22,7 +22,7 @@ struct Tenant {
     expires: Option<SystemTime>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Change {
     Use(Bytes),
     Expire,

@@ -32,7 +32,7 @@ const ROUNDS_OF_CLUSTER: usize = 3;
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Values(BTreeMap<u64, Bytes>);
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Change {
     Put { value: Bytes },
 }

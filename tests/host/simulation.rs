@@ -266,6 +266,10 @@ impl<const VERSION: u32, const FAULT: bool> Service for Sum<VERSION, FAULT> {
         self.0 += amount << u8::from(is_doubled);
         self.0
     }
+
+    fn needs_version(_: &u64) -> u32 {
+        1
+    }
 }
 
 impl<const VERSION: u32, const FAULT: bool> Placeable for Sum<VERSION, FAULT> {

@@ -96,7 +96,7 @@ use crate::host_engine::event::{Call, CallerRequest, Event};
 use crate::membership::CATALOG;
 use crate::placement::Kinds;
 use crate::runtime::mailbox::{Address, Mailbox};
-use crate::service::Bounds;
+use crate::service::{Bounds, Releases};
 use crate::status::published::Published;
 
 /// The number of calls of [`Placement::create`] that run at the same time on one host.
@@ -111,6 +111,7 @@ pub struct Host {
     /// Limits the concurrent calls that create placed groups.
     creations: Semaphore,
     bounds: Mutex<Bounds>,
+    releases: Mutex<Releases>,
     /// Whether the first group has a state machine of the user.
     has_first_state: bool,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -142,6 +143,7 @@ impl Host {
             kinds: engine.kinds(),
             creations: Semaphore::new(MAX_CREATIONS),
             bounds: Mutex::default(),
+            releases: Mutex::default(),
             has_first_state: first != TypeId::of::<()>(),
             thread: Mutex::default(),
         };

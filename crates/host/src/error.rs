@@ -320,7 +320,7 @@ pub enum CallError {
     /// The host could not write the command, or has not received its result.
     #[error(transparent)]
     Write(#[from] WriteError),
-    /// The command cannot be encoded, or does not come back completely when it is decoded.
+    /// The command cannot be encoded, or does not come back complete and equal when it is decoded.
     #[error("not applied: the command cannot be encoded and decoded again: {0}")]
     Command(String),
     /// The idempotency key is empty, or has more than 1,024 bytes.
@@ -334,14 +334,22 @@ pub enum CallError {
     /// key.
     #[error("the command was applied, but there is no reply: {0}")]
     Reply(String),
-    /// An earlier [strict call](crate::Replicated::call_once_strict) had the same key and another
-    /// command.
-    #[error("not applied: an earlier call had this key and another command. Use a new key")]
+    /// An earlier call with the same key has been applied, and had another command. This call has
+    /// no effect. But the earlier one may have been an attempt of it, whose command has changed
+    /// since, for example in a timestamp.
+    #[error(
+        "an earlier call with this key was applied, and had another command. Read the state to find out what it did, and send exactly the same command in each retry"
+    )]
     OtherCommand,
+    /// The group has no room for a new idempotency key, because it must keep the earlier ones.
+    #[error(
+        "not applied: the group has no room for a new key. Try again when earlier keys have expired, or raise `max_key_bytes`"
+    )]
+    TooManyKeys,
     /// A call with an idempotency key has come so late that the group may have forgotten another
     /// attempt with this key. This attempt has no effect.
     #[error(
-        "an earlier call may have been applied: the group may have forgotten its key. Read the state to find out, or raise `keep_keys` and `max_key_bytes`"
+        "an earlier call may have been applied: the group may have forgotten its key. Read the state to find out, or raise `keep_keys`"
     )]
     KeyForgotten,
     /// The leader has failed to [evaluate](crate::Transactional::evaluate) a transaction, for this
@@ -359,9 +367,9 @@ impl CallError {
             Self::Command(_)
             | Self::Key
             | Self::NeedsVersion(_)
-            | Self::OtherCommand
+            | Self::TooManyKeys
             | Self::Evaluation(_) => false,
-            Self::Reply(_) | Self::KeyForgotten => true,
+            Self::Reply(_) | Self::OtherCommand | Self::KeyForgotten => true,
         }
     }
 }

@@ -27,6 +27,7 @@ pub(crate) mod format;
 mod keys;
 pub(crate) mod own_types;
 pub(crate) mod reading;
+mod releases;
 mod served;
 pub(crate) mod sets;
 mod snapshot;
@@ -45,7 +46,11 @@ pub(crate) use self::consistency::{
     LeaderProgress, LocalStatus, StateComparison,
 };
 pub use self::effects::{EffectId, Effects, Work};
-pub use self::envelope::{Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
+pub use self::envelope::{
+    Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED, REPEATED, TOO_MANY_KEYS, decode_reply,
+    encode_call,
+};
+pub(crate) use self::releases::Releases;
 pub use self::served::Served;
 
 /// A replicated service with typed commands. The host encodes commands, replies and snapshots with
@@ -93,11 +98,7 @@ pub use self::served::Served;
 /// must not share memory that `apply` changes in place. Persistent collections make the clone free.
 /// The host also tries this soon after changes. It reports a state that [cannot be
 /// saved](crate::Problem::Machine) or that [does not come back equal](crate::Problem::Encoding). A
-/// call whose reply does not come back equal returns an error.
-///
-/// Commands have no `PartialEq`. So the host cannot see if `skip`, `untagged`, `flatten` on an
-/// `Option`, or `skip_serializing_if` with another default changes one. `apply` then receives the
-/// changed command, on all hosts.
+/// call whose command or reply does not come back equal returns an error.
 ///
 /// # Upgrades
 ///
@@ -106,16 +107,17 @@ pub use self::served::Served;
 /// upgrade without any pause:
 ///
 /// 1. Increase [`VERSION`](Self::VERSION).
-/// 2. Return the new version from [`needs_version`](Self::needs_version) for each new command, and
-///    for each one with a renamed field.
+/// 2. Return the old version from [`needs_version`](Self::needs_version) for each command that the
+///    old program applies in the same way. Return the new version for all others.
 /// 3. In `apply`, use new fields and new behaviour only if [`Context::version`] is high enough.
+/// 4. List the fields that you have removed in [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
 ///
 /// `docs/upgrade-rules.md` in the repository lists each ordinary change.
 pub trait Service:
     Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
 {
     /// A request to change the state. Usually, this is an enum.
-    type Command: Serialize + DeserializeOwned + Send + 'static;
+    type Command: Serialize + DeserializeOwned + PartialEq + Send + 'static;
     /// The result of a command.
     type Reply: Serialize + DeserializeOwned + PartialEq + Send + 'static;
 
@@ -128,19 +130,29 @@ pub trait Service:
     /// this.
     const VERSION: u32 = 1;
 
+    /// The names of the stored fields whose values this version drops on purpose.
+    ///
+    /// A removed field looks like a renamed one without its alias. So during an upgrade, a replica
+    /// pauses if it would drop the values of any other field, and the version does not rise. You can
+    /// delete a name when the version has risen and each replica has written a snapshot.
+    const REMOVED_FIELDS: &'static [&'static str] = &[];
+
     /// Applies a committed command, and returns its reply.
     ///
     /// This method must not panic, and must not wait for any group of this host: see
     /// [`StateMachine::apply`](crate::StateMachine::apply).
     fn apply(&mut self, command: Self::Command, context: &Context) -> Self::Reply;
 
-    /// Returns the first version that can apply this command. Default: 1.
+    /// Returns the first version that applies this command as its caller expects.
     ///
     /// While the group has a lower version, the command is refused with
     /// [`CallError::NeedsVersion`](crate::CallError::NeedsVersion). Otherwise, older programs apply
     /// the command, and ignore added fields until their upgrade.
+    ///
+    /// The default of 0 declares nothing. A call then needs [`VERSION`](Self::VERSION), so upgraded
+    /// hosts refuse all calls until the upgrade is complete. A timer then needs no version.
     fn needs_version(_command: &Self::Command) -> u32 {
-        1
+        0
     }
 
     /// Returns the time of the next timer, and its command. The host calls this after each batch of
@@ -155,6 +167,14 @@ pub trait Service:
     /// ones. So let `apply` create such a timer only if [`Context::version`] allows it.
     fn next_timer(&self) -> Option<(SystemTime, Self::Command)> {
         None
+    }
+}
+
+/// Returns the version that a group needs for the command of a caller.
+fn needed_by_call<S: Service>(command: &S::Command) -> u32 {
+    match S::needs_version(command) {
+        0 => S::VERSION,
+        declared => declared,
     }
 }
 

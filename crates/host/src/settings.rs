@@ -110,20 +110,14 @@ pub enum Divergence {
     /// The host compares nothing.
     #[serde(alias = "Ignore", alias = "IGNORE")]
     Ignore,
-    /// The host reports differences in its [status](crate::Status::problems), and continues.
+    /// The host reports differences in its [status](crate::Status::problems), and continues. Callers
+    /// can then get wrong results.
     #[serde(alias = "Report", alias = "REPORT")]
     Report,
-    /// The host also pauses its replica if that differs from a majority.
+    /// The host also pauses its replica if that differs from a majority. Without a majority that
+    /// agrees, a replica serves no caller while it differs from its leader.
     #[serde(alias = "Stop", alias = "STOP")]
     Stop,
-}
-
-impl Divergence {
-    /// Returns the configured reaction to diverging replicas, or the default: `Stop` for a service,
-    /// and `Report` otherwise.
-    pub(crate) fn chosen(setting: Option<Self>, is_service: bool) -> Self {
-        setting.unwrap_or(if is_service { Self::Stop } else { Self::Report })
-    }
 }
 
 /// The settings that [`HostBuilder`](crate::HostBuilder) collects.
@@ -187,6 +181,8 @@ pub(crate) fn zone_key(zone: &str) -> impl Iterator<Item = char> {
 impl Settings {
     /// The default of `keep_keys`.
     pub const KEY_TIME: Duration = Duration::from_secs(600);
+    /// The default of `max_key_bytes`.
+    pub(crate) const KEY_BYTES: u64 = 128 << 20;
 
     pub(crate) fn new(directory: PathBuf) -> Self {
         Self {
@@ -215,7 +211,7 @@ impl Settings {
             max_clock_offset: Duration::from_secs(1),
             key_limits: KeySettings {
                 lifetime: Self::KEY_TIME,
-                max_bytes: 64 << 20,
+                max_bytes: Self::KEY_BYTES,
             },
             held_version: u32::MAX,
             compatible_with: None,

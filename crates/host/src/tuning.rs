@@ -281,6 +281,12 @@ pub(crate) const LARGE_TRIAL_FACTOR: u64 = 300;
 pub(crate) const BUSY_ENTRIES: u64 = 50;
 pub(crate) const BUSY_TRIAL_PAUSE_FACTOR: f64 = 1000.0;
 
+/// A changed state is compared with the other replicas this number of ticks after its trial.
+pub(crate) const COMPARISON_DELAY_TICKS: u64 = 10 * ELECTION_TICKS;
+/// The pause after such a comparison takes this many times as long as the trial. Each of three hosts
+/// begins comparisons, and one can cost each replica four trials. So they take at most 2% of a core.
+pub(crate) const COMPARISON_PAUSE_FACTOR: f64 = 600.0;
+
 /// After this number of ticks, the next job begins even if the last one has not ended.
 pub(crate) const LOST_TRIAL_TICKS: u64 = 600 * ELECTION_TICKS;
 

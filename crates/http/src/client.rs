@@ -1,10 +1,12 @@
 //! The client: typed calls to a cluster of which it is no member.
 //!
 //! `connection` sends one request to one host. This module chooses the host, and repeats the
-//! request. `leaders` knows the best host for each group. `watch` follows a query.
+//! request. `leaders` knows the best host for each group. `releases` lets groups forget keys.
+//! `watch` follows a query.
 
 pub(crate) mod connection;
 mod leaders;
+mod releases;
 mod watch;
 
 use std::fmt;
@@ -18,15 +20,17 @@ use almadia_host::{Placeable, Service};
 use bytes::Bytes;
 use hyper::Method;
 use parking_lot::Mutex;
+use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{sleep, timeout};
 
 use self::connection::{Connector, Request, escape, read_all};
 use self::leaders::Leaders;
+use self::releases::Releases;
 pub use self::watch::RemoteWatch;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::TIMEOUT;
-use crate::protocol::{AGE, HOST_ID, KEY, LEADER, MESSAGE_PACK, to_message_pack};
+use crate::protocol::{AGE, HOST_ID, KEY, LEADER, MESSAGE_PACK, RELEASED, to_message_pack};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -44,6 +48,7 @@ struct Shared {
     /// The position of the host that gets the next request for a group without a known leader.
     current: AtomicUsize,
     leaders: Mutex<Leaders>,
+    releases: Mutex<Releases>,
     timeout: Duration,
     attempt_timeout: Duration,
 }
@@ -108,6 +113,7 @@ impl ClientBuilder {
             // So the clients of many processes spread over the hosts.
             current: AtomicUsize::new(rand::random_range(0..self.urls.len())),
             leaders: Mutex::new(Leaders::new(self.urls.len())),
+            releases: Mutex::default(),
             timeout: self.timeout,
             attempt_timeout: self.attempt_timeout,
         })))
@@ -296,6 +302,21 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     rmp_serde::from_slice(bytes).map_err(failed)
 }
 
+/// Encodes a command, unless the server would decode another one. A command that differs from
+/// itself, as with a NaN, cannot be compared.
+fn encode_command<C: Serialize + DeserializeOwned + PartialEq>(
+    command: &C,
+) -> Result<Bytes, Error> {
+    let bytes = to_message_pack(command, ErrorKind::Invalid)?;
+    if decode::<C>(&bytes).is_ok_and(|it| it != *command) && C::eq(command, command) {
+        return Err(Error::new(
+            ErrorKind::Invalid,
+            "the command is not equal after its encoding. Look for `skip`, `untagged` and `default`",
+        ));
+    }
+    Ok(bytes.into())
+}
+
 impl<S> RemoteGroup<S> {
     fn request(&self, route: &str, body: &Bytes) -> Request {
         Request::new(Method::POST, format!("{}/{route}", self.path))
@@ -314,23 +335,40 @@ impl<S: Service> RemoteGroup<S> {
     ///
     /// [`Error::may_be_applied`] returns whether the command may have had an effect.
     pub async fn call(&self, command: S::Command) -> Result<S::Reply, Error> {
-        self.call_once(&format!("{:032x}", rand::random::<u128>()), command)
-            .await
+        let (key, attempts) = (
+            format!("{:032x}", rand::random::<u128>()),
+            AtomicUsize::new(0),
+        );
+        let reply = self.call_with_key(&key, command, &attempts).await?;
+        if attempts.into_inner() == 1 {
+            self.client.0.releases.lock().add(&self.path, key);
+        }
+        Ok(reply)
     }
 
     /// Like [`call`](Self::call), with your own key of visible ASCII characters. Later calls with
     /// this key return the first reply, while the group
-    /// [keeps](almadia_host::HostBuilder::keep_keys) it.
+    /// [keeps](almadia_host::HostBuilder::keep_keys) it. With another command, they return an
+    /// error of the kind [`Conflict`](ErrorKind::Conflict).
     ///
     /// # Errors
     ///
     /// The same errors as [`call`](Self::call).
     pub async fn call_once(&self, key: &str, command: S::Command) -> Result<S::Reply, Error> {
-        let (body, first) = (
-            to_message_pack(&command, ErrorKind::Invalid)?.into(),
-            Instant::now(),
-        );
+        self.call_with_key(key, command, &AtomicUsize::new(0)).await
+    }
+
+    /// Repeats a command under this key, and counts the `attempts`.
+    async fn call_with_key(
+        &self,
+        key: &str,
+        command: S::Command,
+        attempts: &AtomicUsize,
+    ) -> Result<S::Reply, Error> {
+        let (body, first) = (encode_command(&command)?, Instant::now());
+        let released = self.client.0.releases.lock().take(&self.path);
         let reply = self.client.persist(&self.path, |at, is_retry| {
+            attempts.fetch_add(1, Relaxed);
             let Shared {
                 timeout,
                 attempt_timeout,
@@ -341,6 +379,9 @@ impl<S: Service> RemoteGroup<S> {
                 .request("call", &body)
                 .header(KEY, key)
                 .header(TIMEOUT, u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
+            if let Some(keys) = &released {
+                request = request.header(RELEASED, keys);
+            }
             if is_retry {
                 request = request.header(AGE, first.elapsed().as_millis() + 1);
             }

@@ -11,6 +11,8 @@ pub(crate) const MESSAGE_PACK: &str = "application/vnd.msgpack";
 pub(crate) const KEY: &str = "idempotency-key";
 /// Marks a retry of a call. The value is the time since the first attempt, in milliseconds.
 pub(crate) const AGE: &str = "almadia-repeats-after-ms";
+/// Lists earlier keys of the same group that the client will not use again, separated by spaces.
+pub(crate) const RELEASED: &str = "almadia-released-keys";
 /// The time for which the caller of a command waits, in milliseconds.
 pub(crate) const TIMEOUT: &str = "almadia-timeout-ms";
 /// Marks the reply to a call that a host has passed on. The value is the id of the leader's host.

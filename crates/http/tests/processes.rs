@@ -39,6 +39,10 @@ impl Service for NewWallet {
         self.0.apply(command, context)
     }
 
+    fn needs_version(_: &Command) -> u32 {
+        1
+    }
+
     fn next_timer(&self) -> Option<(SystemTime, Command)> {
         self.0.next_timer()
     }

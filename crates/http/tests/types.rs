@@ -5,7 +5,7 @@ use std::sync::Barrier;
 use std::time::Duration;
 
 use almadia_host::{Context, Host, Placeable, Policy, Served, Service};
-use almadia_http::{Api, ServerConfig};
+use almadia_http::{Api, Client, ErrorKind, ServerConfig};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -22,10 +22,11 @@ static PAUSE: Barrier = Barrier::new(2);
 struct Notes(Vec<u8>);
 
 /// The wallet has a type with the same name.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
 enum Command {
     Set(Vec<u8>),
     Pause,
+    Skip(#[serde(skip)] u8, u8),
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -38,6 +39,7 @@ impl Service for Notes {
     fn apply(&mut self, command: Command, _: &Context) {
         match command {
             Command::Set(all) => self.0 = all,
+            Command::Skip(skipped, kept) => self.0 = vec![skipped, kept],
             Command::Pause => (0..2).for_each(|_| _ = PAUSE.wait()),
         }
     }
@@ -63,6 +65,7 @@ async fn start(keep_keys: Duration) -> (Address, TempDir) {
     let builder = Host::builder(folder.path())
         .min_free_bytes(0)
         .max_log_bytes(0)
+        .max_key_bytes(4096)
         .keep_keys(keep_keys);
     let host = builder
         .kind("notes", |_| Served::new(Notes::default()))
@@ -207,4 +210,32 @@ async fn the_document_has_the_types_of_each_service() {
     assert!(resolve("#/components/schemas/CommandHold").contains("seconds"));
     assert!(!response.body.contains("expire") && !response.body.contains(r#""enum": []"#));
     assert!(resolve("#/components/schemas/Problem").contains("may_be_applied"));
+}
+
+#[tokio::test]
+async fn a_client_releases_only_its_own_keys_and_sends_no_changed_command() {
+    let (server, _folder) = start(Duration::from_secs(600)).await;
+    let client = Client::builder([format!("http://{}", server.address)]);
+    let client = client.timeout(Duration::from_secs(1)).build().unwrap();
+    for name in ["notes", "first"] {
+        let (group, set) = (client.group::<Notes>(name), |it| Command::Set(vec![it]));
+        let changed = group.call(Command::Skip(1, 2)).await.unwrap_err();
+        assert_eq!(changed.kind(), ErrorKind::Invalid);
+        group.call_once("own", set(1)).await.unwrap();
+        // The memory has room for 34 keys.
+        for number in 0..100 {
+            group.call(set(number)).await.unwrap();
+        }
+        let other = group.call_once("own", set(2)).await.unwrap_err();
+        assert!(other.kind() == ErrorKind::Conflict && other.may_be_applied());
+        let mut number = 0;
+        let full = loop {
+            number += 1;
+            assert!(number < 100, "the group drops keys");
+            if let Err(error) = group.call_once(&number.to_string(), set(3)).await {
+                break error;
+            }
+        };
+        assert!(full.to_string().contains("max_key_bytes") && !full.may_be_applied());
+    }
 }

@@ -8,7 +8,7 @@ mod retries;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use almadia_host::host_engine::{Key, Settings};
+use almadia_host::host_engine::{Key, KeyFormat, Settings};
 use bytes::Bytes;
 
 use self::retries::Retries;
@@ -30,7 +30,7 @@ pub(crate) fn key(name: u64, keep_milliseconds: u64, max_bytes: u64) -> Key {
         name: name.to_string().into(),
         keep_milliseconds,
         max_bytes,
-        is_strict: false,
+        format: KeyFormat::Uncompared,
     }
 }
 
@@ -211,9 +211,21 @@ impl Clients {
             .get(self.dice.position(20))
             .filter(|it| it.0 == group)
             .cloned();
+        let has_ended_upgrade = console
+            .handle(at, FIRST)
+            .is_some_and(|it| it.status().has_ended_upgrade);
+        // Keys of all formats meet in one group, as they do during an upgrade.
+        let key = |name, time, max_bytes| Key {
+            format: match name % 3 {
+                0 => KeyFormat::Uncompared,
+                1 if has_ended_upgrade => KeyFormat::Kept { released: vec![] },
+                _ => KeyFormat::Compared,
+            },
+            ..key(name, time, max_bytes)
+        };
         if console.settings().forgets_keys {
             let (name, time) = (self.dice.below(8), [100, 2000][self.dice.position(2)]);
-            if self.dice.chance(500) && console.handle(at, FIRST)?.status().has_ended_upgrade {
+            if self.dice.chance(500) && has_ended_upgrade {
                 let key = key(console.next_number(), time, FEW_BYTES);
                 let call = console.typed_command(
                     (at, group),
@@ -242,12 +254,6 @@ impl Clients {
             .dice
             .chance(300)
             .then(|| key(console.next_number(), KEY_TIME, u64::MAX));
-        // A retry has the same command, so a strict call must never fail.
-        let is_strict = !console.settings().lacks_features();
-        let key = key.map(|it| Key {
-            is_strict: is_strict && it.name.len() % 2 == 0,
-            ..it
-        });
         let (bytes, text) =
             console.typed_command((at, group), handle.as_ref(), &mut self.dice, key.as_ref())?;
         if key.is_some() {

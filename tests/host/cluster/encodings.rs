@@ -1,5 +1,5 @@
 //! Services whose values change in their encoding, cannot be encoded, or take long. Also many
-//! timers, and strict keys.
+//! timers, and reused keys.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -43,7 +43,7 @@ struct Odd {
     cache: u8,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Command {
     Deny,
     Patch,
@@ -53,6 +53,8 @@ enum Command {
     Ring,
     Pad(String),
     Pay(BTreeMap<String, (u8, u8)>),
+    Tag(std::collections::HashSet<u8>),
+    Judge(Vec<Verdict>, f64),
 }
 
 impl Service for Odd {
@@ -70,7 +72,7 @@ impl Service for Odd {
             Command::Reset => *self = Self::default(),
             Command::SetTimers(count) => self.timers = count,
             Command::Ring => self.timers -= 1,
-            Command::Pad(_) | Command::Pay(_) => {}
+            Command::Pad(_) | Command::Pay(_) | Command::Tag(_) | Command::Judge(..) => {}
         }
         (Verdict::Granted, f64::NAN)
     }
@@ -183,15 +185,29 @@ fn equal_timers_fire_without_a_pause() {
 }
 
 #[test]
-fn a_strict_key_refuses_another_command_also_after_a_snapshot() {
+fn a_used_key_refuses_another_command_also_after_a_snapshot() {
     let directory = TempDir::new().unwrap();
     let pay = |accounts| Command::Pay([("rent".to_owned(), accounts)].into());
+    let tags = || Command::Tag((0..100).collect());
     for _ in 0..2 {
         let host = alone(&directory).serve(Odd::default()).unwrap();
-        assert!(block_on(host.call_once_strict("key", pay((1, 2)))).is_ok());
-        let error = block_on(host.call_once_strict("key", pay((2, 1)))).unwrap_err();
-        assert!(error == CallError::OtherCommand && !error.may_be_applied());
-        assert!(block_on(host.call_once("key", pay((2, 1)))).is_ok());
+        assert!(block_on(host.call_once("key", pay((1, 2)))).is_ok());
+        let error = block_on(host.call_once("key", pay((2, 1)))).unwrap_err();
+        assert!(error == CallError::OtherCommand && error.may_be_applied());
+        // Each of these sets has another order.
+        assert!((0..3).all(|_| block_on(host.call_once("set", tags())).is_ok()));
         pad(&host, 2);
+    }
+}
+
+#[test]
+fn a_command_that_its_encoding_changes_is_refused() {
+    let directory = TempDir::new().unwrap();
+    let host = alone(&directory).serve(Odd::default()).unwrap();
+    let changed = host.call_blocking(Command::Judge(vec![Verdict::Denied], 0.0));
+    assert!(matches!(changed, Err(CallError::Command(_))), "{changed:?}");
+    for number in [0.0, f64::NAN] {
+        let command = Command::Judge(vec![Verdict::Granted], number);
+        assert!(host.call_blocking(command).is_ok());
     }
 }

@@ -20,7 +20,7 @@ use super::{Counter, TIMEOUT, builder, sockets, wait_until};
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Words(BTreeSet<String>);
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(super) enum Edit {
     Add(String),
     KeepBelow(String, bool),

@@ -229,11 +229,20 @@ fn a_retry_behind_a_burst_is_not_applied_again() {
         Ok(true)
     );
     assert_eq!(
-        calls.into_iter().map(block_on).collect::<Vec<_>>().pop(),
-        Some(Err(CallError::KeyForgotten))
+        Vec::from_iter(calls.into_iter().map(block_on))
+            .pop()
+            .unwrap()
+            .map_err(|it| it.may_be_applied()),
+        Err(true),
+        "the key stays, and its reply has made room for other keys"
     );
-    thread::sleep(Duration::from_secs(1));
-    assert_eq!(block_on(host.call_once("later", 0)), Ok(1));
+    assert_eq!(host.read_blocking(|it| it.0), Ok(1));
+    assert_eq!(
+        block_on(host.call_once("later", 0)),
+        Err(CallError::TooManyKeys)
+    );
+    host.release_key("own");
+    assert!(block_on(host.call_once("later", 0)).is_ok());
 }
 
 #[test]
@@ -254,9 +263,9 @@ fn a_host_that_keeps_no_keys_refuses_no_first_attempt() {
         assert_eq!(block_on(placed.call(0)), Ok(0));
         for round in 0..10 {
             thread::sleep(Duration::from_millis(5));
-            let [key, strict] = ["key", "strict"].map(|it| format!("{it} {round}"));
+            let [key, other] = ["key", "other"].map(|it| format!("{it} {round}"));
             assert_eq!(block_on(host.call_once(&key, 1)), Ok(2 * round + 1));
-            let reply = block_on(host.call_once_strict(strict, 1));
+            let reply = block_on(host.call_once(other, 1));
             assert_eq!(reply, Ok(2 * round + 2));
             assert_eq!(block_on(placed.call_once(&key, 1)), Ok(round + 1));
         }

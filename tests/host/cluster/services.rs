@@ -122,13 +122,13 @@ fn verify_finds_a_state_that_no_reply_shows_in_any_group() {
     assert_eq!(hosts[2].write_blocking("x"), Ok(2));
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind")]
 enum OldCommand {
     Add { amount: u64 },
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind")]
 enum NewCommand {
     Add {
@@ -170,6 +170,10 @@ impl<const VERSION: u32> Service for New<VERSION> {
         let times = if context.version == VERSION { times } else { 0 };
         (self.sum, self.repetitions) = (self.sum + amount * (1 + times), self.repetitions + times);
         self.clone()
+    }
+
+    fn needs_version(_: &NewCommand) -> u32 {
+        1
     }
 }
 
@@ -254,10 +258,21 @@ impl StateMachine for Letters {
 }
 
 #[test]
+fn a_state_machine_whose_results_differ_stops() {
+    let three = Three::new();
+    let letters = |error| Letters(Counter::default(), error, true);
+    let hosts = [(0, 0), (1, 0), (2, 1)].map(|it| three.host(it.0).open(letters(it.1)).unwrap());
+    assert_eq!(hosts[0].write_blocking("a"), Ok(1));
+    wait_for(&hosts[2], is_paused);
+    assert!(hosts[2].read_blocking(|it| it.0.0).is_err());
+    assert_eq!(hosts[0].write_blocking("b"), Ok(2));
+}
+
+#[test]
 fn a_state_machine_reports_its_divergence_and_pauses_at_an_unknown_command() {
     let three = Three::new();
     let open = |at, error, is_new| {
-        let host = three.host(at);
+        let host = three.host(at).on_divergence(Divergence::Report);
         host.open(Letters(Counter::default(), error, is_new))
             .unwrap()
     };
@@ -286,7 +301,7 @@ impl Chain {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Excess {
     Carry(Chain, String),
     Reply(u64, usize),
@@ -294,7 +309,7 @@ enum Excess {
     Unreadable(Renamed),
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Renamed {
     #[serde(rename(serialize = "other"))]
     field: u8,

@@ -1,8 +1,9 @@
 //! The upgrades of services in `docs/upgrade-rules.md`. `cases` has the changes of values,
 //! `timers` those of timers, and this file has the other rows. `renamed` runs changed names in the
-//! simulator.
+//! simulator. `defaults` has programs that declare too little.
 
 mod cases;
+mod defaults;
 mod programs;
 mod renamed;
 mod timers;
@@ -15,7 +16,7 @@ use almadia_host_tests::{TIMEOUT, wait_until};
 use pollster::block_on;
 use tempfile::TempDir;
 
-use self::programs::{Careless, Change, Command, List, New, Old, Value};
+use self::programs::{Change, Command, List, Mistaken, New, Old, Value};
 use super::services::{Three, wait_for};
 use super::{alone, files};
 
@@ -44,7 +45,7 @@ fn a_forgotten_alias_is_found_in_a_backup_and_its_values_are_set_aside() {
     drop(old);
     let (backup, careless) = (
         BackupFile::open(&whole).unwrap(),
-        List::<Careless, 2>::default,
+        List::<Mistaken, 2>::default,
     );
     for lost in [
         check_backup(&single, careless()),
@@ -83,7 +84,7 @@ fn a_corrected_program_with_the_same_version_condemns_no_replica() {
     let value = Old::of(Change::ForgottenAlias, 1);
     old[0].call_blocking(Command::Put(value)).unwrap();
     drop(old);
-    let careless = |at| three.host(at).serve(List::<Careless, 2>::default());
+    let careless = |at| three.host(at).serve(List::<Mistaken, 2>::default());
     let [first, second, third] = [0, 1, 2].map(|at| careless(at).unwrap());
     for host in [&first, &second, &third] {
         wait_for(host, |it| it.version == Some(2));

@@ -22,7 +22,7 @@ pub(crate) struct Job {
     pub(crate) attempt: u64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Command {
     Add { text: String },

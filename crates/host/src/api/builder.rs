@@ -211,8 +211,11 @@ impl HostBuilder {
     }
 
     /// Sets what this host does if the results of its replicas differ from those of other hosts.
-    /// Use the same value on all hosts. Default: [`Divergence::Stop`] for a
-    /// [`Service`](crate::Service), and [`Divergence::Report`] for other state machines.
+    /// Use the same value on all hosts. Default: [`Divergence::Stop`].
+    ///
+    /// The hosts also compare the states of a [`Service`](crate::Service) in the background. Those
+    /// of other state machines are compared only by `verify`, as bytes. Equal states need not have
+    /// equal bytes, so such a difference stops a replica only if you call this method with `Stop`.
     ///
     /// The replies of a service are compared as decoded values. The results of other state machines
     /// must have equal bytes. Each group keeps up to 32 MiB of replies or hashes for up to 30
@@ -249,12 +252,13 @@ impl HostBuilder {
     }
 
     /// Limits the memory of each group for the keys of [`call_once`](Replicated::call_once), in
-    /// bytes. Default: 64 MiB. Minimum: 4 KiB.
+    /// bytes. Default: 128 MiB. Minimum: 4 KiB.
     ///
-    /// Half of it is for the keys, each of which counts as its size plus 200 bytes. Beyond that,
-    /// the oldest keys are dropped early, and the metric `almadia_keys_dropped_early` counts them.
-    /// The other half is for the replies. A key whose reply was dropped still prevents a second
-    /// application.
+    /// Each key counts as 120 bytes, so the default holds 1.1 million. Replies can use what is left,
+    /// up to half of the memory. A key whose reply was dropped still prevents a second application.
+    /// A group that is full of keys refuses new ones with
+    /// [`TooManyKeys`](crate::CallError::TooManyKeys), until others expire or are
+    /// [released](Replicated::release_key).
     pub fn max_key_bytes(mut self, bytes: u64) -> Self {
         self.settings.key_limits.max_bytes = bytes.max(4 << 10);
         self

@@ -18,7 +18,7 @@ use crate::error::WriteError;
 use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
 use crate::service::REFUSED;
-use crate::service::{Key, Service, decode_reply, encode_call};
+use crate::service::{Key, KeyFormat, Service, decode_reply, encode_call};
 
 impl Host {
     /// Returns whether calls with idempotency keys carry a bound: a time by which replicas detect
@@ -42,6 +42,22 @@ impl Host {
         self.published.has_bounds.load(Relaxed)
     }
 
+    /// Builds an idempotency key with the limits of this host, in the latest format that the
+    /// cluster has enabled. It takes the waiting releases for this group.
+    fn key(&self, group: GroupId, name: &[u8]) -> Key {
+        let (keep_milliseconds, max_bytes) = self.key_limits();
+        let released = self.releases.lock().take(group.0);
+        Key {
+            name: Bytes::copy_from_slice(name),
+            keep_milliseconds,
+            max_bytes,
+            format: match self.published.keeps_keys.load(Relaxed) {
+                true => KeyFormat::Kept { released },
+                false => KeyFormat::Compared,
+            },
+        }
+    }
+
     /// Sends a call with an idempotency key through `write`, and returns its reply. Retries if only
     /// an outdated bound has caused a refusal. `earlier` is the time of the first attempt if the
     /// caller is retrying.
@@ -50,14 +66,15 @@ impl Host {
         group: GroupId,
         timeout: Option<Duration>,
         command: S::Command,
-        key: Key,
+        name: &[u8],
         earlier: Option<Instant>,
         write: impl Fn(Bytes) -> F,
     ) -> Result<S::Reply, CallError> {
+        let first = earlier.unwrap_or_else(Instant::now);
+        let key = self.key(group, name);
         let call = encode_call::<S>(&command, Some(&key))?;
         // A command can need far more memory than its encoding.
         drop(command);
-        let first = earlier.unwrap_or_else(Instant::now);
         // A bound protects a call for as long as keys are kept. If they are not kept at all, the
         // horizon is always the present, and the replicas would refuse each new key.
         let needs_bound = key.keep_milliseconds > 0 || earlier.is_some();

@@ -25,7 +25,7 @@ use crate::placement::{
     encode_limited,
 };
 use crate::runtime::block_on;
-use crate::service::{Key, Served, Service, decode_reply, encode_call};
+use crate::service::{Served, Service, decode_reply, encode_call};
 use crate::status::Verification;
 
 /// The handle of a placed group. It works on every host, with or without a replica, and follows the
@@ -454,8 +454,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let key = self.client.host.key(key.as_ref());
-        self.call_with_key(command, key, None).await
+        self.call_with_key(command, key.as_ref(), None).await
     }
 
     /// Like [`Replicated::call_again`](crate::Replicated::call_again). It waits while the leader
@@ -486,22 +485,16 @@ impl<S: Service + Placeable> Placed<Served<S>> {
             }
         })?;
         check_key_span((&span[..]).try_get_u64_le().unwrap_or(0), first.elapsed())?;
-        self.call_with_key(command, self.client.host.key(key.as_ref()), Some(first))
-            .await
+        self.call_with_key(command, key.as_ref(), Some(first)).await
     }
 
-    /// Like [`Replicated::call_once_strict`](crate::Replicated::call_once_strict).
-    ///
-    /// # Errors
-    ///
-    /// The same errors as [`call`](Self::call), and [`CallError::OtherCommand`].
-    pub async fn call_once_strict(
-        &self,
-        key: impl AsRef<[u8]>,
-        command: S::Command,
-    ) -> Result<S::Reply, CallError> {
-        let key = self.client.host.strict_key(key.as_ref());
-        self.call_with_key(command, key, None).await
+    /// Like [`Replicated::release_key`](crate::Replicated::release_key).
+    pub fn release_key(&self, key: impl AsRef<[u8]>) {
+        self.client
+            .host
+            .releases
+            .lock()
+            .add(self.id.0, key.as_ref());
     }
 
     /// Sends a call with an idempotency key to this group. For a retry, `earlier` is the time of
@@ -509,7 +502,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
     async fn call_with_key(
         &self,
         command: S::Command,
-        key: Key,
+        key: &[u8],
         earlier: Option<Instant>,
     ) -> Result<S::Reply, CallError> {
         let Client { host, timeout } = &self.client;

@@ -11,7 +11,7 @@ use super::writing::OnOverload;
 use crate::error::{CallError, OpenError, WriteError};
 use crate::machine::Machine;
 use crate::runtime::block_on;
-use crate::service::{Key, Served, Service, decode_reply, encode_call};
+use crate::service::{Served, Service, decode_reply, encode_call};
 use crate::status::published::KeySettings;
 
 /// The handle of a [`Service`]. In addition to [`call`](Replicated::call), it has all methods of
@@ -40,25 +40,6 @@ impl Host {
             lifetime.as_millis().try_into().unwrap_or(u64::MAX),
             max_bytes,
         )
-    }
-
-    /// Builds an idempotency key with this host's limits.
-    pub(super) fn key(&self, name: &[u8]) -> Key {
-        let (keep_milliseconds, max_bytes) = self.key_limits();
-        Key {
-            name: Bytes::copy_from_slice(name),
-            keep_milliseconds,
-            max_bytes,
-            is_strict: false,
-        }
-    }
-
-    /// Builds an idempotency key that refuses a retry with another command.
-    pub(super) fn strict_key(&self, name: &[u8]) -> Key {
-        Key {
-            is_strict: true,
-            ..self.key(name)
-        }
     }
 }
 
@@ -94,8 +75,9 @@ impl<S: Service> ServiceHandle<S> {
     }
 
     /// Like [`call`](Self::call), but applies only the first command with this key. Later calls
-    /// with the key return the first reply, on any host, even if their command differs. So a client
-    /// can retry a call after any error.
+    /// with the key return the first reply, on any host. So a client can retry a call after any
+    /// error. The same key with another command gives [`CallError::OtherCommand`]. The commands of
+    /// programs with different [versions](Service::VERSION) cannot be compared.
     ///
     /// This idempotency key is a request id of the client, with 1 to 1,024 bytes.
     /// [`keep_keys`](HostBuilder::keep_keys) sets how long it is kept. If the call waits for about
@@ -108,25 +90,22 @@ impl<S: Service> ServiceHandle<S> {
     /// # Errors
     ///
     /// The same errors as [`call`](Self::call). They describe only this call, and not earlier ones
-    /// with the key.
+    /// with the key. [`CallError::TooManyKeys`] if the group has no room for a new key.
     #[doc(alias = "idempotent", alias = "idempotency_key")]
     pub async fn call_once(
         &self,
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let key = self.host.key(key.as_ref());
-        self.call_with_key(command, key, None).await
+        self.call_with_key(command, key.as_ref(), None).await
     }
 
     /// Retries a [`call_once`](Self::call_once) that was first made at the time `first`, unless the
     /// group may have forgotten its key.
     ///
-    /// Under a high load, [`max_key_bytes`](HostBuilder::max_key_bytes) ends the life of a key long
-    /// before [`keep_keys`](HostBuilder::keep_keys) does. So the call first asks for how long the
-    /// group has all keys. It continues only if that is twice the time since `first`. All hosts
-    /// need the same two settings for this. The replicas check the time `first` again when they
-    /// apply the call.
+    /// The call continues only if the group has all keys of twice the time since `first`. All hosts
+    /// need the same [`keep_keys`](HostBuilder::keep_keys) for this. The replicas check the time
+    /// `first` again when they apply the call.
     ///
     /// # Errors
     ///
@@ -148,27 +127,20 @@ impl<S: Service> ServiceHandle<S> {
             }
         })?;
         check_key_span(span, first.elapsed())?;
-        self.call_with_key(command, self.host.key(key.as_ref()), Some(first))
-            .await
+        self.call_with_key(command, key.as_ref(), Some(first)).await
     }
 
-    /// Like [`call_once`](Self::call_once), but returns [`CallError::OtherCommand`] if an earlier
-    /// strict call had this key and another command.
+    /// Lets the group forget the key of a [`call_once`](Self::call_once) before its time. So keys
+    /// need little memory, however many calls there are.
     ///
-    /// The call compares the encodings, so a command must not contain a `HashSet`. It does not
-    /// compare the commands of programs with different [versions](Service::VERSION). A host with a
-    /// release of this crate that lacks this call pauses at it.
-    ///
-    /// # Errors
-    ///
-    /// The same errors as [`call_once`](Self::call_once), and [`CallError::OtherCommand`].
-    pub async fn call_once_strict(
-        &self,
-        key: impl AsRef<[u8]>,
-        command: S::Command,
-    ) -> Result<S::Reply, CallError> {
-        let key = self.host.strict_key(key.as_ref());
-        self.call_with_key(command, key, None).await
+    /// Release a key only if its sole attempt has been answered, and no one will use it again. After
+    /// several attempts, another one can still arrive, and would be applied again. This call sends
+    /// nothing: the next call with a key on this host carries the release.
+    pub fn release_key(&self, key: impl AsRef<[u8]>) {
+        self.host
+            .releases
+            .lock()
+            .add(self.group_id().0, key.as_ref());
     }
 
     /// Like [`call`](Self::call), but blocks the thread. Use this in programs without `async`.
@@ -194,7 +166,7 @@ impl<S: Service> ServiceHandle<S> {
     async fn call_with_key(
         &self,
         command: S::Command,
-        key: Key,
+        key: &[u8],
         earlier: Option<Instant>,
     ) -> Result<S::Reply, CallError> {
         let group = self.group_id();

@@ -109,6 +109,9 @@ pub(crate) fn follow(
     let removed = known.filter(|id| !members.contains(id));
     transport.require(formats, removed.copied().collect());
     published
+        .keeps_keys
+        .store(formats.has(Features::SAFE_DEFAULTS), Relaxed);
+    published
         .has_bounds
         .store(formats.has(Features::BOUNDS), Relaxed);
 }

@@ -15,6 +15,7 @@
 //! adapts both to large states. For services, `trials` finds faulty encodings early, and
 //! `histories` keeps the entries that no snapshot may replace yet.
 
+mod comparisons;
 mod histories;
 mod large;
 mod repairs;
@@ -31,6 +32,7 @@ use std::time::Duration;
 
 use almadia::{Body, LogId, LogIndex, Message, SnapshotStatus};
 
+use self::comparisons::Comparisons;
 use self::histories::Histories;
 use self::large::LargeStates;
 use self::repairs::Repairs;
@@ -101,6 +103,7 @@ pub(crate) struct Compaction {
     large: LargeStates,
     histories: Histories,
     trials: Trials,
+    comparisons: Comparisons,
     pub(crate) jobs: Jobs<CompactionDone>,
 }
 
@@ -117,6 +120,7 @@ impl Compaction {
             large: LargeStates::default(),
             histories: Histories::default(),
             trials: Trials::default(),
+            comparisons: Comparisons::default(),
             jobs: Jobs::new(),
         }
     }
@@ -246,6 +250,7 @@ impl Compaction {
         self.tick_large(groups, storage, transport);
         self.tick_histories(groups);
         self.tick_trials(groups);
+        self.comparisons.tick(groups);
         self.tick_repairs(groups, storage, transport);
         // Cleaning a log with kept files less often slows down the writers.
         storage.throttles_cleaning = !self.retaining.is_empty()

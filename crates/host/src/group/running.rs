@@ -78,6 +78,10 @@ pub(super) struct SaveMarks {
     /// has failed.
     pub(super) is_untried: bool,
     pub(super) is_unsavable: bool,
+    /// Whether a service has applied commands since the last comparison of its states, and whether
+    /// the next one is planned.
+    pub(super) is_uncompared: bool,
+    pub(super) awaits_comparison: bool,
 }
 
 /// Each tick and each write read the fields before `raft`, of thousands of groups. So they are

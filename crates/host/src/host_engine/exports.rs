@@ -25,7 +25,10 @@ pub use crate::placement::kinds::{answer_of, decode_answer, encode_limited};
 pub use crate::placement::request::PlacedReplica;
 pub use crate::recovery::offline::{RecoveredGroup, recover};
 pub use crate::runtime::mailbox::Mailbox;
-pub use crate::service::{Bounds, Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
+pub use crate::service::{
+    Bounds, Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED, REPEATED, TOO_MANY_KEYS,
+    decode_reply, encode_call,
+};
 pub use crate::settings::{Divergence, Limits, Settings};
 pub use crate::situations::{situation, with_situations};
 pub use crate::transport::net::{ConnectionId, NetAction, NetEvent};

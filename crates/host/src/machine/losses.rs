@@ -106,6 +106,8 @@ pub(crate) struct LossRecord {
 pub struct Losses {
     record: Mutex<LossRecord>,
     has_news: AtomicBool,
+    /// The fields that the program drops on purpose.
+    removed: &'static [&'static str],
 }
 
 // `Served` is released as `UnwindSafe`. A panic can at most lose a report.
@@ -114,8 +116,11 @@ impl std::panic::RefUnwindSafe for Losses {}
 impl Losses {
     /// Creates an empty record for a program with this version. The group counts as version 1 until
     /// its real version is known.
-    pub(crate) fn new(program: u32) -> Self {
-        let losses = Self::default();
+    pub(crate) fn new(program: u32, removed: &'static [&'static str]) -> Self {
+        let losses = Self {
+            removed,
+            ..Self::default()
+        };
         losses.record.lock().summary.program = program;
         losses.set_group_version(1);
         losses
@@ -129,6 +134,15 @@ impl Losses {
     /// program.
     pub(crate) fn values(&self) -> Vec<(LostValue, bool)> {
         self.record.lock().values.clone()
+    }
+
+    /// Returns a field of an older program that the state lacks, although this program has not
+    /// declared it as removed.
+    pub(crate) fn undeclared(&self) -> Option<LostValue> {
+        let LossRecord { summary, values } = &*self.record.lock();
+        let mut dropped = values.iter().filter(|it| summary.has_dropped && !it.1);
+        let undeclared = dropped.find(|it| !self.removed.contains(&&*it.0.field));
+        undeclared.map(|it| it.0.clone())
     }
 
     pub(crate) fn record(&self) -> LossRecord {
@@ -245,7 +259,7 @@ mod tests {
             ..ReplacementReasons::default()
         };
         for (writer, is_blank) in [(1, false), (1, true), (3, false), (3, true)] {
-            let (losses, (field, path)) = (Losses::new(2), Default::default());
+            let (losses, (field, path)) = (Losses::new(2, &[]), Default::default());
             let value = LostValue {
                 field,
                 path,

@@ -222,6 +222,9 @@ pub(crate) struct Checks {
     hooks: Option<Box<ServiceHooks>>,
     service: Option<Box<ServiceTracker>>,
     pub(crate) divergence: Divergence,
+    /// Whether a difference between states counts like one between results. Only the user knows
+    /// whether the equal states of another machine than a service have equal bytes.
+    trusts_states: bool,
     /// Only a host in the simulator that stands for an earlier release lacks some.
     features: Features,
     pub(crate) held_version: u32,
@@ -256,13 +259,15 @@ impl Checks {
         (settings, divergence): (&Settings, Option<Divergence>),
         applied: u64,
     ) -> Option<Self> {
-        let divergence = Divergence::chosen(divergence, hooks.is_some());
+        let trusts_states = hooks.is_some() || divergence.is_some();
+        let divergence = divergence.unwrap_or(Divergence::Stop);
         (hooks.is_some() || divergence != Divergence::Ignore).then(|| Self {
             me,
             start,
             hooks: hooks.map(Box::new),
             service: None,
             divergence,
+            trusts_states,
             features: settings.features,
             held_version: settings.held_version,
             opened_with: 0,
@@ -724,10 +729,14 @@ impl Checks {
 
     /// Returns where this replica differs from a majority of the voters, if these agree with each
     /// other. With `needs_same_version`, only peers that run the same program as this replica
-    /// count.
-    pub(crate) fn diverged(&self, members: &Membership, needs_same_version: bool) -> Option<Span> {
-        let peers = self.peers.iter();
-        let mut cases = peers.flat_map(|peer| (0..KINDS.len()).map(move |at| (peer, at)));
+    /// count. A difference between results comes first.
+    pub(crate) fn diverged(
+        &self,
+        members: &Membership,
+        needs_same_version: bool,
+    ) -> Option<(Span, CheckKind)> {
+        let with_peers = |at| self.peers.iter().map(move |peer| (peer, at));
+        let mut cases = (0..KINDS.len()).flat_map(with_peers);
         cases.find_map(|((&peer_id, peer), at)| {
             let differs = |id| self.divergence_evidence(id, at, needs_same_version);
             let span = differs(peer_id)?;
@@ -735,11 +744,32 @@ impl Checks {
                 let mut agreed = peer.agreed.iter();
                 agreed.any(|(third, last)| *third == ReplicaId::of(id) && last[at] >= span.last)
             };
-            planted!(ServiceOneDissenter => return Some(span));
+            planted!(ServiceOneDissenter => return Some((span, KINDS[at])));
             // The majority must also agree with each other. Otherwise it is unknown which state is
             // right.
             let sides_with_peer = |id| id == peer_id || differs(id).is_some() && agrees(id);
-            members.has_quorum(sides_with_peer).then_some(span)
+            members
+                .has_quorum(sides_with_peer)
+                .then_some((span, KINDS[at]))
+        })
+    }
+
+    /// Returns whether a difference of this kind stops the replica.
+    pub(crate) fn stops_for(&self, kind: CheckKind) -> bool {
+        self.divergence == Divergence::Stop && (self.trusts_states || kind == CheckKind::Results)
+    }
+
+    /// Returns whether this replica differs from its leader, and no majority is known to agree with
+    /// it. Their callers would then see two histories.
+    pub(crate) fn is_disputed_by(&self, leader: NodeId, members: &Membership) -> bool {
+        KINDS.into_iter().any(|kind| {
+            let span = self.divergence_evidence(leader, kind as usize, true);
+            span.filter(|_| self.stops_for(kind)).is_some_and(|span| {
+                !members.has_quorum(|id| {
+                    let own = self.streams[kind as usize].comparison(id);
+                    id == self.me || own.differs.is_none() && own.compared >= span.last
+                })
+            })
         })
     }
 

@@ -6,6 +6,7 @@
 
 use std::any::type_name;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use serde::ser::{self, Serialize, Serializer};
@@ -58,6 +59,9 @@ pub(super) struct ShapeNotes {
     pub(super) lists: usize,
     /// The positions of the hash sets among these lists, in ascending order.
     pub(super) hash_sets: Vec<usize>,
+    /// The names of the fields and variants. Any other key of a map is data. Only [`shape`] collects
+    /// them.
+    pub(super) names: Option<BTreeSet<&'static str>>,
 }
 
 /// Does the work of [`check`] and of [`shape`] in one pass.
@@ -70,7 +74,10 @@ pub(super) fn checked_shape(value: &impl Serialize) -> Result<ShapeNotes, String
 /// Returns the facts about a value that its encoding does not show. After an error, they cover only
 /// the part before it.
 pub(super) fn shape(value: &impl Serialize, steps: &StepCounter) -> ShapeNotes {
-    let shape = RefCell::default();
+    let shape = RefCell::new(ShapeNotes {
+        names: Some(BTreeSet::new()),
+        ..ShapeNotes::default()
+    });
     drop(walk(value, steps, Some(&shape)));
     shape.into_inner()
 }
@@ -101,6 +108,18 @@ impl Level<'_> {
                 skipped.push(name);
             }
         }
+    }
+
+    /// Records the name of a field or a variant, if names are collected.
+    fn name(self, name: &'static str) -> Self {
+        if let Some(shape) = self.walk.notes {
+            shape
+                .borrow_mut()
+                .names
+                .iter_mut()
+                .for_each(|it| _ = it.insert(name));
+        }
+        self
     }
 
     /// Counts a value that is encoded as a list, if notes are collected.
@@ -152,11 +171,31 @@ impl Serializer for Level<'_> {
     }
     methods! { bool = |_| true; serialize_none() serialize_unit() }
     methods! { Self = std::convert::identity;
-        serialize_map(Option<usize>) serialize_struct(StaticName, usize) serialize_struct_variant(StaticName, u32, StaticName, usize)
+        serialize_map(Option<usize>) serialize_struct(StaticName, usize)
     }
     methods! { Self = Self::begin_list;
         serialize_seq(Option<usize>) serialize_tuple(usize)
-        serialize_tuple_struct(StaticName, usize) serialize_tuple_variant(StaticName, u32, StaticName, usize)
+        serialize_tuple_struct(StaticName, usize)
+    }
+
+    fn serialize_struct_variant(
+        self,
+        _: StaticName,
+        _: u32,
+        name: StaticName,
+        _: usize,
+    ) -> Result<Self, ShapeError> {
+        Ok(self.name(name))
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        _: StaticName,
+        _: u32,
+        name: StaticName,
+        _: usize,
+    ) -> Result<Self, ShapeError> {
+        Ok(self.name(name).begin_list())
     }
 
     /// Counts a unit struct as a list, because it is encoded as an empty one.
@@ -211,20 +250,21 @@ impl Serializer for Level<'_> {
         self,
         _: StaticName,
         _: u32,
-        _: StaticName,
+        name: StaticName,
         value: &T,
     ) -> IsNil {
-        self.enter(value).map(|_| false)
+        self.name(name).enter(value).map(|_| false)
     }
 }
 
 macro_rules! containers {
-    ($($kind:ident { $($name:ident($($argument:ty)?))* } $(+ $skip:ident)?)*) => {$(
+    ($($kind:ident { $($name:ident($($field:ident)?))* } $(+ $skip:ident)?)*) => {$(
         impl ser::$kind for Level<'_> {
             type Ok = bool;
             type Error = ShapeError;
 
-            $(fn $name<T: Serialize + ?Sized>(&mut self, $(_: $argument,)? value: &T) -> Result<(), ShapeError> {
+            $(fn $name<T: Serialize + ?Sized>(&mut self, $($field: StaticName,)? value: &T) -> Result<(), ShapeError> {
+                $(self.name($field);)?
                 self.enter(value).map(drop)
             })*
 
@@ -246,6 +286,6 @@ containers! {
     SerializeTupleStruct { serialize_field() }
     SerializeTupleVariant { serialize_field() }
     SerializeMap { serialize_key() serialize_value() }
-    SerializeStruct { serialize_field(StaticName) } + skip_field
-    SerializeStructVariant { serialize_field(StaticName) } + skip_field
+    SerializeStruct { serialize_field(field) } + skip_field
+    SerializeStructVariant { serialize_field(field) } + skip_field
 }

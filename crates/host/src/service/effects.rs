@@ -33,7 +33,7 @@ use super::{Service, time_of};
 /// #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 /// struct Mailer(BTreeMap<EffectId, String>);
 ///
-/// #[derive(Serialize, Deserialize)]
+/// #[derive(PartialEq, Serialize, Deserialize)]
 /// enum Command {
 ///     Send(String),
 ///     Sent(EffectId),

@@ -2,7 +2,8 @@
 //!
 //! A command begins with its kind (1 byte), the version of the program that has written it, and the
 //! version that it needs (4 bytes each). A call with an idempotency key continues with the two
-//! limits of the keys (8 bytes each), the size of the key (4 bytes), and the key. A result begins
+//! limits of the keys (8 bytes each), the size of the key (4 bytes), and the key. A
+//! [`KEPT_CALL`] then has the number of released keys (1 byte), and their ids. A result begins
 //! with its kind (1 byte). A reply that has changed in its encoding is followed by the reason and
 //! by [`CHANGED`], which earlier releases ignore.
 
@@ -11,10 +12,11 @@ use std::cell::Cell;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use twox_hash::XxHash3_128;
 
 use super::reading::{self, DecodedValue};
 use super::value::Value;
-use super::{Service, equality, format};
+use super::{Service, equality, format, needed_by_call, sets};
 use crate::error::{CallError, MAX_KEY_BYTES, MAX_WRITE_BYTES, WriteError};
 use crate::machine::StepCounter;
 
@@ -24,9 +26,11 @@ const TIMER: u8 = 3;
 /// The command that only carries a timestamp. It has no further bytes.
 pub(super) const NOOP: &[u8] = &[4];
 /// Like [`KEYED_CALL`], but an earlier call with the key must have had the same command.
-const STRICT_CALL: u8 = 5;
+const COMPARED_CALL: u8 = 5;
 /// A [`KeyTime`] with the [bound](super::bounds) follows, and then a whole call with a key.
 const BOUNDED: u8 = 6;
+/// Like [`COMPARED_CALL`], but its key is never dropped early.
+const KEPT_CALL: u8 = 8;
 
 pub(super) const REPLY: u8 = 1;
 /// The command needs the version that follows, in 4 bytes.
@@ -38,11 +42,13 @@ const BAD_REPLY: u8 = 3;
 pub const REPEATED: u8 = 4;
 /// The result of a timestamp, and of a timer that is no longer due.
 pub const NOTHING: &[u8] = &[5];
-/// The result of a strict call whose key has belonged to another command.
-pub(super) const OTHER_COMMAND: &[u8] = &[REPEATED, 6];
+/// The result of a call whose key has belonged to another command.
+pub const OTHER_COMMAND: &[u8] = &[REPEATED, 6];
 /// The key is unknown, and may have been dropped. The current [`KeyTime`] follows, and the lowest
 /// bound that would do, in 8 bytes.
 const FORGOTTEN: u8 = 7;
+/// The result of a call whose key is new, and does not fit into the memory.
+pub const TOO_MANY_KEYS: &[u8] = &[8];
 /// No value begins with this byte.
 const CHANGED: u8 = 0xc1;
 
@@ -77,8 +83,48 @@ pub struct Key {
     pub keep_milliseconds: u64,
     /// The memory for all keys and their replies.
     pub max_bytes: u64,
-    /// Whether the same key with another command is an error.
-    pub is_strict: bool,
+    /// The rules by which the replicas treat the key.
+    pub format: KeyFormat,
+}
+
+/// The kinds of entries with an idempotency key.
+#[derive(Clone, Debug)]
+pub enum KeyFormat {
+    /// A duplicate gets the first reply, whatever its command. Only earlier releases write this.
+    Uncompared,
+    /// The same key with another command is an error. Hosts write this until their upgrade is
+    /// finalized.
+    Compared,
+    /// Like `Compared`, and the group refuses a new key instead of dropping another one early.
+    Kept {
+        /// At most `MAX_RELEASES` keys that no caller will use again.
+        released: Vec<KeyId>,
+    },
+}
+
+/// The number of released keys that one call carries at most.
+pub(crate) const MAX_RELEASES: usize = 64;
+
+/// The hash that stands for an idempotency key. It is stored, so its algorithm must never change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct KeyId([u8; 16]);
+
+impl KeyId {
+    /// Returns the id of the key with this name.
+    #[must_use]
+    pub fn of(name: &[u8]) -> Self {
+        Self(XxHash3_128::oneshot(name).to_le_bytes())
+    }
+
+    pub(super) fn read(bytes: &mut &[u8]) -> Option<Self> {
+        let (&id, rest) = bytes.split_first_chunk()?;
+        *bytes = rest;
+        Some(Self(id))
+    }
+
+    pub(super) fn write(self, out: &mut Vec<u8>) {
+        out.put_slice(&self.0);
+    }
 }
 
 /// A reading of the clock by which keys age. A recovery can set that clock back, so a reading
@@ -145,8 +191,9 @@ pub(super) struct Envelope<'a> {
 
 impl<'a> Envelope<'a> {
     /// Returns whether this call has a key that must not be used with another command.
-    pub(super) fn is_strict(&self) -> bool {
-        matches!(&self.kind, CommandKind::Call(Some(key)) if key.is_strict)
+    pub(super) fn is_compared(&self) -> bool {
+        let is_compared = |key: &Key| !matches!(key.format, KeyFormat::Uncompared);
+        matches!(&self.kind, CommandKind::Call(Some(key)) if is_compared(key))
     }
 
     /// Decodes the header of a command. Returns `None` for an unknown kind, for a bare timestamp,
@@ -162,18 +209,27 @@ impl<'a> Envelope<'a> {
         let kind = match kind {
             CALL => CommandKind::Call(None),
             TIMER => CommandKind::Timer,
-            KEYED_CALL | STRICT_CALL => {
+            KEYED_CALL | COMPARED_CALL | KEPT_CALL => {
                 let keep_milliseconds = bytes.try_get_u64_le().ok()?;
                 let max_bytes = bytes.try_get_u64_le().ok()?;
                 let length = bytes.try_get_u32_le().ok()? as usize;
                 let name;
                 (name, bytes) = bytes.split_at_checked(length)?;
                 let name = Bytes::copy_from_slice(name);
+                let format = match kind {
+                    KEYED_CALL => KeyFormat::Uncompared,
+                    COMPARED_CALL => KeyFormat::Compared,
+                    _ => {
+                        let ids = (0..bytes.try_get_u8().ok()?).map(|_| KeyId::read(&mut bytes));
+                        let released = ids.collect::<Option<_>>()?;
+                        KeyFormat::Kept { released }
+                    }
+                };
                 CommandKind::Call(Some(Box::new(Key {
                     name,
                     keep_milliseconds,
                     max_bytes,
-                    is_strict: kind == STRICT_CALL,
+                    format,
                 })))
             }
             _ => return None,
@@ -203,22 +259,29 @@ pub fn encode_call<S: Service>(
     if !(1..=MAX_KEY_BYTES).contains(&key.name.len()) {
         return Err(CallError::Key);
     }
-    let kind = if key.is_strict {
-        STRICT_CALL
-    } else {
-        KEYED_CALL
+    let kind = match key.format {
+        KeyFormat::Uncompared => KEYED_CALL,
+        KeyFormat::Compared => COMPARED_CALL,
+        KeyFormat::Kept { .. } => KEPT_CALL,
     };
     encode_command::<S>(kind, command, |out| {
         out.put_u64_le(key.keep_milliseconds);
         out.put_u64_le(key.max_bytes);
         out.put_u32_le(key.name.len() as u32);
         out.put_slice(&key.name);
+        if let KeyFormat::Kept { released } = &key.format {
+            out.put_u8(released.len() as u8);
+            released.iter().for_each(|it| it.write(out));
+        }
     })
 }
 
 /// Returns whether an encoded command has an idempotency key. Only such calls get a bound.
 pub(super) fn has_key(command: &[u8]) -> bool {
-    matches!(command.first(), Some(&(KEYED_CALL | STRICT_CALL | BOUNDED)))
+    matches!(
+        command.first(),
+        Some(&(KEYED_CALL | COMPARED_CALL | KEPT_CALL | BOUNDED))
+    )
 }
 
 /// Encodes the command of a timer, in an allocation of its own.
@@ -239,18 +302,40 @@ fn encode_command<S: Service>(
     let out = &mut encoder.encoded;
     out.put_u8(kind);
     out.put_u32_le(S::VERSION);
-    out.put_u32_le(S::needs_version(command));
+    // Each replica takes the command of a timer from its own program, which so ignores no field.
+    out.put_u32_le(match kind {
+        TIMER => S::needs_version(command).max(1),
+        _ => needed_by_call::<S>(command),
+    });
     more(out);
     let start = out.len();
-    format::encode(command, out).map_err(CallError::Command)?;
+    let encoded = match kind {
+        // The replicas compare the encodings, and the sets of a retry can have another order.
+        COMPARED_CALL | KEPT_CALL => sets::encode_sorted(command).map(|it| out.put_slice(&it)),
+        _ => format::encode(command, out),
+    };
+    encoded.map_err(CallError::Command)?;
     if out.len() > MAX_WRITE_BYTES {
         return Err(WriteError::TooLarge(out.len()).into());
     }
-    // In the log, such a command would pause every host.
-    reading::check_command::<S::Command>(&out[start..]).map_err(CallError::Command)?;
+    // In the log, such a command would pause every host, or do what the caller has not asked for.
+    check_command(command, &out[start..]).map_err(CallError::Command)?;
     let bytes = encoder.take(COMMAND_BLOCK_BYTES);
     let _ = COMMANDS.try_with(|it| it.set(encoder));
     Ok(bytes)
+}
+
+/// Returns an error unless a command comes back complete and equal from its encoding. A command
+/// that differs from itself, as with a NaN, cannot be compared.
+fn check_command<C: Serialize + DeserializeOwned + PartialEq>(
+    command: &C,
+    bytes: &[u8],
+) -> Result<(), String> {
+    let steps = StepCounter::default();
+    let back = DecodedValue::of(bytes, &steps)?;
+    back.check_complete()?;
+    let mismatch = equality::mismatch(command, &back).filter(|it| !it.has_nan);
+    mismatch.map_or(Ok(()), |it| Err(it.text))
 }
 
 /// Memory for encoding. Small values share a block, because an allocation would cost more than
@@ -371,6 +456,7 @@ pub fn decode_reply<S: Service>(mut result: &[u8]) -> Result<S::Reply, CallError
     }
     match *result {
         _ if result == OTHER_COMMAND => Err(CallError::OtherCommand),
+        _ if result == TOO_MANY_KEYS => Err(CallError::TooManyKeys),
         [REPLY, ref reply @ ..] => change_reason_of(reply).map_or_else(|| reading::reply(reply), Err).map_err(CallError::Reply),
         [REFUSED, a, b, c, d] => Err(CallError::NeedsVersion(u32::from_le_bytes([a, b, c, d]))),
         [BAD_REPLY, ref reason @ ..] => Err(CallError::Reply(String::from_utf8_lossy(reason).into_owned())),
@@ -398,11 +484,11 @@ fn the_released_bytes_stay() {
         fn apply(&mut self, _: u8, _: &super::Context) {}
     }
 
-    let key = |is_strict| Key {
+    let key = |format| Key {
         name: "key".into(),
         keep_milliseconds: 2,
         max_bytes: 3,
-        is_strict,
+        format,
     };
     let call = |key: Option<Key>| encode_call::<Sink>(&4, key.as_ref()).unwrap();
     let time = KeyTime {
@@ -410,11 +496,15 @@ fn the_released_bytes_stay() {
         passed: 6,
     };
     let all = [
-        with_bound(time, &call(Some(key(false)))),
+        with_bound(time, &call(Some(key(KeyFormat::Uncompared)))),
         encode_forgotten(time, 7),
         call(None),
-        call(Some(key(false))),
-        call(Some(key(true))),
+        call(Some(key(KeyFormat::Uncompared))),
+        call(Some(key(KeyFormat::Compared))),
+        call(Some(key(KeyFormat::Kept {
+            released: vec![KeyId::of(b"old")],
+        }))),
+        TOO_MANY_KEYS.into(),
         encode_timer::<Sink>(&4).unwrap(),
         NOOP.into(),
         encode_reply(&"reply".to_owned()),

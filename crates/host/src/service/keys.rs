@@ -1,245 +1,119 @@
 //! The idempotency keys of the calls that were applied recently, and their replies.
 //!
 //! All replicas must keep the same keys. But the size of a reply can differ between versions of a
-//! program. So keys and replies each have half of the memory, and a key stays when its reply has to
-//! go.
+//! program. So replies never decide which keys stay, and a key stays when its reply has to go.
+//!
+//! The [format](KeyFormat) of a call chooses the table of its key: `kept`, or `named` until the
+//! upgrade of the cluster is finalized. Each call looks in both.
 //!
 //! All times are milliseconds on the clock by which keys age: the sum of the monotonic time that
 //! the leaders have recorded in the log.
 
-use std::collections::{HashMap, VecDeque};
+mod kept;
+mod named;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use super::envelope::{Key, OTHER_COMMAND, REPEATED};
-use crate::error::MAX_KEY_BYTES;
-
-/// The memory that is counted for a key in addition to its bytes.
-const KEY_BYTES: u64 = 200;
+use self::kept::KeptKeys;
+pub(super) use self::kept::StoredKeys;
+use self::named::NamedKeys;
+pub(super) use self::named::StoredKey;
+use super::envelope::{Key, KeyFormat, KeyId, OTHER_COMMAND, REPEATED};
 
 /// The version of the program that has written a command, and a hash of this command.
 pub(super) type Digest = (u32, u64);
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct StoredKey {
-    name: Bytes,
-    /// The sum of [`Timestamp::passed`](crate::machine::Timestamp::passed) at which the key
-    /// expires.
-    until: u64,
-    result: Option<Bytes>,
-    /// Only a strict call has one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    digest: Option<Digest>,
-    /// The time at which the key was added, on the same clock as `until`. Keys have it as soon as
-    /// their group has a horizon.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    added: Option<u64>,
+/// Returns the result for a call whose key is known. It is an error if the digests of the first call
+/// and of this one show different commands.
+fn result_of_duplicate(digests: [Option<Digest>; 2], first_result: Option<&[u8]>) -> Bytes {
+    match digests {
+        // Another version can encode the same command in another way.
+        [Some(first), Some(next)] if first.0 == next.0 && first.1 != next.1 => {
+            Bytes::from_static(OTHER_COMMAND)
+        }
+        // Nothing follows the mark if the first result was not kept.
+        _ => [&[REPEATED], first_result.unwrap_or_default()]
+            .concat()
+            .into(),
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct IdempotencyKeys {
-    /// The keys from the oldest to the newest. They are numbered from `first` on.
-    list: VecDeque<StoredKey>,
-    first: u64,
-    numbers: HashMap<Bytes, u64>,
-    /// The keys before this number have no results.
-    first_result: u64,
-    key_bytes: u64,
-    result_bytes: u64,
-    /// No key that was added at this time or later has been dropped. It begins with the first call
-    /// that has a [bound](super::bounds).
-    pub(super) horizon: Option<u64>,
+    kept: KeptKeys,
+    /// Also has the horizon of both tables.
+    named: NamedKeys,
 }
 
 impl IdempotencyKeys {
-    /// Rebuilds the table from the keys and the horizon in a snapshot.
-    pub(super) fn of(list: Vec<StoredKey>, horizon: Option<u64>) -> Self {
-        let mut keys = Self {
-            horizon,
-            ..Self::default()
-        };
-        list.into_iter().for_each(|it| keys.push(it));
-        keys
+    /// Rebuilds the tables from a snapshot. Returns `None` if they are malformed.
+    pub(super) fn of(
+        named: Vec<StoredKey>,
+        kept: Option<&StoredKeys>,
+        horizon: Option<u64>,
+    ) -> Option<Self> {
+        Some(Self {
+            kept: kept.map_or(Some(KeptKeys::default()), KeptKeys::of)?,
+            named: NamedKeys::of(named, horizon),
+        })
     }
 
-    /// Returns a copy of all keys for a snapshot, the oldest first.
-    pub(super) fn list(&self) -> Vec<StoredKey> {
-        self.list.iter().cloned().collect()
+    /// Returns a copy of all keys for a snapshot.
+    pub(super) fn stored(&self) -> (Vec<StoredKey>, Option<StoredKeys>) {
+        (self.named.list(), self.kept.stored())
     }
 
-    /// Returns the result for a duplicate call with the key `name`, or `None` if the key is
-    /// unknown. The result is an error if `digest` shows that the first call had another command.
-    pub(super) fn result(&self, name: &[u8], digest: Option<Digest>) -> Option<Bytes> {
-        let kept = &self.list[(self.numbers.get(name)? - self.first) as usize];
-        // Another version can encode the same command in another way.
-        let is_other_command = match (kept.digest, digest) {
-            (Some((first_writer, first_hash)), Some((writer, hash))) => {
-                first_writer == writer && first_hash != hash
-            }
-            (None, _) | (_, None) => false,
-        };
-        if is_other_command {
-            return Some(Bytes::from_static(OTHER_COMMAND));
-        }
-        // `REPEATED` marks the result of a duplicate. Nothing follows it if the first result was
-        // not kept.
-        let result = kept.result.as_deref().unwrap_or_default();
-        Some([&[REPEATED], result].concat().into())
+    /// Returns the time since which no key was dropped, once a call has had a bound.
+    pub(super) const fn horizon(&self) -> Option<u64> {
+        self.named.horizon
     }
 
-    /// Returns for how many milliseconds before `now` the table still has every key, assuming that
-    /// all calls had these limits. This is less than `keep_milliseconds` if the memory is full,
-    /// because keys may then have been dropped early.
-    pub(super) fn span(&self, (keep_milliseconds, max_bytes): (u64, u64), now: u64) -> u64 {
-        // After an early drop, the memory stays full until keys expire.
-        let is_full = self.key_bytes + KEY_BYTES + MAX_KEY_BYTES as u64 > max_bytes / 2;
-        let oldest = if is_full { self.list.front() } else { None };
-        keep_milliseconds.saturating_sub(oldest.map_or(0, |it| it.until.saturating_sub(now)))
-    }
-
-    /// Starts to track the `horizon`, the time since which no key was dropped, unless it is tracked
-    /// already. Estimates when the existing keys were added, assuming that they had the limits of
-    /// `key`.
+    /// Starts to track the horizon, unless it is tracked already.
     pub(super) fn begin_horizon(&mut self, key: &Key, now: u64) {
-        if self.horizon.is_none() {
-            self.horizon =
-                Some(now.saturating_sub(self.span((key.keep_milliseconds, key.max_bytes), now)));
-            for kept in &mut self.list {
-                kept.added = Some(kept.until.saturating_sub(key.keep_milliseconds).min(now));
-            }
-        }
+        self.named.begin_horizon(key, now);
     }
 
-    /// Stops tracking the horizon, so that snapshots lack the fields that earlier releases do not
-    /// know.
     pub(super) fn end_horizon(&mut self) {
-        self.horizon = None;
-        self.list.iter_mut().for_each(|it| it.added = None);
+        self.named.end_horizon();
     }
 
-    /// Drops keys from the oldest on, and stops at the first one that has not expired.
+    /// Returns for how many milliseconds before `now` the group still has every key, assuming that
+    /// all calls had these limits. Only named keys are dropped early.
+    pub(super) fn span(&self, limits: (u64, u64), now: u64) -> u64 {
+        self.named.span(limits, now)
+    }
+
+    /// Returns the result for a duplicate, or `None` if its key is unknown.
+    pub(super) fn result(&self, key: &Key, digest: Option<Digest>) -> Option<Bytes> {
+        let kept = self.kept.result(KeyId::of(&key.name), digest);
+        kept.or_else(|| self.named.result(&key.name, digest))
+    }
+
     pub(super) fn expire(&mut self, now: u64) {
-        while self.list.front().is_some_and(|it| it.until < now) {
-            self.pop();
+        self.named.expire(now);
+        let last_added = self.kept.expire(now);
+        if let (Some(horizon), Some(added)) = (&mut self.named.horizon, last_added) {
+            *horizon = (added + 1).max(*horizon);
         }
     }
 
-    /// Stores the key of an applied call with its result. Then drops the oldest keys and results,
-    /// until keys and results each fit into half of the memory.
+    /// Processes the releases that a call carries.
+    pub(super) fn release(&mut self, key: &Key) {
+        if let KeyFormat::Kept { released } = &key.format {
+            released.iter().for_each(|&id| self.kept.release(id));
+        }
+    }
+
+    /// Returns whether a new key can be stored, and drops released keys for this purpose.
+    pub(super) fn make_room(&mut self, key: &Key) -> bool {
+        !matches!(key.format, KeyFormat::Kept { .. }) || self.kept.make_room(key.max_bytes)
+    }
+
+    /// Stores the key of an applied call with its result. Call `make_room` first.
     pub(super) fn add(&mut self, key: Key, digest: Option<Digest>, result: Bytes, now: u64) {
-        // Otherwise it would first push out all other results.
-        let fits = result.len() as u64 <= key.max_bytes / 2;
-        self.push(StoredKey {
-            name: key.name,
-            digest,
-            added: self.horizon.map(|_| now),
-            until: now.saturating_add(key.keep_milliseconds),
-            // The result can be a part of a larger block of memory.
-            result: fits.then(|| Bytes::copy_from_slice(&result)),
-        });
-        while self.key_bytes > key.max_bytes / 2 {
-            metrics::counter!("almadia_keys_dropped_early").increment(1);
-            self.pop();
-        }
-        while self.result_bytes > key.max_bytes / 2 {
-            self.first_result = self.first_result.max(self.first);
-            let kept = &mut self.list[(self.first_result - self.first) as usize];
-            self.result_bytes -= kept.result.take().map_or(0, |it| it.len() as u64);
-            self.first_result += 1;
-        }
-    }
-
-    fn push(&mut self, kept: StoredKey) {
-        self.key_bytes += KEY_BYTES + kept.name.len() as u64;
-        self.result_bytes += kept.result.as_ref().map_or(0, |it| it.len() as u64);
-        self.numbers
-            .insert(kept.name.clone(), self.first + self.list.len() as u64);
-        self.list.push_back(kept);
-    }
-
-    /// Drops the oldest key, and moves the horizon past the time at which it was added.
-    fn pop(&mut self) {
-        if let Some(StoredKey {
-            name,
-            result,
-            added,
-            ..
-        }) = self.list.pop_front()
-        {
-            self.horizon = self.horizon.max(added.map(|it| it + 1));
-            self.key_bytes -= KEY_BYTES + name.len() as u64;
-            self.result_bytes -= result.map_or(0, |it| it.len() as u64);
-            self.numbers.remove(&name);
-            self.first += 1;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_reply_that_cannot_be_kept_leaves_the_others() {
-        let mut keys = IdempotencyKeys::default();
-        for (name, reply_bytes) in [("small", 1), ("large", 2001)] {
-            let key = Key {
-                name: name.into(),
-                keep_milliseconds: 50,
-                is_strict: false,
-                max_bytes: 4000,
-            };
-            keys.add(key, None, vec![7; reply_bytes].into(), 0);
-        }
-        assert_eq!(keys.result(b"small", None).unwrap(), [REPEATED, 7][..]);
-        assert_eq!(keys.result(b"large", None).unwrap(), [REPEATED][..]);
-    }
-
-    #[test]
-    fn the_span_contains_no_dropped_key() {
-        let (mut keys, limits) = (IdempotencyKeys::default(), (1000, 100 * (KEY_BYTES + 1)));
-        for number in 0..200 {
-            let key = Key {
-                name: vec![number].into(),
-                keep_milliseconds: limits.0,
-                is_strict: false,
-                max_bytes: limits.1,
-            };
-            keys.add(key, None, Bytes::new(), number.into());
-            let span = keys.span(limits, number.into());
-            let first = u64::from(number).saturating_sub(span) as u8;
-            assert!((first..=number).all(|it| keys.result(&[it], None).is_some()));
-            assert!(span >= 40, "{span}");
-        }
-    }
-
-    #[test]
-    fn the_size_of_replies_does_not_decide_which_keys_stay() {
-        for (reply_bytes, replies) in [(1, 10), (1000, 2)] {
-            let mut keys = IdempotencyKeys::default();
-            for number in 0..100 {
-                let key = Key {
-                    name: vec![number].into(),
-                    keep_milliseconds: 50,
-                    is_strict: false,
-                    max_bytes: 20 * (KEY_BYTES + 1),
-                };
-                keys.add(key, None, vec![0; reply_bytes].into(), number.into());
-                keys = IdempotencyKeys::of(keys.list(), None);
-            }
-            let results = |keys: &IdempotencyKeys| {
-                (0..100)
-                    .filter_map(|it| keys.result(&[it], None))
-                    .collect::<Vec<_>>()
-            };
-            assert_eq!(results(&keys).len(), 10);
-            assert_eq!(
-                results(&keys).iter().filter(|it| it.len() > 1).count(),
-                replies
-            );
-            keys.expire(149);
-            assert_eq!(results(&keys).len(), 1);
+        match (&key.format, digest) {
+            (KeyFormat::Kept { .. }, Some(digest)) => self.kept.add(&key, digest, &result, now),
+            _ => self.named.add(key, digest, result, now),
         }
     }
 }

@@ -71,20 +71,20 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
 
     /// Wraps a decoded value, and drops two sorts of false differences. One is a blank field that
     /// `skip_serializing_if` has left out. The other is a negative integer that has only got a
-    /// wider signed type.
+    /// wider signed type. Also removes the keys of maps from the paths, which end up in logs.
     fn new(bytes: &'a [u8], steps: &'a StepCounter, decoded: (T, Vec<Difference>)) -> Self {
         let (value, mut differences) = decoded;
-        let needs_shape =
-            |it: &Difference| matches!(it.change, DifferenceKind::Lost | DifferenceKind::Widened);
         let ShapeNotes {
             skipped,
             has_huge_number,
+            names,
             ..
-        } = if differences.iter().any(needs_shape) {
-            shape(&value, steps)
-        } else {
-            ShapeNotes::default()
+        } = match differences.is_empty() {
+            true => ShapeNotes::default(),
+            false => shape(&value, steps),
         };
+        let names = names.unwrap_or_default();
+        differences.iter_mut().for_each(|it| it.hide_data(&names));
         differences.retain(|it| match it.change {
             DifferenceKind::Lost => !(it.is_blank && skipped.contains(&&*it.field)),
             DifferenceKind::Widened => has_huge_number,
@@ -293,15 +293,6 @@ pub(super) fn first_state<T: Serialize + DeserializeOwned>(
             Ok((None, vec![unknown]))
         }
         _ => Err(error),
-    }
-}
-
-/// Returns an error unless a command comes back complete from its encoding.
-pub(super) fn check_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(), String> {
-    let steps = StepCounter::default();
-    match decode_and_compare::<T>(bytes, &steps)? {
-        (_, differences) if differences.is_empty() => Ok(()),
-        decoded => DecodedValue::new(bytes, &steps, decoded).check_complete(),
     }
 }
 

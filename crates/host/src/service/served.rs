@@ -18,7 +18,9 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::envelope::{self, CommandKind, Envelope, Key, KeyTime, NOOP, NOTHING, REPLY, has_key};
+use super::envelope::{
+    self, CommandKind, Envelope, Key, KeyTime, NOOP, NOTHING, REPLY, TOO_MANY_KEYS, has_key,
+};
 use super::keys::{Digest, IdempotencyKeys};
 use super::snapshot::{self, HeaderExtension, LazySnapshot, SnapshotHeader};
 use super::value::{Value, hash_of};
@@ -55,7 +57,7 @@ pub struct Served<S: Service> {
     losses: Arc<Losses>,
 }
 
-/// Released programs can rely on this trait.
+/// Programs can rely on this trait.
 const fn _is_unwind_safe<S: Service<Command: UnwindSafe> + UnwindSafe>(
     served: Served<S>,
 ) -> impl UnwindSafe {
@@ -88,7 +90,7 @@ impl<S: Service> Served<S> {
             keys: None,
             prepared: Mutex::new(None),
             supplied: Some(Box::default()),
-            losses: Arc::new(Losses::new(S::VERSION)),
+            losses: Arc::new(Losses::new(S::VERSION, S::REMOVED_FIELDS)),
         }
     }
 
@@ -194,7 +196,7 @@ impl<S: Service> Served<S> {
         } else {
             Ok(self.decode(writer, envelope.command)?)
         };
-        let digest = if envelope.is_strict() {
+        let digest = if envelope.is_compared() {
             Value::first(envelope.command).map(|value| (writer, value.digest()))
         } else {
             None
@@ -245,9 +247,9 @@ impl<S: Service> Served<S> {
         self.keys.iter_mut().for_each(|it| it.expire(self.passed));
     }
 
-    /// Returns the result for a call that must not be applied: its key is known, or may have been
-    /// dropped since the first attempt. Returns `None` if the call has to be applied. Also drops
-    /// the expired keys.
+    /// Returns the result for a call that must not be applied: its key is known, may have been
+    /// dropped since the first attempt, or has no room. Returns `None` if the call has to be
+    /// applied. Also drops the expired keys.
     fn result_without_effect(&mut self, keyed: Option<&Keyed>) -> Option<Bytes> {
         // A bound is a time not later than the first attempt of the call. The horizon is the time
         // since which no key was dropped.
@@ -257,9 +259,10 @@ impl<S: Service> Served<S> {
                 .begin_horizon(&it.key, self.passed);
         }
         self.expire_keys();
-        let (keyed, keys) = keyed.zip(self.keys.as_ref())?;
-        keys.result(&keyed.key.name, keyed.digest).or_else(|| {
-            let (bound, horizon) = keyed.bound.zip(keys.horizon)?;
+        let (keyed, keys) = keyed.zip(self.keys.as_mut())?;
+        keys.release(&keyed.key);
+        let result = keys.result(&keyed.key, keyed.digest).or_else(|| {
+            let (bound, horizon) = keyed.bound.zip(keys.horizon())?;
             // A recovery can set the clock of the keys back, so a bound from another lineage proves
             // nothing.
             let earliest = if bound.lineage == self.lineage {
@@ -273,6 +276,13 @@ impl<S: Service> Served<S> {
             };
             planted!(ServiceBoundIgnored => return None);
             (earliest < horizon).then(|| envelope::encode_forgotten(now, horizon))
+        });
+        result.or_else(|| {
+            let has_room = keys.make_room(&keyed.key);
+            if !has_room {
+                metrics::counter!("almadia_keys_refused").increment(1);
+            }
+            (!has_room).then_some(Bytes::from_static(TOO_MANY_KEYS))
         })
     }
 
@@ -322,6 +332,10 @@ impl<S: Service> Served<S> {
         let unknown = |reason| io::Error::new(io::ErrorKind::Unsupported, reason);
         let header = SnapshotHeader::decode(header).map_err(unknown)?;
         Self::check_version(header.version).map_err(unknown)?;
+        let has_keys =
+            !header.keys.is_empty() || header.kept_keys.is_some() || header.horizon.is_some();
+        let keys = IdempotencyKeys::of(header.keys, header.kept_keys.as_ref(), header.horizon);
+        let keys = keys.ok_or_else(|| unknown("its keys are incomplete".to_owned()))?;
         let (state, lost) = decode(state, header.writer.cmp(&S::VERSION)).map_err(unknown)?;
         self.losses
             .reset_for_snapshot(header.version, extension.dropped_by);
@@ -331,8 +345,7 @@ impl<S: Service> Served<S> {
             version: header.version,
             passed: header.passed,
             lineage: extension.lineage,
-            keys: (!header.keys.is_empty() || header.horizon.is_some())
-                .then(|| Box::new(IdempotencyKeys::of(header.keys, header.horizon))),
+            keys: has_keys.then(|| Box::new(keys)),
             // Other replicas may still have their own initial states.
             supplied: (header.time == 0).then(Box::default),
             losses: Arc::clone(&self.losses),
@@ -486,17 +499,16 @@ impl<S: Service> Machine for Served<S> {
     /// Clones the state and the keys, and returns a reader that encodes them at its first read.
     /// That reader reports its progress and the flaws of the encoding through `monitor`.
     fn save_inspected(&self, monitor: Arc<EncodingMonitor>) -> io::Result<Box<dyn Read + Send>> {
+        let keys = self.keys.as_deref();
+        let (named, kept_keys) = keys.map(IdempotencyKeys::stored).unwrap_or_default();
         let header = SnapshotHeader {
             writer: S::VERSION,
             version: self.version,
             time: self.time,
             passed: self.passed,
-            keys: self
-                .keys
-                .as_deref()
-                .map(IdempotencyKeys::list)
-                .unwrap_or_default(),
-            horizon: self.keys.as_ref().and_then(|it| it.horizon),
+            keys: named,
+            horizon: keys.and_then(IdempotencyKeys::horizon),
+            kept_keys,
         };
         let extension = HeaderExtension {
             // The version of the last program that has dropped unknown fields from this state,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Buf;
 use serde::{Deserialize, Serialize};
 
-use super::keys::StoredKey;
+use super::keys::{StoredKey, StoredKeys};
 use super::reading::DecodedValue;
 use super::value::Value;
 use super::{Service, equality, format};
@@ -33,6 +33,8 @@ pub(super) struct SnapshotHeader {
     pub(super) keys: Vec<StoredKey>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) horizon: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) kept_keys: Option<StoredKeys>,
 }
 
 impl SnapshotHeader {

@@ -7,7 +7,7 @@
 //!
 //! In this file, `original` is the first encoding, and `copy` is the second one.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt::Write;
 use std::ops::Range;
 
@@ -46,6 +46,7 @@ pub(super) struct Difference {
     pub(super) field: String,
     /// The first place.
     pub(super) path: String,
+    labels: Vec<Label>,
     pub(super) count: u64,
     /// Whether all these values are [blank](Value::is_blank), and whether all are `None`.
     pub(super) is_blank: bool,
@@ -55,6 +56,51 @@ pub(super) struct Difference {
     pub(super) key: Range<usize>,
     /// For a lost field: the names that the copy has gained beside it.
     pub(super) rename_candidates: Vec<String>,
+}
+
+impl Difference {
+    /// Replaces the keys of maps by `*`, so that the field and the path name only parts of a type.
+    /// `names` are its fields and variants. They cannot include the name of an unknown field.
+    pub(super) fn hide_data(&mut self, names: &BTreeSet<&str>) {
+        let ends_with_field = matches!(
+            self.change,
+            DifferenceKind::Lost | DifferenceKind::Gained | DifferenceKind::Renamed
+        );
+        let around = self.labels.len().saturating_sub(ends_with_field.into());
+        for label in &mut self.labels[..around] {
+            if matches!(label, Label::Name(name) if !names.contains(&**name)) {
+                *label = Label::Key;
+            }
+        }
+        let field = self.labels.iter().rev().find_map(|it| match it {
+            Label::Name(name) => Some(name.clone()),
+            Label::Key | Label::Index(_) => None,
+        });
+        (self.field, self.path) = (field.unwrap_or_default(), describe_path(&self.labels));
+    }
+}
+
+/// A step of a path, as messages show it.
+#[derive(Debug)]
+enum Label {
+    Name(String),
+    /// A key of a map.
+    Key,
+    Index(usize),
+}
+
+/// Returns a path as a text such as `users[3].sessions[*].name`.
+fn describe_path(labels: &[Label]) -> String {
+    let mut text = String::new();
+    for label in labels {
+        let _infallible = match label {
+            Label::Name(name) if text.is_empty() => write!(text, "{name}"),
+            Label::Name(name) => write!(text, ".{name}"),
+            Label::Key => write!(text, "[*]"),
+            Label::Index(at) => write!(text, "[{at}]"),
+        };
+    }
+    text
 }
 
 #[derive(Clone, Copy)]
@@ -105,13 +151,9 @@ fn hash(value: Value<'_>) -> u64 {
     value.unordered_hash(&|_| true)
 }
 
-/// Returns the key of a map as a short text for messages.
-fn label(key: Value<'_>) -> String {
-    match (key.name(), key.shape()) {
-        (Some(name), _) => name.chars().take(MAX_NAME_CHARS).collect(),
-        (None, Shape::Integer(number)) => number.to_string(),
-        (None, _) => "?".to_owned(),
-    }
+/// Returns the key of a map as a short text for messages, if it is a text.
+fn short_name(key: Value<'_>) -> Option<String> {
+    Some(key.name()?.chars().take(MAX_NAME_CHARS).collect())
 }
 
 /// Returns how a value has changed, if the two are not both lists or both maps. A wider type is no
@@ -463,7 +505,12 @@ impl<'a> DifferenceWalk<'a> {
         if !is_better {
             return None;
         }
-        self.found[at].path = self.describe_path();
+        let labels = self.path.iter().map(|step| match *step {
+            PathStep::Key(key) => short_name(key).map_or(Label::Key, Label::Name),
+            PathStep::Index(at) => Label::Index(at),
+        });
+        known.labels = labels.collect();
+        known.path = describe_path(&known.labels);
         Some(at)
     }
 
@@ -489,8 +536,9 @@ impl<'a> DifferenceWalk<'a> {
         self.positions.insert(id, at);
         self.found.push(Difference {
             change,
-            field: field.map(label).unwrap_or_default(),
+            field: field.and_then(short_name).unwrap_or_default(),
             path: String::new(),
+            labels: Vec::new(),
             count: 0,
             is_blank: true,
             is_nil: true,
@@ -498,20 +546,6 @@ impl<'a> DifferenceWalk<'a> {
             rename_candidates: Vec::new(),
         });
         Some(at)
-    }
-
-    /// Returns the current path as a text such as `users[3].name`.
-    fn describe_path(&self) -> String {
-        let mut text = String::new();
-        for step in &self.path {
-            let _infallible = match *step {
-                PathStep::Key(key) if key.name().is_none() => write!(text, "[{}]", label(key)),
-                PathStep::Key(key) if text.is_empty() => write!(text, "{}", label(key)),
-                PathStep::Key(key) => write!(text, ".{}", label(key)),
-                PathStep::Index(at) => write!(text, "[{at}]"),
-            };
-        }
-        text
     }
 }
 
@@ -583,7 +617,7 @@ mod tests {
         let (original, copy) = (BTreeMap::from([(1, 5), (2, 6)]), BTreeMap::from([(2, 6)]));
         assert_eq!(
             changes(&original, &copy),
-            [(DifferenceKind::Converted, "[1]".into(), 1)]
+            [(DifferenceKind::Converted, "[*]".into(), 1)]
         );
     }
 

@@ -108,7 +108,8 @@ pub struct LostValue {
     /// The stored name of the field, or of the nearest field around the value. Empty if there is
     /// none.
     pub field: String,
-    /// The place of one such value in its command or state, such as `users[3].mail`.
+    /// The place of one such value in its command or state, such as `users[3].mail`. `[*]` stands
+    /// for a key of a map, which could be a secret.
     pub path: String,
     /// The number of such values.
     pub count: u64,

@@ -306,6 +306,8 @@ pub(crate) struct Published {
     has_placement: AtomicBool,
     /// Whether calls with idempotency keys may have bounds.
     pub(crate) has_bounds: AtomicBool,
+    /// Whether the replicas know the calls whose keys they never drop early.
+    pub(crate) keeps_keys: AtomicBool,
 }
 
 impl Published {
@@ -327,6 +329,7 @@ impl Published {
             clock,
             has_placement: AtomicBool::new(false),
             has_bounds: AtomicBool::new(false),
+            keeps_keys: AtomicBool::new(false),
         }
     }
 

@@ -26,7 +26,7 @@ use super::tenants::Operation;
 use super::watches::{EVENTS, Watches};
 use crate::error::{Error, ErrorKind};
 use crate::protocol::TIMEOUT;
-use crate::protocol::{AGE, HOST_ID, JSON, KEY, LEADER};
+use crate::protocol::{AGE, HOST_ID, JSON, KEY, LEADER, RELEASED};
 
 /// A call with a key may wait this long, even if keys are kept for a shorter time.
 const MIN_KEY_TIME: Duration = Duration::from_secs(1);
@@ -73,6 +73,11 @@ pub(super) fn routes(
             ("header", AGE, false),
             "integer",
             "In a repetition: the time since the first attempt",
+        )
+        .parameter(
+            ("header", RELEASED, false),
+            "string",
+            "Earlier keys whose only attempt was answered, separated by spaces. The group can forget them",
         ).parameter(("header", TIMEOUT, false), "integer", "The time for which the caller waits. An overloaded host does not send a command that would miss it"),
         Route::new(
             post("/groups/{name}/query"),
@@ -150,7 +155,11 @@ fn key_in(headers: &HeaderMap) -> Result<Option<Key>, Error> {
         })
     });
     match (headers.get(KEY), first.transpose()?) {
-        (Some(key), first) => Ok(Some(Key(Bytes::copy_from_slice(key.as_bytes()), first))),
+        (Some(key), first) => Ok(Some(Key {
+            name: Bytes::copy_from_slice(key.as_bytes()),
+            first,
+            released: (headers.get(RELEASED)).and_then(|it| Some(it.to_str().ok()?.to_owned())),
+        })),
         (None, Some(_)) => Err(Error::invalid(format!("a repetition needs `{KEY}`"))),
         (None, None) => Ok(None),
     }

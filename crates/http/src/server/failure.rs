@@ -160,6 +160,12 @@ impl From<CallError> for Error {
     fn from(error: CallError) -> Self {
         let kind = match error {
             CallError::Write(error) => return error.into(),
+            CallError::TooManyKeys => {
+                let mut result = Self::unavailable(error);
+                // Another host would pass the call to the same group.
+                result.is_overloaded = true;
+                return result;
+            }
             CallError::Command(_) | CallError::Key => ErrorKind::Invalid,
             CallError::NeedsVersion(_) | CallError::OtherCommand => ErrorKind::Conflict,
             CallError::KeyForgotten => ErrorKind::KeyForgotten,

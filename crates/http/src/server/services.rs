@@ -26,8 +26,14 @@ const MAX_KEPT: usize = 200_000;
 type Pending<'a, T> = BoxFuture<'a, Result<T, Error>>;
 pub(super) type Answers = BoxStream<'static, Result<Vec<u8>, Error>>;
 
-/// The idempotency key of a call. A retry also has the time of the first attempt.
-pub(super) struct Key(pub(super) Bytes, pub(super) Option<Instant>);
+/// The idempotency key of a call.
+pub(super) struct Key {
+    pub(super) name: Bytes,
+    /// In a retry, the time of the first attempt.
+    pub(super) first: Option<Instant>,
+    /// Earlier keys that the client will not use again, separated by spaces.
+    pub(super) released: Option<String>,
+}
 
 pub(super) trait Group: Send + Sync {
     /// Returns the reply, and the host of the leader if it is known. The caller gives up at the
@@ -96,11 +102,12 @@ macro_rules! group {
                             "callers may not send this command",
                         ));
                     }
-                    let reply = match key {
-                        Some(&Key(ref key, Some(first))) => {
-                            handle.call_again(key, command, first).await
-                        }
-                        Some(Key(key, None)) => handle.call_once(key, command).await,
+                    let released = key.and_then(|it| it.released.as_deref());
+                    let released = released.into_iter().flat_map(str::split_whitespace);
+                    released.for_each(|it| handle.release_key(it));
+                    let reply = match key.map(|it| (&it.name, it.first)) {
+                        Some((key, Some(first))) => handle.call_again(key, command, first).await,
+                        Some((key, None)) => handle.call_once(key, command).await,
                         None => handle.call(command).await,
                     };
                     encoded

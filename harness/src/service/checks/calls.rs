@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia_host::host_engine::{PlacedReplica, REPEATED, situation};
+use almadia_host::host_engine::{OTHER_COMMAND, PlacedReplica, REPEATED, TOO_MANY_KEYS, situation};
 use almadia_host::{PlacementError, WriteError};
 
 use super::causes::{Causes, is_closed, is_stopping, is_undisturbed};
@@ -60,7 +60,7 @@ pub(crate) struct Split {
 /// Returns whether the result of a service shows that its command was applied, and was not taken
 /// for a duplicate.
 pub(super) fn is_applied(result: &[u8]) -> bool {
-    result.first() != Some(&REPEATED)
+    result.first() != Some(&REPEATED) && result != TOO_MANY_KEYS
 }
 
 impl Calls {
@@ -318,7 +318,9 @@ impl Calls {
 /// it for an earlier call with the key.
 fn check_reply(view: View<'_, '_>, call: CallId, result: &[u8]) {
     let cluster = view.cluster;
-    let is_dropped = cluster.config.forgets_keys && result == [REPEATED];
+    // These clients have little memory for replies, and reuse keys for other commands.
+    let is_dropped =
+        cluster.config.forgets_keys && (result == [REPEATED] || result == OTHER_COMMAND);
     if is_dropped || view.operator.sort_of(call.group) != Some(Sort::Service) {
         return;
     }

@@ -108,7 +108,7 @@ impl Cluster<'_> {
         if config.has_leases {
             builder = builder.lease_reads();
         }
-        // This is the default of a service.
+        // Other machines than services stop for different states only with this setting.
         if config.is_compared && config.first != Sort::Service {
             builder = builder.on_divergence(Divergence::Stop);
         }

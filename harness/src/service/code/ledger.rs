@@ -149,7 +149,7 @@ editions! {
     Undeclared: 1, Bonus;
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct Command<E: Edition> {
     id: u64,

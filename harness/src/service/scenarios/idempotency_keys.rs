@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia_host::host_engine::{Key, REPEATED};
+use almadia_host::host_engine::{Key, KeyFormat, KeyId, OTHER_COMMAND, REPEATED, TOO_MANY_KEYS};
 use bytes::Bytes;
 
 use crate::Dice;
@@ -115,4 +115,42 @@ pub(super) fn keys_stay_within_their_memory(world: &mut World<'_>) {
         "keys exceed their memory"
     );
     world.cluster.totals.forgotten_keys += 1;
+}
+
+/// Each call has a new command, so a known key is an error.
+pub(super) fn a_full_group_keeps_its_keys_and_refuses_new_ones(world: &mut World<'_>) {
+    world.wait_until_healthy();
+    world.cluster.config.forgets_keys = true;
+    world.wait_until("the upgrade does not end", 10 * SECOND, |it| {
+        (0..3).all(|at| it.status(at, FIRST).has_ended_upgrade)
+    });
+    let call = |world: &mut World<'_>, name: u64, released: &[&str]| {
+        let released = Vec::from_iter(released.iter().map(|it| KeyId::of(it.as_bytes())));
+        let key = Key {
+            format: KeyFormat::Kept { released },
+            ..key(name, KEY_TIME, FEW_BYTES)
+        };
+        let at = world.dice.position(3);
+        call_once(world, at, &key)
+    };
+    let refused = (0..100).find(|&name| call(world, name, &[]) == TOO_MANY_KEYS);
+    let refused = refused.expect("keys exceed their memory");
+    for name in 0..refused {
+        assert_eq!(
+            call(world, name, &[]),
+            OTHER_COMMAND,
+            "a key is dropped, or swallows a command"
+        );
+    }
+    assert_ne!(
+        call(world, refused, &["1"]),
+        TOO_MANY_KEYS,
+        "a release makes no room"
+    );
+    assert_eq!(
+        call(world, 0, &[]),
+        OTHER_COMMAND,
+        "another key is released"
+    );
+    assert_eq!(call(world, refused + 1, &[]), TOO_MANY_KEYS);
 }

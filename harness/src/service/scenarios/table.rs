@@ -68,6 +68,7 @@ scenarios! {
     idempotency_keys::keys_are_kept_for_their_time: Services(Upgrade::None), SERVICE;
     idempotency_keys::an_abandoned_call_does_not_outlast_its_key: Services(Upgrade::None), SERVICE;
     idempotency_keys::keys_stay_within_their_memory: Services(Upgrade::None), SERVICE;
+    idempotency_keys::a_full_group_keeps_its_keys_and_refuses_new_ones: Services(Upgrade::None), SERVICE;
     leaders::broken_leaders_hand_over: Hosts(3), BOTH;
     leaders::an_idle_leader_with_a_hanging_disk_hands_over: Hosts(3), BOTH;
     leaders::leaving_hosts_are_not_chosen: Hosts(5), BOTH;

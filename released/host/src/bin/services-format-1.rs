@@ -19,7 +19,7 @@ struct Book {
     alarm: Option<SystemTime>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Command {
     Add(u64),
     Notes {

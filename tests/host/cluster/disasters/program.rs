@@ -36,7 +36,7 @@ pub(super) struct Account {
     notes: String,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Change {
     Add(u64),
     Divide(u64),

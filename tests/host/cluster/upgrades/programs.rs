@@ -39,6 +39,8 @@ pub(super) trait Value:
 {
     fn of(change: Change, number: u8) -> Self;
 
+    const REMOVED_FIELDS: &'static [&'static str] = &[];
+
     /// Returns whether the table says to declare this value in `needs_version`.
     fn is_new(&self) -> bool {
         false
@@ -110,6 +112,8 @@ impl Value for Old {
 }
 
 impl Value for New {
+    const REMOVED_FIELDS: &'static [&'static str] = &["note"];
+
     fn of(change: Change, id: u8) -> Self {
         match change {
             Change::AddedField | Change::ForgottenDefault => Self::Job { id, size: 7 },
@@ -140,6 +144,18 @@ impl Value for Careless {
     }
 }
 
+/// Like [`Careless`], but it declares the renamed field as removed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Mistaken(Careless);
+
+impl Value for Mistaken {
+    const REMOVED_FIELDS: &'static [&'static str] = &["mail"];
+
+    fn of(change: Change, id: u8) -> Self {
+        Self(Careless::of(change, id))
+    }
+}
+
 impl New {
     /// Returns what the value of the old program has to become.
     pub(super) fn of_old(change: Change, id: u8) -> Self {
@@ -161,7 +177,7 @@ impl<T, const VERSION: u32> Default for List<T, VERSION> {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(super) enum Command<T> {
     Put(T),
     /// Only fills the log. The reply has all values.
@@ -173,6 +189,7 @@ impl<T: Value, const VERSION: u32> Service for List<T, VERSION> {
     type Reply = Vec<T>;
 
     const VERSION: u32 = VERSION;
+    const REMOVED_FIELDS: &'static [&'static str] = T::REMOVED_FIELDS;
 
     fn apply(&mut self, command: Command<T>, _: &Context) -> Vec<T> {
         match command {

@@ -35,7 +35,7 @@ enum Sweep {
     Done,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Order {
     Plan,
     Pay,

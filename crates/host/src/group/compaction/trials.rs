@@ -141,12 +141,16 @@ impl Compaction {
         let pause = |factor: f64| TRIAL_TICKS.max((factor * ticks) as u64);
         self.trials.next = groups.now() + pause(TRIAL_PAUSE_FACTOR);
         self.trials.busy_ticks_left = pause(BUSY_TRIAL_PAUSE_FACTOR);
+        let mean_ticks = ticks / results.len() as f64;
         for TrialEncoding { key, result, flaw } in results {
             let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
                 continue;
             };
             match result {
-                Ok(false) => self.trials.note(key, flaw, groups),
+                Ok(false) => {
+                    self.comparisons.plan(group, mean_ticks, now);
+                    self.trials.note(key, flaw, groups);
+                }
                 Ok(true) => {
                     self.note_size(
                         key.group,

@@ -109,6 +109,12 @@ impl Groups {
             .checks
             .as_mut()?
             .set_kind(kind, group.raft.current_tick());
+        if group.pause_for_undeclared_drop(group.applied.0) {
+            self.scheduler.wake(group);
+            self.publish(id);
+            self.has_new_problem = true;
+            return Some(());
+        }
         if is_news && group.is_leader() {
             situation(
                 "a kind rises before its leader sleeps",
@@ -249,6 +255,12 @@ impl Groups {
             if !mem::replace(&mut group.saving.is_untried, true) {
                 self.untried.push_back(id);
             }
+            let has_results = findings
+                .results
+                .as_ref()
+                .is_some_and(|it| !it.list.is_empty());
+            let saving = &mut group.saving;
+            saving.is_uncompared = findings.copy.is_none() && (saving.is_uncompared || has_results);
         }
         // Settling delays the regular reports, so that one digest from each follower can do the
         // comparison when the group falls asleep.
@@ -284,6 +296,11 @@ impl Groups {
         self.latest_time = self.latest_time.max(schedule.time);
         checks.set_schedule(schedule, group.raft.current_tick());
         self.scheduler.set_timer(group, self.clocks.horizon());
+        if group.pause_for_undeclared_drop(last) {
+            self.publish(id);
+            self.has_new_problem = true;
+            return None;
+        }
         self.read_for_comparison((key, last), findings.copy?, findings.is_chosen)
     }
 
@@ -357,6 +374,7 @@ impl Groups {
     ///   With `Divergence::Stop`, it also pauses, and stores a flag that prevents its next opening.
     /// * If that majority runs another program, this replica only needs an upgrade. With
     ///   `Divergence::Stop`, it pauses. Otherwise nothing happens.
+    /// * Without such a majority, a replica that differs from its leader serves no caller.
     ///
     /// Returns `Some` if it has found a new problem. The result only serves early returns.
     pub(super) fn act_on_checks(
@@ -377,9 +395,15 @@ impl Groups {
         let checks = group.checks.as_ref()?;
         let members = group.raft.node().membership();
         let stops = checks.divergence == Divergence::Stop;
+        let leader = group.other_leader().filter(|_| stops);
+        let is_disputed = leader.is_some_and(|it| checks.is_disputed_by(it, members));
+        group.set_disputed(is_disputed);
+        let checks = group.checks.as_ref()?;
+        let members = group.raft.node().membership();
         // With `true`, only peers with the same version of the program count. A difference from
         // other versions only needs an upgrade.
-        if let Some(span) = checks.diverged(members, true) {
+        if let Some((span, kind)) = checks.diverged(members, true) {
+            let stops = checks.stops_for(kind);
             let range = DivergedRange {
                 first: span.after + 1,
                 last: span.last,
@@ -391,12 +415,16 @@ impl Groups {
                 write_diverged(storage.report(Written::Nothing), id, stored);
                 group.pause(Pause::Diverged);
             }
-        } else {
+        } else if !group.pause_for_undeclared_drop(group.applied.0) {
+            let (checks, members) = (group.checks.as_ref()?, group.raft.node().membership());
             if !stops || group.is_paused() {
                 return None;
             }
             // The stored data is right, and the program of the others builds their state from it.
-            let last = checks.diverged(members, false)?.last;
+            let (span, _) = checks
+                .diverged(members, false)
+                .filter(|it| checks.stops_for(it.1))?;
+            let last = span.last;
             let reason = format!(
                 "its own results: at index {last}, they differ from those of a majority with another program"
             );

@@ -71,7 +71,7 @@ impl RunningGroup {
         if self.raft.is_removed() {
             return None;
         }
-        if self.is_paused() {
+        if self.refuses_callers() {
             reply(caller.result, Err(WriteError::Paused));
             return None;
         }
@@ -94,7 +94,7 @@ impl RunningGroup {
         if self.raft.is_removed() {
             return;
         }
-        if self.is_paused() {
+        if self.refuses_callers() {
             return reply(reader, Err(ReadError::PAUSED));
         }
         let number = if needs_majority {

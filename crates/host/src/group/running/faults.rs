@@ -62,6 +62,8 @@ pub(super) struct Faults {
     pub(super) refusals: Option<Box<RefusalPeriod>>,
     pub(super) pause: Option<Box<Pause>>,
     pub(super) diverged: Option<Box<DivergedRange>>,
+    /// Whether the replica differs from its leader, and no majority agrees with it.
+    pub(super) is_disputed: bool,
     /// The tick since which the disk is full.
     pub(super) full_since: Option<Tick>,
     /// The tick since which the host has not let this replica lead.
@@ -87,6 +89,7 @@ impl Collection for Faults {
         refusals: None,
         pause: None,
         diverged: None,
+        is_disputed: false,
         full_since: None,
         host_ineligible_since: None,
     };
@@ -94,6 +97,7 @@ impl Collection for Faults {
     fn is_unused(&self) -> bool {
         self.apply_failure.is_none()
             && self.save_failure.is_none()
+            && !self.is_disputed
             && self.read_failure.is_none()
             && self.refusals.is_none()
             && self.pause.is_none()
@@ -428,6 +432,17 @@ impl RunningGroup {
     /// Returns whether this replica differs from a majority that runs the same program.
     pub(crate) fn has_diverged(&self) -> bool {
         self.faults.diverged.is_some()
+    }
+
+    pub(in crate::group) fn set_disputed(&mut self, is_disputed: bool) {
+        if self.faults.is_disputed != is_disputed {
+            self.faults.is_disputed = is_disputed;
+        }
+    }
+
+    /// Returns whether callers must use another replica, because this one has paused or may be wrong.
+    pub(super) fn refuses_callers(&self) -> bool {
+        self.is_paused() || self.faults.is_disputed && !self.is_leader()
     }
 
     pub(in crate::group) fn note_divergence(&mut self, range: DivergedRange) {

@@ -121,10 +121,30 @@ impl RunningGroup {
     }
 
     /// Returns whether this program has shown that it can read the stored log: it has applied all
-    /// entries that the replica had when it was opened, and has not paused.
+    /// entries that the replica had when it was opened, has dropped only declared fields, and has
+    /// not paused.
     pub(crate) fn has_read(&self) -> bool {
         let opened_with = self.checks.as_ref().map_or(0, |it| it.opened_with);
-        !self.is_paused() && self.applied.0 >= opened_with.min(self.last_entry().index.0)
+        !self.is_paused()
+            && self.applied.0 >= opened_with.min(self.last_entry().index.0)
+            && self.service().and_then(Checks::undeclared_drop).is_none()
+    }
+
+    /// Pauses the replica if its new program drops a field without a declaration. `applied` is its
+    /// last applied entry. Returns whether it has paused.
+    pub(crate) fn pause_for_undeclared_drop(&mut self, applied: u64) -> bool {
+        let tick = self.raft.current_tick();
+        let checks = self
+            .service()
+            .filter(|it| !self.is_paused() && it.is_on_trial(applied, tick));
+        let Some(lost) = checks.and_then(Checks::undeclared_drop) else {
+            return false;
+        };
+        self.pause(Pause::NeedsUpgrade(format!(
+            "a stored field: {lost}. If the field was renamed, add its `serde(alias)`. \
+             If it was removed, list it in `Service::REMOVED_FIELDS`"
+        )));
+        true
     }
 
     /// Returns the names of the members for which the next version waits. The list is empty unless
@@ -270,6 +290,18 @@ impl RunningGroup {
             self.is_checking |= items.as_ref().is_some_and(|it| !it.list.is_empty());
             checks.add(kind, items, last, self.raft.current_tick());
         }
+    }
+
+    /// Returns whether this replica leads a service whose states it can compare in the background.
+    pub(crate) fn may_compare_states(&self) -> bool {
+        let is_comparable = |it: &Checks| {
+            it.divergence != Divergence::Ignore && it.has_one_version(self.raft.current_tick())
+        };
+        self.is_leader()
+            && !self.is_paused()
+            && !self.raft.is_disk_full()
+            && self.raft.node().membership().members().len() > 1
+            && self.service().is_some_and(is_comparable)
     }
 
     /// Begins to compare the states of all replicas. `is_known` says whether all members know the

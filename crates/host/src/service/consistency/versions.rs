@@ -10,6 +10,7 @@ use almadia::{Membership, NodeId};
 
 use super::{Checks, Clocks, ServiceTracker};
 use crate::clock::Tick;
+use crate::status::notice::LostValue;
 use crate::tuning::{ELECTION_TICKS, FRESH_REPORT_TICKS, ROLLBACK_TICKS};
 
 /// What a host knows about the kind of a placed service.
@@ -77,6 +78,38 @@ impl Checks {
         let peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
         let mut programs = peers.map(|it| it.version).chain([self.version()]);
         self.schedule().time > 0 && programs.any(|it| self.can_roll_back(it))
+    }
+
+    /// Returns a field that this program drops without a declaration, while the program can still be
+    /// rolled back. The version must then not rise.
+    pub(crate) fn undeclared_drop(&self) -> Option<LostValue> {
+        let losses = self.losses().filter(|_| self.can_program_roll_back())?;
+        losses.undeclared()
+    }
+
+    /// Returns whether the program is on trial in its group. A replica that catches up from an old
+    /// snapshot also seems to be ahead, although the group has long reached its version.
+    ///
+    /// A placed replica knows this from its kind. Any other group cannot rise without its members.
+    /// So a member knows it after it has applied its stored log, or if a peer runs an older program.
+    pub(crate) fn is_on_trial(&self, applied: u64, tick: Tick) -> bool {
+        let mut peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
+        self.can_program_roll_back()
+            && match self.kind() {
+                Some(kind) => kind != KindVersion::UNKNOWN,
+                None => {
+                    (1..=applied).contains(&self.opened_with)
+                        || peers.any(|it| it.version < self.version())
+                }
+            }
+    }
+
+    /// Returns whether the group, this program and all other known programs have the same version.
+    pub(crate) fn has_one_version(&self, tick: Tick) -> bool {
+        let mut peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
+        !self.is_ahead()
+            && self.kind().is_none_or(|it| it.newest <= self.version())
+            && peers.all(|it| it.version == self.version())
     }
 
     /// Returns whether the group has the version that a command needs.

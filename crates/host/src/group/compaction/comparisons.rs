@@ -1,0 +1,61 @@
+//! The comparisons of services in the background. They find states that differ behind equal replies.
+//!
+//! A trial encoding shows that a changed state fits into the memory, and what it costs. Some time
+//! later, its leader appends the command of `verify`. A pause follows that is much longer than the
+//! work of all replicas.
+
+use std::collections::VecDeque;
+
+use crate::clock::Tick;
+use crate::group::groups::Groups;
+use crate::group::running::RunningGroup;
+use crate::membership::ReplicaKey;
+use crate::tuning::{COMPARISON_DELAY_TICKS, COMPARISON_PAUSE_FACTOR, ELECTION_TICKS};
+
+struct Planned {
+    key: ReplicaKey,
+    due: Tick,
+    /// The duration of its trial encoding.
+    ticks: f64,
+}
+
+#[derive(Default)]
+pub(super) struct Comparisons {
+    /// Has each replica at most once. Followers are listed too, because they can lead by then.
+    planned: VecDeque<Planned>,
+    /// The end of the pause.
+    next: Tick,
+}
+
+impl Comparisons {
+    /// Plans the comparison of a state whose trial encoding has taken this number of ticks.
+    pub(super) fn plan(&mut self, group: &mut RunningGroup, ticks: f64, now: Tick) {
+        let saving = &mut group.saving;
+        if saving.is_uncompared && !std::mem::replace(&mut saving.awaits_comparison, true) {
+            let (key, due) = (group.key(), now + COMPARISON_DELAY_TICKS);
+            self.planned.push_back(Planned { key, due, ticks });
+        }
+    }
+
+    /// Begins the next comparison that is due, unless the pause after the last one still lasts.
+    pub(super) fn tick(&mut self, groups: &mut Groups) {
+        let now = groups.now();
+        while self
+            .planned
+            .front()
+            .is_some_and(|it| it.due.max(self.next) <= now)
+        {
+            let Some(Planned { key, ticks, .. }) = self.planned.pop_front() else {
+                break;
+            };
+            let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
+                continue;
+            };
+            group.saving.awaits_comparison = false;
+            if group.saving.is_uncompared && group.may_compare_states() {
+                groups.touch(key.group).and_then(|it| it.raft.verify());
+                self.next = now + ELECTION_TICKS.max((COMPARISON_PAUSE_FACTOR * ticks) as u64);
+            }
+        }
+    }
+}
