@@ -172,7 +172,7 @@ async fn a_monitor_can_only_look() {
     let all = [""]
         .into_iter()
         .chain(reports.iter().map(|it| &**it))
-        .chain(["live", "metrics", "ready"]);
+        .chain(["caught-up", "live", "metrics", "ready"]);
     open.sort();
     assert_eq!(open, Vec::from_iter(all.map(|it| format!("GET /{it}"))));
     assert!(
@@ -181,7 +181,8 @@ async fn a_monitor_can_only_look() {
             .monitors([OPERATOR])
             .is_err()
     );
-    assert!(Access::open().monitors([MONITOR]).is_err());
+    let access = Access::open().operators([OPERATOR]).unwrap();
+    assert!(access.monitors([OPERATOR]).is_err());
 }
 
 #[tokio::test]
@@ -237,4 +238,68 @@ async fn the_certificate_changes_without_a_restart() {
     assert!(!is_served(1, 3).await && is_served(0, 60).await);
     fs::write(path("key"), made[1].signing_key.serialize_pem()).unwrap();
     assert!(is_served(1, 60).await);
+}
+
+#[tokio::test]
+async fn an_own_route_invites_a_retry_only_if_it_is_safe() {
+    let doubt = async || Error::from(PlacementError::TimedOut);
+    let refusal = async || Error::from(PlacementError::NoMajority);
+    let own = Router::new()
+        .route("/doubt", routing::post(doubt).put(doubt))
+        .route("/refusal", routing::post(refusal))
+        .route("/slow", routing::post(std::future::pending::<()>))
+        .route("/panic", routing::post(async || assert_eq!(Some(1), None)));
+    let shorten = |config: &mut almadia_http::ServerConfig, _: &_| {
+        config.limits.timeout = Duration::from_secs(1);
+    };
+    let single = Single::start_with(|api| api.routes(own), shorten).await;
+    for (line, status, is_invited) in [
+        ("POST /doubt", 424, false),
+        ("POST /slow", 424, false),
+        ("POST /panic", 424, false),
+        ("PUT /doubt", 503, false),
+        ("POST /refusal", 503, true),
+    ] {
+        let response = single.send(line, &[], "").await;
+        let found = (response.status, response.head.contains("retry-after"));
+        assert_eq!(found, (status, is_invited), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn tenants_send_only_the_commands_that_the_program_has_chosen() {
+    let extend =
+        |api: almadia_http::Api<_>| api.kind::<Wallet>("hidden").authorize(async |_| Ok(true));
+    let single = Single::start_with(extend, |_, _| {}).await;
+    for group in ["secret", "first"] {
+        for command in [r#""expire""#, DEPOSIT] {
+            let refusal = single.post(&format!("/groups/{group}/call"), command).await;
+            assert!(refusal.status == 403 && refusal.body.contains("kind_with"));
+        }
+        let query = format!("/groups/{group}/query");
+        assert_eq!(
+            single.post(&query, r#""balance""#).await.json()["balance"]["free"],
+            0
+        );
+    }
+    for (command, status) in [(r#""expire""#, 403), (DEPOSIT, 200)] {
+        assert_eq!(
+            single.post("/groups/acme/call", command).await.status,
+            status
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_mistake_in_another_line_keeps_no_revoked_token() {
+    const KEPT: &str = "another-token-of-a-caller";
+    for mistake in ["short", OPERATOR] {
+        let single = Single::start(with_tokens).await;
+        let accepts = async |token| status(&single, token, "GET /id", "").await == 200;
+        assert!(accepts(CALLER).await);
+        let text = format!("{KEPT}\n# {CALLER}\n{mistake}");
+        fs::write(single.folder.path().join("callers"), text).unwrap();
+        until("the revocation", async || !accepts(CALLER).await).await;
+        assert!(accepts(KEPT).await && !accepts(mistake).await);
+    }
 }

@@ -31,6 +31,7 @@ pub use crate::service::{
 };
 pub use crate::settings::{Divergence, Limits, Settings};
 pub use crate::situations::{situation, with_situations};
+pub use crate::storage::group::{GroupStorage, write as write_ready, write_snapshot};
 pub use crate::transport::net::{ConnectionId, NetAction, NetEvent};
 
 /// The decisions of a bootstrap.

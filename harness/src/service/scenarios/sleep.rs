@@ -34,7 +34,7 @@ fn wait_for_step_down(world: &mut World<'_>, failure: &str, group: u64, leader: 
 
 fn bytes_while_idle(world: &mut World<'_>) -> u64 {
     world.wait_until_healthy();
-    world.pass(2 * SECOND);
+    world.wait_for_comparisons();
     let before = world.cluster.network.delivered_bytes;
     world.pass(5 * SECOND);
     world.cluster.network.delivered_bytes - before
