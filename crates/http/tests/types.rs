@@ -232,7 +232,7 @@ async fn the_document_has_the_types_of_each_service() {
 
 #[tokio::test]
 async fn a_client_releases_only_its_own_keys_and_sends_no_changed_command() {
-    let (server, _folder) = start(Duration::from_secs(600)).await;
+    let (server, _folder) = start(HOUR, HOUR).await;
     let client = Client::builder([format!("http://{}", server.address)]);
     let client = client.timeout(Duration::from_secs(1)).build().unwrap();
     for name in ["notes", "first"] {
