@@ -248,8 +248,11 @@ pub enum WriteError {
         "not applied: the cluster has not ended its upgrade. Start all members with this release and without `compatible_with`, and try again"
     )]
     NeedsUpgrade,
-    /// The replica on this host is [paused](crate::State::Paused).
-    #[error("not applied: this replica is paused, and its status shows why. Use another host")]
+    /// The replica on this host is [paused](crate::State::Paused), or
+    /// [differs](crate::Problem::MemberDiffers) from its leader without a majority on its side.
+    #[error(
+        "not applied: this replica is paused or differs from its leader, and its status shows why. Use another host"
+    )]
     Paused,
     /// The replica on this host was [paused](crate::State::Paused) before it had the result.
     #[error(
@@ -327,7 +330,9 @@ pub enum CallError {
     Key,
     /// The command [needs](crate::Service::needs_version) this version, but the group has a lower
     /// one.
-    #[error("not applied: the command needs version {0}. Upgrade all members, and try again")]
+    #[error(
+        "not applied: the command needs version {0}. The group reaches it when all members run a program with this version, and its status names those that do not"
+    )]
     NeedsVersion(u32),
     /// The command was applied, but its reply cannot be encoded or decoded, or was not kept for its
     /// key.
@@ -390,7 +395,9 @@ enum Cause {
         "this host lacks the latest writes, because its disk is full. Free some space, or read on another host"
     )]
     DiskFull,
-    #[error("this replica is paused, and its status shows why. Read on another host")]
+    #[error(
+        "this replica is paused or differs from its leader, and its status shows why. Read on another host"
+    )]
     Paused,
     #[error("the time limit has passed")]
     TimedOut,

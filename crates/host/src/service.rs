@@ -46,6 +46,7 @@ pub(crate) use self::consistency::{
     LeaderProgress, LocalStatus, StateComparison,
 };
 pub use self::effects::{EffectId, Effects, Work};
+pub(crate) use self::envelope::encode_completion;
 pub use self::envelope::{
     Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED, REPEATED, TOO_MANY_KEYS, decode_reply,
     encode_call,
@@ -130,7 +131,8 @@ pub trait Service:
     /// this.
     const VERSION: u32 = 1;
 
-    /// The names of the stored fields whose values this version drops on purpose.
+    /// The names of the stored fields whose values this version drops on purpose. A name counts for
+    /// all types of the service.
     ///
     /// A removed field looks like a renamed one without its alias. So during an upgrade, a replica
     /// pauses if it would drop the values of any other field, and the version does not rise. You can
@@ -150,7 +152,8 @@ pub trait Service:
     /// the command, and ignore added fields until their upgrade.
     ///
     /// The default of 0 declares nothing. A call then needs [`VERSION`](Self::VERSION), so upgraded
-    /// hosts refuse all calls until the upgrade is complete. A timer then needs no version.
+    /// hosts refuse all calls until the upgrade is complete. The commands of timers and effects then
+    /// need no version.
     fn needs_version(_command: &Self::Command) -> u32 {
         0
     }
@@ -167,14 +170,6 @@ pub trait Service:
     /// ones. So let `apply` create such a timer only if [`Context::version`] allows it.
     fn next_timer(&self) -> Option<(SystemTime, Self::Command)> {
         None
-    }
-}
-
-/// Returns the version that a group needs for the command of a caller.
-fn needed_by_call<S: Service>(command: &S::Command) -> u32 {
-    match S::needs_version(command) {
-        0 => S::VERSION,
-        declared => declared,
     }
 }
 

@@ -13,7 +13,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use almadia_host::{Placeable, Service};
@@ -347,12 +347,10 @@ impl<S: Service> RemoteGroup<S> {
     ///
     /// [`Error::may_be_applied`] returns whether the command may have had an effect.
     pub async fn call(&self, command: S::Command) -> Result<S::Reply, Error> {
-        let (key, attempts) = (
-            format!("{:032x}", rand::random::<u128>()),
-            AtomicUsize::new(0),
-        );
-        let reply = self.call_with_key(&key, command, &attempts).await?;
-        if attempts.into_inner() == 1 {
+        let key = format!("{:032x}", rand::random::<u128>());
+        let was_repeated = AtomicBool::new(false);
+        let reply = self.call_with_key(&key, command, &was_repeated).await?;
+        if !was_repeated.into_inner() {
             self.client.0.releases.lock().add(&self.path, key);
         }
         Ok(reply)
@@ -367,20 +365,22 @@ impl<S: Service> RemoteGroup<S> {
     ///
     /// The same errors as [`call`](Self::call).
     pub async fn call_once(&self, key: &str, command: S::Command) -> Result<S::Reply, Error> {
-        self.call_with_key(key, command, &AtomicUsize::new(0)).await
+        self.call_with_key(key, command, &AtomicBool::new(false))
+            .await
     }
 
-    /// Repeats a command under this key, and counts the `attempts`.
+    /// Repeats a command under this key, and notes whether it did so after an attempt that may
+    /// still arrive.
     async fn call_with_key(
         &self,
         key: &str,
         command: S::Command,
-        attempts: &AtomicUsize,
+        was_repeated: &AtomicBool,
     ) -> Result<S::Reply, Error> {
         let (body, first) = (encode_command(&command)?, Instant::now());
         let released = self.client.0.releases.lock().take(&self.path);
         let reply = self.client.persist(&self.path, |at, is_retry| {
-            attempts.fetch_add(1, Relaxed);
+            was_repeated.fetch_or(is_retry, Relaxed);
             let Shared {
                 timeout,
                 attempt_timeout,

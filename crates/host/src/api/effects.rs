@@ -31,7 +31,7 @@ use crate::log::GroupId;
 use crate::machine::{Machine, SharedReplica, guarded};
 use crate::placement::{EffectSource, Inbox, PlacementError, PlacementRequest};
 use crate::service::effects::schedule::{EffectLimits, EffectSchedule, MAX_WINDOW};
-use crate::service::{EffectId, Effects, Served, Work, decode_reply, encode_call};
+use crate::service::{EffectId, Effects, Served, Work, decode_reply, encode_completion};
 
 /// The length to which a log message truncates the error of a handler.
 const MAX_LOGGED_CHARS: usize = 500;
@@ -98,7 +98,7 @@ where
     fn handle(&self, work: Work<S::Effect>) -> impl Future<Output = Result<Bytes, String>> {
         self.0(work).map(|command| {
             let command = command.map_err(|it| it.to_string())?;
-            encode_call::<S>(&command, None).map_err(|it| it.to_string())
+            encode_completion::<S>(&command).map_err(|it| it.to_string())
         })
     }
 

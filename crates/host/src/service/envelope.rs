@@ -16,7 +16,7 @@ use twox_hash::XxHash3_128;
 
 use super::reading::{self, DecodedValue};
 use super::value::Value;
-use super::{Service, equality, format, needed_by_call, sets};
+use super::{Service, equality, format, sets};
 use crate::error::{CallError, MAX_KEY_BYTES, MAX_WRITE_BYTES, WriteError};
 use crate::machine::StepCounter;
 
@@ -253,8 +253,13 @@ pub fn encode_call<S: Service>(
     command: &S::Command,
     key: Option<&Key>,
 ) -> Result<Bytes, CallError> {
+    // An older program may ignore a field on which the caller relies.
+    let needs = match S::needs_version(command) {
+        0 => S::VERSION,
+        declared => declared,
+    };
     let Some(key) = key else {
-        return encode_command::<S>(CALL, command, |_| ());
+        return encode_command::<S>((CALL, needs), command, |_| ());
     };
     if !(1..=MAX_KEY_BYTES).contains(&key.name.len()) {
         return Err(CallError::Key);
@@ -264,7 +269,7 @@ pub fn encode_call<S: Service>(
         KeyFormat::Compared => COMPARED_CALL,
         KeyFormat::Kept { .. } => KEPT_CALL,
     };
-    encode_command::<S>(kind, command, |out| {
+    encode_command::<S>((kind, needs), command, |out| {
         out.put_u64_le(key.keep_milliseconds);
         out.put_u64_le(key.max_bytes);
         out.put_u32_le(key.name.len() as u32);
@@ -286,14 +291,21 @@ pub(super) fn has_key(command: &[u8]) -> bool {
 
 /// Encodes the command of a timer, in an allocation of its own.
 pub(super) fn encode_timer<S: Service>(command: &S::Command) -> Result<Bytes, CallError> {
+    let needs = S::needs_version(command).max(1);
     // A distant timer would keep its whole block.
-    encode_command::<S>(TIMER, command, |_| ()).map(|it| Bytes::copy_from_slice(&it))
+    encode_command::<S>((TIMER, needs), command, |_| ()).map(|it| Bytes::copy_from_slice(&it))
 }
 
-/// Encodes a command with its header, and checks that it can be decoded without loss. `more`
-/// appends the fields that only this kind has.
+/// Encodes the command that completes an effect. It needs a version only if the service declares
+/// one, because each refusal would repeat the effect.
+pub(crate) fn encode_completion<S: Service>(command: &S::Command) -> Result<Bytes, CallError> {
+    encode_command::<S>((CALL, S::needs_version(command).max(1)), command, |_| ())
+}
+
+/// Encodes a command with its header, and checks that it can be decoded without loss. `needs`
+/// is the version that the group must have. `more` appends the fields that only this kind has.
 fn encode_command<S: Service>(
-    kind: u8,
+    (kind, needs): (u8, u32),
     command: &S::Command,
     more: impl FnOnce(&mut Vec<u8>),
 ) -> Result<Bytes, CallError> {
@@ -302,11 +314,7 @@ fn encode_command<S: Service>(
     let out = &mut encoder.encoded;
     out.put_u8(kind);
     out.put_u32_le(S::VERSION);
-    // Each replica takes the command of a timer from its own program, which so ignores no field.
-    out.put_u32_le(match kind {
-        TIMER => S::needs_version(command).max(1),
-        _ => needed_by_call::<S>(command),
-    });
+    out.put_u32_le(needs);
     more(out);
     let start = out.len();
     let encoded = match kind {
@@ -495,6 +503,7 @@ fn the_released_bytes_stay() {
         lineage: 5,
         passed: 6,
     };
+    assert_eq!(encode_completion::<Sink>(&4), Ok(call(None)));
     let all = [
         with_bound(time, &call(Some(key(KeyFormat::Uncompared)))),
         encode_forgotten(time, 7),

@@ -109,7 +109,8 @@ impl Reply {
     }
 }
 
-/// Returns the token that the servers of this user have created. It never leaves this machine.
+/// Returns the token that the servers of this user have created. It is sent only to addresses of
+/// this machine.
 /// Without it, the refusal of the server names the remedy.
 fn own_token(urls: &[String]) -> Option<String> {
     let file = own_token_file().filter(|_| urls.iter().all(|it| is_on_this_machine(it)))?;

@@ -18,7 +18,7 @@ const KEY_BYTES: u64 = 120;
 /// The memory that is counted for a reply, in addition to its bytes.
 const REPLY_BYTES: u64 = 80;
 /// The latest released keys stay, because a proxy may have repeated the only attempt of its client.
-const MAX_RELEASED: usize = 16384;
+const MAX_RELEASED: usize = 65536;
 
 /// The time at which a key expires, and its id.
 type Place = (u64, KeyId);
