@@ -33,6 +33,11 @@ impl World<'_> {
             .expect("a healthy cluster has a leader")
     }
 
+    /// Waits until the replicas of about ten changed services have compared their states.
+    pub(super) fn wait_for_comparisons(&mut self) {
+        self.pass(25 * SECOND);
+    }
+
     pub(super) fn status(&self, at: usize, group: u64) -> Status {
         self.cluster
             .handle(at, group)
