@@ -230,6 +230,8 @@ pub(super) fn a_long_transfer_is_not_repeated(world: &mut World<'_>) {
 /// Makes the machine 0 write a newer snapshot of a group.
 fn replace_snapshot(world: &mut World<'_>, group: u64) {
     world.write(0, group, 0);
+    // The check of the stored files can notice the removal first.
+    world.cluster.machines[0].has_damaged_file = true;
     let disk = &world.cluster.machines[0].disk;
     let names = Files::names(disk).expect("reads do not fail");
     for name in names
