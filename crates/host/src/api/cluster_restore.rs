@@ -126,6 +126,9 @@ impl<'a> ClusterRestore<'a> {
             if !self.members.is_empty() && settings.may_form_alone(&[]) {
                 return Err(BackupError::Refused(WriteError::MayFormCluster.to_string()));
             }
+            if !self.members.is_empty() && settings.address().is_none() {
+                return Err(BackupError::Refused(WriteError::NoAddress.to_string()));
+            }
             prepare(settings, files, (archive, machine), environment)
         })?;
         block_on(

@@ -34,6 +34,9 @@ impl Engine {
             None => (ticks > 0).then_some(self.clock.tick),
         };
         if let Some(elapsed) = transport_tick {
+            if self.life_cycle.failure().is_some() {
+                self.transport.give_way();
+            }
             self.transport.tick(elapsed, &|id| self.groups.contains(id));
             self.handle_transport_events();
             self.follow_up();

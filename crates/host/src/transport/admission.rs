@@ -23,14 +23,14 @@ use crate::tuning::{CONFIRM_INTERVAL, INBOUND_SILENCE_TIMEOUT, MAX_CALLERS, SILE
 /// A link on which another host sends frames.
 pub(super) struct Inbound {
     pub(super) from: HostId,
-    start: Start,
+    pub(super) start: Start,
     /// Whether bytes have arrived since the last acknowledgement.
     has_news: bool,
     /// The number of ack requests without a receipt, and whether they have waited for the disk.
     pub(super) ack_requests: usize,
     pub(super) has_waited: bool,
     /// The times of the last bytes, and of the last confirmation.
-    received: Duration,
+    pub(super) received: Duration,
     confirmed: Duration,
 }
 
@@ -111,9 +111,12 @@ impl Transport {
             .chain(known)
             .chain(&self.greeting.listed);
         (!is_anonymous && !addresses.any(|it| certificate.0(it))).then(|| {
-let address = hello.address.as_deref().unwrap_or("which is unknown");
-HelloAnswer::Refused(format!("the certificate of the caller is not valid for its address, {address}. Set its `advertise` to a name in its certificate, or give it a certificate for that address"))
-})
+            let address = hello.address.as_deref().unwrap_or("which is unknown");
+            HelloAnswer::Refused(format!(
+                "the certificate of the caller is not valid for its address, {address}. \
+                 Set its `advertise` to a name in its certificate, or give it a certificate for that address"
+            ))
+        })
     }
 
     /// Sends the last answer on a link, and closes it.

@@ -14,8 +14,8 @@ use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Hello, HelloAnswer};
 use super::{Role, Transport};
-use crate::membership::{Features, Greeting};
-use crate::tuning::SUCCESSION_TIMEOUT;
+use crate::membership::{Features, Greeting, Start};
+use crate::tuning::{PING_INTERVAL, SUCCESSION_TIMEOUT};
 
 /// A request for the greeting of the earlier start of a caller.
 pub(super) struct Probe {
@@ -93,7 +93,7 @@ impl Transport {
     /// Compares a caller with the process of the same host that has sent this greeting.
     fn judge(&self, hello: &Hello, greeting: &Greeting) -> Finding {
         match greeting.start {
-            Some(start) if start == hello.start => Finding::Alone,
+            Some(start) if start == hello.start => self.judge_by_links(hello),
             Some(start) if self.starts.is_last(hello.from, start) => Finding::Copy,
             Some(start) if self.starts.is_outdated(hello.from, start) => Finding::Alone,
             // Neither is recorded. The one at the known address passes its own probe.
@@ -104,20 +104,30 @@ impl Transport {
         }
     }
 
-    /// Ends a probe without an answer. An earlier start that has sent frames meanwhile may only be
-    /// unable to accept connections.
+    /// Decides about a caller whose earlier start has not answered. If that start still sends bytes,
+    /// it may only be unable to accept connections, or its name may lead to the caller.
+    fn judge_by_links(&self, hello: &Hello) -> Finding {
+        let limit = self.connections.extended(PING_INTERVAL * 3 / 2);
+        let is_heard = self.roles.values().any(|role| {
+            matches!(role, Role::Inbound(it) if it.from == hello.from
+                && self.starts.is_last(it.from, it.start)
+                && self.connections.now - it.received < limit)
+        });
+        match is_heard && self.starts.has_other(hello.from, hello.start) {
+            true => Finding::Unclear,
+            false => Finding::Alone,
+        }
+    }
+
+    /// Ends a probe without an answer.
     pub(super) fn probe_failed(&mut self, probe: &Probe) {
-        let Hello { from, start, .. } = *probe.hello;
-        let is_heard = self
-            .peers
-            .get(&from)
-            .is_some_and(|it| it.heard > probe.began);
-        let finding = if is_heard && self.starts.has_other(from, start) {
-            Finding::Unclear
-        } else {
-            Finding::Alone
-        };
-        self.conclude(probe, finding);
+        self.conclude(probe, self.judge_by_links(&probe.hello));
+    }
+
+    /// Lets this host answer probes with an outdated start, because it has stopped for good. Its
+    /// directory can then start elsewhere.
+    pub(crate) fn give_way(&mut self) {
+        self.greeting.start = Some(Start::default());
     }
 
     fn conclude(&mut self, Probe { caller, hello, .. }: &Probe, finding: Finding) {

@@ -33,6 +33,26 @@ pub(super) fn a_copy_waits_while_the_original_is_heard(world: &mut World<'_>) {
     assert_eq!(world.status(2, FIRST).state, State::Running);
 }
 
+/// Each probe fails at once, long before the next frame of the original.
+pub(super) fn a_copy_waits_while_the_original_refuses_connections(world: &mut World<'_>) {
+    world.wait_until_healthy();
+    world.pass(5 * SECOND);
+    copy_machine(world, 2, 3);
+    let listener = world.cluster.network.listeners[2].take();
+    world.next_look = FOREVER;
+    let started = world.cluster.open(3).expect("the copy is complete");
+    world.cluster.launch(3, started);
+    world.pass(5 * SECOND);
+    world.cluster.network.listeners[2] = listener;
+    world.wait_until("a copy keeps running", 20 * SECOND, |it| {
+        it.status(3, FIRST).state == State::Outdated
+    });
+    world.cluster.retire(3);
+    world.next_look = world.now();
+    world.wait_until_healthy();
+    assert_eq!(world.status(2, FIRST).state, State::Running);
+}
+
 /// The original is down, so no probe could protect it.
 pub(super) fn a_copy_under_another_name_contacts_no_host(world: &mut World<'_>) {
     world.wait_until_healthy();

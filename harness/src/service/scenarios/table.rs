@@ -15,6 +15,7 @@ scenarios! {
     compatibility::an_upgrade_can_end_with_the_formats_of_the_last_release: Hosts(3), MEMORY;
     copies::a_started_copy_leaves_the_original_running: Hosts(3), MEMORY;
     copies::a_copy_waits_while_the_original_is_heard: Hosts(3), MEMORY;
+    copies::a_copy_waits_while_the_original_refuses_connections: Hosts(3), MEMORY;
     copies::a_copy_under_another_name_contacts_no_host: Hosts(3), MEMORY;
     copies::an_old_copy_stays_old_after_many_starts: Hosts(3), MEMORY;
     damage::snapshots_of_sleeping_groups_are_replaced: Placement, IN_MEMORY;
