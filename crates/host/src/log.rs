@@ -32,6 +32,7 @@ mod extract;
 mod group;
 mod index;
 mod kept;
+mod ownership;
 mod record;
 mod recovery;
 mod reserve;
@@ -65,6 +66,7 @@ use crate::files::{is_disk_full, remove_if_exists};
 pub(crate) use self::checking::{FileCheck, FileId};
 pub(crate) use self::cleaning::Cleaning;
 pub(crate) use self::end::NAME as END_FILE;
+pub(crate) use self::ownership::has_log;
 
 /// The id of a group. The log contains separate entries for each group.
 #[derive(
@@ -162,6 +164,14 @@ pub enum LogError {
         "log file {file} is missing. Put it back, or start the host with an empty directory, and keep the old one. The host then receives all data from the others"
     )]
     Missing {
+        /// The name of the file.
+        file: String,
+    },
+    /// The directory has a file of another program, whose name the host needs for itself.
+    #[error(
+        "the directory contains `{file}`, which the host has not written and would replace. Give the host a directory of its own, or move that file away"
+    )]
+    Foreign {
         /// The name of the file.
         file: String,
     },

@@ -28,7 +28,11 @@ use crate::log::{Directory, File, Files, GroupId};
 /// The file extension of a complete snapshot.
 const COMPLETE: &str = ".snapshot";
 /// The file extension of a snapshot that is still being written.
-pub(crate) const INCOMPLETE: &str = ".incomplete";
+const INCOMPLETE: &str = ".incomplete";
+/// The file with the list of the groups, which belongs to the positions of a state machine.
+pub(crate) const GROUP_FILE: &str = "groups";
+/// The name of that file while it is replaced.
+pub(crate) const NEW_GROUP_FILE: &str = "groups.incomplete";
 /// The name of the spare file: an old snapshot that only reserves disk space. If the disk is full,
 /// this file is removed to make room for the next snapshot.
 const SPARE: &str = "spare";
@@ -84,9 +88,9 @@ impl<F: Files> Snapshots<F> {
     pub(crate) fn open_with(files: F, random: u64, sync_bytes: u64) -> io::Result<Self> {
         let mut complete = BTreeSet::new();
         for name in files.names()? {
-            if name.ends_with(INCOMPLETE) || reserve::is_sparse(&files, &name) {
+            if is_incomplete(&name) || reserve::is_sparse(&files, &name) {
                 remove_if_exists(&files, &name)?;
-            } else if name.ends_with(COMPLETE) {
+            } else if group_of(&name).is_some() {
                 complete.insert(name);
             }
         }
@@ -495,6 +499,29 @@ fn group_of(name: &str) -> Option<GroupId> {
     }
 }
 
+/// Returns whether this is a name that the host gives to a file which it is still writing.
+fn is_incomplete(name: &str) -> bool {
+    let is_number = |text: &str| text.parse::<u64>().is_ok_and(|it| it.to_string() == text);
+    name == NEW_GROUP_FILE || name.strip_suffix(INCOMPLETE).is_some_and(is_number)
+}
+
+/// Returns a file that the host would remove or replace, although it has not written it. `names`
+/// are the files of a directory that has no log. The host writes all of these after its log.
+pub(crate) fn foreign_name(files: &impl Files, names: Vec<String>) -> Option<String> {
+    // A snapshot shows that the directory is that of a host, and has lost its log.
+    if names.iter().any(|it| group_of(it).is_some()) {
+        return None;
+    }
+    let is_folder =
+        |name| (files.open(name)).is_err_and(|it| it.kind() == io::ErrorKind::IsADirectory);
+    names.into_iter().find(|name| match name.as_str() {
+        SPARE | reserve::RESERVE => true,
+        // A program can keep the data of its groups in such a folder, which no file can replace.
+        GROUP_FILE => !is_folder(GROUP_FILE),
+        name => is_incomplete(name),
+    })
+}
+
 pub(crate) fn damaged() -> io::Error {
     let text = "the snapshot is damaged: it was changed on the disk or on the network";
     io::Error::new(io::ErrorKind::InvalidData, text)
@@ -620,13 +647,13 @@ mod tests {
     #[test]
     fn the_files_of_other_programs_are_no_snapshots() {
         let directory = tempfile::tempdir().unwrap();
-        for name in ["old.snapshot", "7-1-1.snapshot"] {
+        for name in ["old.snapshot", "7-1-1.snapshot", "download.incomplete"] {
             std::fs::write(directory.path().join(name), "x").unwrap();
         }
         let snapshots = open(&directory);
         assert_eq!(snapshots.any_name().unwrap(), None);
         snapshots.remove_groups(|_| true).unwrap();
-        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2);
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 3);
     }
 
     #[test]

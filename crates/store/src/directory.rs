@@ -22,6 +22,9 @@ pub(crate) const FORMAT: u32 = 3;
 /// A directory gets this format when placement is turned on. It adds the files of placed regions.
 pub(crate) const PLACED_FORMAT: u32 = 4;
 
+/// The files that only format 1 uses. They are removed after the conversion.
+pub(crate) const OLD_FILES: [&str; 2] = ["log", "snapshots"];
+
 /// The beginning of the name of the folder to which [`set_aside`] moves the old files of a node.
 const KEPT: &str = "replaced-";
 /// The name of this folder while it does not contain all files yet.
@@ -201,15 +204,14 @@ pub(crate) fn set_aside(data: &Path) -> io::Result<String> {
         fs::create_dir(&incomplete)?;
         sync_name(&incomplete)?;
     }
-    for name in [
-        "log",
-        "snapshots",
-        "host",
-        "state.redb",
-        "state.sums",
-        FOLDER,
-        "identity.json",
-    ] {
+    // Beside a converted node, files with the names of format 1 belong to another program.
+    let file = data.join("identity.json");
+    let identity = fs::read(&file)
+        .ok()
+        .and_then(|it| read(data, &file, &it).ok());
+    let is_converted = identity.is_some_and(|it| it.version > 1 && it.upgrade.is_none());
+    let old_files = OLD_FILES.into_iter().filter(|_| !is_converted);
+    for name in old_files.chain(["host", "state.redb", "state.sums", FOLDER, "identity.json"]) {
         match fs::rename(data.join(name), incomplete.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
@@ -301,6 +303,17 @@ mod tests {
         assert_eq!(directory.identity.as_ref().unwrap().version, 1);
         drop(directory);
         assert_eq!(DataDir::open(path, "a", 1).unwrap().starts, 2);
+    }
+
+    #[test]
+    fn the_files_of_other_programs_are_not_set_aside() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path();
+        let mut node = NodeDirectory::open(data, "a", 1).unwrap();
+        node.store_identity("a", 1).unwrap();
+        fs::write(data.join("log"), "mine").unwrap();
+        set_aside(data).unwrap();
+        assert!(data.join("log").exists() && !data.join("identity.json").exists());
     }
 
     #[test]

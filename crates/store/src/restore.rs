@@ -36,6 +36,8 @@ const MAX_ID: u64 = 1 << 53;
 /// The file that marks the data in a directory as an incomplete copy of a backup. It is empty
 /// unless other nodes take part.
 const RESTORING: &str = "restoring";
+/// Its content if other nodes take part.
+const WITH_FURTHER_NODES: &str = "with further nodes";
 /// The most lines that show the progress.
 const REPORTS: usize = 50;
 /// The time for which the comparison of the ranges is repeated. Other nodes can already split the
@@ -68,6 +70,11 @@ fn clear(options: &Options, directory: &NodeDirectory) -> Result<(), Failure> {
         return Err(format!("{path} already contains data; use a new directory").into());
     }
     let flag_file = directory.path(RESTORING);
+    let is_foreign = |it: Vec<u8>| !WITH_FURTHER_NODES.as_bytes().starts_with(&it);
+    if fs::read(&flag_file).is_ok_and(is_foreign) {
+        let path = flag_file.display();
+        return Err(format!("{path} is the file of another program; use a new directory").into());
+    }
     // Only an unfinished restore on one node is certain to have no later writes.
     let is_private = flag_file.metadata().is_ok_and(|it| it.len() == 0);
     if !is_private && DATA.iter().any(|name| directory.path(name).exists()) {
@@ -95,7 +102,7 @@ pub(crate) async fn on_one_node(options: &Options, path: &Path) -> Result<(), Fa
     clear(options, &directory)?;
     let folder = directory.path(UNPACKING);
     let restored = fill_one_node(options, &directory, path).await;
-    drop(fs::remove_dir_all(folder));
+    Unpacked::remove_all_in(&folder);
     let is_placed = restored?;
     // With an identity, the node can get writes. The flag file would allow their removal.
     fs::remove_file(directory.path(RESTORING))?;
@@ -197,7 +204,7 @@ pub(crate) async fn on_cluster(
     if !is_member && !has_begun_cluster(&directory) {
         clear(options, &directory)?;
         let flag_file = directory.path(RESTORING);
-        fs::write(&flag_file, "with further nodes")?;
+        fs::write(&flag_file, WITH_FURTHER_NODES)?;
         fs::File::open(&flag_file)?.sync_all()?;
         sync_name(&flag_file)?;
     }

@@ -17,7 +17,7 @@ use almadia_store_1::region::Address;
 use almadia_store_1::server as old;
 
 use crate::Failure;
-use crate::directory::{self, Identity, NodeDirectory, Plan};
+use crate::directory::{self, Identity, NodeDirectory, OLD_FILES, Plan};
 use crate::options::Options;
 use crate::region::RegionId;
 use crate::server::Served;
@@ -25,9 +25,6 @@ use crate::state::{RegionMachine, State};
 
 /// The number of log entries that the old server keeps for each region.
 const KEEP_ENTRIES: u64 = 20_000;
-
-/// The files that only format 1 uses. They are removed after the conversion.
-const OLD_FILES: [&str; 2] = ["log", "snapshots"];
 
 /// Runs the old server. Returns when this node can change to the current format, or when `stop`
 /// completes.

@@ -1,4 +1,4 @@
-//! A host notices lost data, and names the file.
+//! A host notices lost data, and names the file. It leaves the files of other programs alone.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -133,4 +133,70 @@ fn the_reserves_of_a_sparse_copy_get_their_space_again() {
     assert_eq!(fs::metadata(&paths[0]).unwrap().len(), size);
     // The host creates this one when its disk is nearly full, but only if it is missing.
     assert!(!paths[1].exists());
+}
+
+#[test]
+fn a_start_refuses_to_replace_the_file_of_another_program() {
+    let names = "new new-kept end reserve spare catalog-reserve groups 7.incomplete";
+    let new = names.split(' ').map(|it| (it, false));
+    for (name, is_used) in new.chain([("new", true), ("new-kept", true)]) {
+        let directory = TempDir::new().unwrap();
+        if is_used {
+            assert_eq!(error_of(directory.path()), None);
+        }
+        let path = directory.path().join(name);
+        fs::write(&path, "mine").unwrap();
+        let error = error_of(directory.path()).expect(name);
+        assert!(error.contains(&format!("`{name}`")), "{error}");
+        assert_eq!(fs::read_to_string(&path).unwrap(), "mine");
+        fs::remove_file(path).unwrap();
+        assert_eq!(error_of(directory.path()), None);
+    }
+}
+
+#[test]
+fn a_host_starts_beside_other_files_and_after_an_interrupted_first_start() {
+    let directory = TempDir::new().unwrap();
+    let path = |name| directory.path().join(name);
+    let names = ["notes.txt", "download.incomplete", "lock", "groups/2"];
+    for folder in ["lost+found", "groups"] {
+        fs::create_dir(path(folder)).unwrap();
+    }
+    for name in names {
+        fs::write(path(name), "mine").unwrap();
+    }
+    fs::write(path("reserve"), [0; 100]).unwrap();
+    fs::write(path("new"), "almad").unwrap();
+    for _ in 0..2 {
+        assert_eq!(error_of(directory.path()), None);
+    }
+    for name in names {
+        assert_eq!(fs::read_to_string(path(name)).unwrap(), "mine");
+    }
+}
+
+#[test]
+fn a_link_to_a_missing_volume_is_named() {
+    let root = TempDir::new().unwrap();
+    let [link, volume] = ["link", "volume"].map(|it| root.path().join(it));
+    std::os::unix::fs::symlink(&volume, &link).unwrap();
+    for path in [link.join("host"), link] {
+        let error = error_of(&path).unwrap();
+        assert!(error.contains(volume.to_str().unwrap()), "{error}");
+    }
+    assert!(!volume.exists());
+}
+
+#[test]
+fn only_the_owner_can_read_data_and_backups() {
+    let root = TempDir::new().unwrap();
+    let [data, one, all] = ["data", "one", "all"].map(|it| root.path().join(it));
+    let host = alone(&data).open(Counter::default()).unwrap();
+    host.backup(&one).unwrap();
+    host.admin().backup().save(&all).unwrap();
+    drop(host);
+    let stored = fs::read_dir(&data).unwrap().map(|it| it.unwrap().path());
+    for path in stored.chain([data, one, all]) {
+        assert_eq!(path.metadata().unwrap().mode() & 0o077, 0, "{path:?}");
+    }
 }

@@ -46,6 +46,17 @@ pub fn sync_name(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Returns the error for a symbolic link that leads to no directory. Creating its target would hide
+/// a volume that is not mounted.
+fn broken_link(link: &Path) -> io::Error {
+    let text = format!(
+        "{} is a link to {}, where no directory is. Mount its volume, or create that directory",
+        link.display(),
+        link.read_link().unwrap_or_default().display()
+    );
+    io::Error::new(io::ErrorKind::NotFound, text)
+}
+
 /// A real directory in the file system.
 #[derive(Clone, Debug)]
 pub struct Directory(Arc<OpenDirectory>);
@@ -64,6 +75,11 @@ impl Directory {
             match system::create_directory(folder, folder == path) {
                 // Another process was faster. Its directory has the same parent.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => {}
+                Err(_) if folder.is_symlink() => return Err(broken_link(folder)),
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                    let text = format!("{} is a file. Name a directory", folder.display());
+                    return Err(io::Error::new(io::ErrorKind::NotADirectory, text));
+                }
                 created => created?,
             }
             sync_name(folder)?;

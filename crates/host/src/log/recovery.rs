@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::end::End;
 use super::index::Place;
+use super::ownership::{self, number_in};
 use super::reuse::{Reuse, is_unused};
 use super::segment::{FrameReader, HEADER_BYTES, NextFrame, SegmentHeader, VERSION};
 use super::{
@@ -35,8 +36,9 @@ impl<F: Files> Log<F> {
     ///
     /// # Errors
     ///
-    /// If a file is missing, damaged or unreadable, or if a later release has written it. In all
-    /// these cases, the log files stay unchanged.
+    /// If a file is missing, damaged or unreadable, or if a later release has written it. Also if
+    /// a file of another program has a name that the log needs. In all these cases, the log files
+    /// stay unchanged.
     pub fn open(files: F, options: Options) -> Result<Self, LogError> {
         let mut log = Self {
             files,
@@ -58,8 +60,10 @@ impl<F: Files> Log<F> {
             kept_loads: 0,
             reuse: Reuse::new(),
         };
+        let names = log.files.names().map_err(io_error_of("."))?;
+        ownership::check(&log.files, &names)?;
         log.end = End::open(&log.files).map_err(io_error_of(END_FILE))?;
-        let headers = log.find_segments()?;
+        let headers = log.find_segments(&names)?;
         let mut last = None;
         for (at, &header) in headers.iter().enumerate() {
             let next = headers.get(at + 1).map(|next| next.first_sequence);
@@ -86,19 +90,14 @@ impl<F: Files> Log<F> {
     /// Opens all log files and reads their headers. Returns the headers in the order of the file
     /// numbers. Also removes temporary files and those that waited for reuse, and loads the kept
     /// files into the index.
-    fn find_segments(&mut self) -> Result<Vec<SegmentHeader>, LogError> {
-        let names = self.files.names().map_err(io_error_of("."))?;
+    fn find_segments(&mut self, names: &[String]) -> Result<Vec<SegmentHeader>, LogError> {
         // The process may have stopped while it created a file.
         let is_leftover = |&name: &&String| name == NEW || name == NEW_KEPT || is_unused(name);
         for name in names.iter().filter(is_leftover) {
             self.files.remove(name).map_err(io_error_of(name))?;
         }
         let numbers_of = |kind: u64| {
-            let numbers = names.iter().filter_map(|name| {
-                let number = u64::from_str_radix(name.split_once('.')?.0, 16).ok()?;
-                (number < 1 << NUMBER_BITS && name_of(kind | number) == *name).then_some(number)
-            });
-            let mut numbers: Vec<u64> = numbers.collect();
+            let mut numbers = Vec::from_iter(names.iter().filter_map(|it| number_in(it, kind)));
             numbers.sort_unstable();
             numbers
         };

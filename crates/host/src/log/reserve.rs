@@ -10,7 +10,7 @@ use super::{Log, NEW};
 use crate::files::{File, Files};
 
 /// The name of the reserve file.
-const RESERVE: &str = "reserve";
+pub(super) const RESERVE: &str = "reserve";
 
 /// A log on a full disk takes free space until it has this number of bytes left, or a quarter of
 /// the reserve.

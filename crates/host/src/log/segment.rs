@@ -15,7 +15,7 @@ pub(super) const VERSION: u32 = 1;
 /// The format version of kept files, and of log files that were begun while kept files existed. The
 /// layout is the same.
 pub(super) const VERSION_WITH_KEPT: u32 = 2;
-const MAGIC: [u8; 8] = *b"almadlog";
+pub(super) const MAGIC: [u8; 8] = *b"almadlog";
 
 /// The size of the file header in bytes. This is also the offset of the first frame.
 pub(super) const HEADER_BYTES: usize = 64;

@@ -17,9 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::files::{AnyFiles, File, Files};
 use crate::log::GroupId;
 use crate::membership::ReplicaId;
-use crate::snapshots::INCOMPLETE;
-
-const NAME: &str = "groups";
+use crate::snapshots::{GROUP_FILE, NEW_GROUP_FILE};
 
 /// The beginning of the file that belongs to a position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -52,7 +50,7 @@ pub(crate) struct GroupFile {
 impl std::panic::RefUnwindSafe for GroupFile {}
 
 impl GroupFile {
-    pub(crate) const NAME: &str = NAME;
+    pub(crate) const NAME: &str = GROUP_FILE;
 
     /// Creates the handle without touching the disk. No list is moved into the file until
     /// `allow_above` is called.
@@ -82,7 +80,7 @@ impl GroupFile {
     pub(crate) fn create(&self) -> io::Result<FilePrefix> {
         let mut content = self.content.lock();
         content.clear();
-        self.files.create(NAME)?;
+        self.files.create(GROUP_FILE)?;
         self.files.sync_names()?;
         Ok(FilePrefix::default())
     }
@@ -99,7 +97,7 @@ impl GroupFile {
             serde_json::to_writer(&mut bytes, &record)?;
         }
         let mut content = self.content.lock();
-        let file = self.files.open(NAME)?;
+        let file = self.files.open(GROUP_FILE)?;
         file.write_at(&bytes, after.size_bytes)?;
         planted!(ListUnsynced => (), else file.sync()?);
         content.truncate(after.size_bytes as usize);
@@ -124,7 +122,7 @@ impl GroupFile {
         let content = self.content.lock();
         let mut bytes = vec![0; content.len()];
         if !bytes.is_empty() {
-            let file = self.files.open(NAME)?;
+            let file = self.files.open(GROUP_FILE)?;
             file.drop_cache();
             file.read_at(&mut bytes, 0)?;
         }
@@ -138,18 +136,17 @@ impl GroupFile {
     /// this atomic.
     pub(crate) fn replace(&self) -> io::Result<()> {
         let content = self.content.lock();
-        let draft = format!("{NAME}{INCOMPLETE}");
-        let file = self.files.create(&draft)?;
+        let file = self.files.create(NEW_GROUP_FILE)?;
         file.write_at(&content, 0)?;
         file.sync()?;
-        self.files.rename(&draft, NAME)?;
+        self.files.rename(NEW_GROUP_FILE, GROUP_FILE)?;
         self.files.sync_names()
     }
 }
 
 /// Reads a prefix of the file, and verifies its checksum.
 fn read_bytes(files: &impl Files, prefix: FilePrefix) -> io::Result<Vec<u8>> {
-    let file = files.open(NAME)?;
+    let file = files.open(GROUP_FILE)?;
     let mut bytes = vec![0; prefix.size_bytes.min(file.size_bytes()?) as usize];
     file.read_at(&mut bytes, 0)?;
     if crc32fast::hash(&bytes) != prefix.checksum {

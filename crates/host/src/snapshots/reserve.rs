@@ -10,7 +10,7 @@ use super::{Partial, SPARE, Snapshots};
 use crate::log::{File, Files};
 
 /// Unlike the spare file, this one is removed only for a snapshot that helps to free the disk.
-const RESERVE: &str = "catalog-reserve";
+pub(super) const RESERVE: &str = "catalog-reserve";
 
 /// Returns whether this file is a reserve without its space, as after a sparse copy. A start
 /// removes it, so that it is created again when it is needed.

@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::Tick;
 use crate::error::OpenError;
-use crate::files::AnyFiles;
-use crate::log::{Batch, GroupId, GroupLog, Log, LogError};
+use crate::files::{AnyFiles, Files};
+use crate::log::{Batch, GroupId, GroupLog, Log, LogError, has_log};
 use crate::membership::{Features, HostFence, HostId, Identity, Start, Starts};
 use crate::settings::Settings;
 use crate::small::SortedMap;
-use crate::snapshots::Snapshots;
+use crate::snapshots::{Snapshots, foreign_name};
 
 /// The group id under which the log contains the data that the host stores about itself. No Raft
 /// group has this id.
@@ -129,13 +129,20 @@ pub(crate) struct HostDirectory {
 
 impl HostDirectory {
     /// Opens the log and the snapshots. Also stores that the host was started one more time.
-    /// Creates an id for a new host. Fails if the directory is marked as an old copy, or has
-    /// snapshots but no data about its host.
+    /// Creates an id for a new host. Fails if the directory is marked as an old copy, has
+    /// snapshots but no data about its host, or has a file of another program that the host would
+    /// replace.
     pub(crate) fn open(files: AnyFiles, settings: &Settings) -> Result<Self, OpenError> {
         let failed = |error| OpenError::Directory {
             path: settings.directory.clone(),
             error,
         };
+        let names = files.names().map_err(failed)?;
+        if !has_log(&names) {
+            if let Some(file) = foreign_name(&files, names) {
+                return Err(LogError::Foreign { file }.into());
+            }
+        }
         let mut random = Random(Xoshiro256PlusPlus::seed_from_u64(settings.seed));
         // Also removes incomplete snapshot files. The random number becomes a part of the names of
         // new incomplete files.

@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 
 use super::arguments::{Policy, Restore};
 use super::session::{Call, Reply, Session};
-use super::streams::{is_pipe, is_standard_output, make_private, standard_output};
+use super::streams::{is_pipe, is_standard_output, standard_output};
 use super::terminal::{ask, remark};
 use crate::client::connection::{broken, escape};
 use crate::error::{Error, ErrorKind};
@@ -126,9 +126,6 @@ async fn replace(
 ) -> Result<Reply, Error> {
     let mut new = NewBackup::create(path).map_err(Error::invalid)?;
     check_target(path, is_partial).map_err(|it| failure(path, it))?;
-    if !path.exists() {
-        make_private(new.file());
-    }
     let summary = download(session, (new.file(), path), is_partial).await?;
     match (!overwrites).then(|| summary.may_replace(path)) {
         Some(Err(BackupError::Protected(reason))) => {

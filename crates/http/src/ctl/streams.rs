@@ -1,13 +1,13 @@
-//! The standard output, pipes and permissions of files, which differ between the systems.
+//! The standard output and pipes, which differ between the systems.
 
-pub(super) use self::system::{is_pipe, is_standard_output, make_private, standard_output};
+pub(super) use self::system::{is_pipe, is_standard_output, standard_output};
 
 #[cfg(unix)]
 mod system {
-    use std::fs::{File, Permissions};
+    use std::fs::File;
     use std::io;
     use std::os::fd::AsFd;
-    use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
+    use std::os::unix::fs::{FileTypeExt, MetadataExt};
     use std::path::Path;
 
     pub(crate) fn standard_output() -> io::Result<File> {
@@ -27,11 +27,6 @@ mod system {
 
     pub(crate) fn is_pipe(path: &Path) -> bool {
         path.metadata().is_ok_and(|it| it.file_type().is_fifo())
-    }
-
-    pub(crate) fn make_private(file: &File) {
-        // Some file systems have no permissions.
-        drop(file.set_permissions(Permissions::from_mode(0o600)));
     }
 }
 
@@ -56,7 +51,4 @@ mod system {
     pub(crate) fn is_pipe(path: &Path) -> bool {
         path.to_string_lossy().starts_with(r"\\.\pipe\")
     }
-
-    /// A file has the access rights of its directory.
-    pub(crate) fn make_private(_: &File) {}
 }

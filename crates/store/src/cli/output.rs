@@ -82,7 +82,7 @@ pub(super) async fn replace<T>(
             old => Some(old?),
         };
         let target = chain(path).last().unwrap_or_default();
-        let mut incomplete = temporary(&target, old.is_some())?;
+        let mut incomplete = temporary(&target)?;
         let result = write(incomplete.as_file_mut()).await?;
         complete(incomplete, &target, old)?;
         Ok(result)
@@ -95,12 +95,11 @@ pub(super) async fn replace<T>(
         })
 }
 
-fn temporary(target: &Path, exists: bool) -> io::Result<NamedTempFile> {
+fn temporary(target: &Path) -> io::Result<NamedTempFile> {
     let folder = target.parent().unwrap_or(target);
     fs::metadata(folder)?;
-    // The umask applies to a new file. An old one may be secret, so its successor begins as a
-    // private file.
-    let mode = Permissions::from_mode(if exists { 0o600 } else { 0o660 });
+    // The successor of an old file gets its mode when it is complete.
+    let mode = Permissions::from_mode(0o600);
     let mut builder = tempfile::Builder::new();
     let created = builder
         .suffix(".incomplete")
@@ -156,6 +155,7 @@ mod tests {
         let read = |path| fs::read_to_string(path).unwrap();
         symlink("file", &link).unwrap();
         write(&link, "new").await.unwrap();
+        assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o600);
         fs::set_permissions(&file, Permissions::from_mode(0o640)).unwrap();
         write(&link, "replaced").await.unwrap();
         assert_eq!(

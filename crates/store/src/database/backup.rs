@@ -90,7 +90,7 @@ impl Backups {
     /// Removes the temporary copies of an earlier process from the directory of a node.
     pub(super) fn new(directory: &std::path::Path) -> Self {
         let folder = directory.join(UNPACKING);
-        drop(std::fs::remove_dir_all(&folder));
+        Unpacked::remove_all_in(&folder);
         Self {
             all: Mutex::default(),
             folder,

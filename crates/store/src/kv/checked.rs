@@ -17,7 +17,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -117,9 +117,11 @@ fn sum_of(page: &[u8]) -> u32 {
     crc32fast::hash(page).max(1)
 }
 
+/// Opens a file, or creates one that only its owner can read.
 fn open(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options
+        .mode(0o600)
         .read(true)
         .write(true)
         .create(true)
@@ -247,7 +249,10 @@ impl Files {
             (bytes(&sums.pages), std::mem::take(&mut sums.changed))
         };
         let is_new = valid.is_none();
-        let file = valid.map_or_else(|| File::create(path), Ok)?;
+        let file = valid.map_or_else(|| open(path), Ok)?;
+        if is_new {
+            file.set_len(0)?;
+        }
         for (at, block) in list
             .chunks(PAGE_BYTES)
             .enumerate()

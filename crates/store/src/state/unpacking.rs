@@ -80,6 +80,20 @@ impl Unpacked {
         TempDir::new_in(parent)
     }
 
+    /// Removes the temporary files and folders in `parent`, and `parent` itself if it has nothing
+    /// else. Remains only take space, so errors are ignored.
+    pub(crate) fn remove_all_in(parent: &Path) {
+        let is_random = |it: &str| it.len() == 6 && it.bytes().all(|it| it.is_ascii_alphanumeric());
+        for entry in std::fs::read_dir(parent).into_iter().flatten().flatten() {
+            let (name, path) = (entry.file_name(), entry.path());
+            // `tempfile` chooses such names.
+            if (name.to_string_lossy().strip_prefix(".tmp")).is_some_and(is_random) {
+                drop(std::fs::remove_dir_all(&path).or_else(|_| std::fs::remove_file(&path)));
+            }
+        }
+        drop(std::fs::remove_dir(parent));
+    }
+
     /// `folder` needs room for the largest region.
     pub(crate) fn new(backup: BackupFile, folder: TempDir) -> io::Result<Self> {
         let foreign = |_| io::Error::other("the file is not a backup of almadia-store");
@@ -148,4 +162,18 @@ impl Read for Unpacked {
             }
         }
     }
+}
+
+#[cfg(test)]
+#[test]
+fn only_temporary_files_are_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let parent = directory.path().join(UNPACKING);
+    let own = Unpacked::folder_in(&parent).unwrap().keep();
+    std::fs::write(parent.join("notes"), "mine").unwrap();
+    Unpacked::remove_all_in(&parent);
+    assert!(!own.exists());
+    std::fs::remove_file(parent.join("notes")).unwrap();
+    Unpacked::remove_all_in(&parent);
+    assert!(!parent.exists());
 }

@@ -10,8 +10,9 @@ use std::{fs, io};
 use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags, flock, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
-/// Other users must not read the data, whatever the umask is.
-const FILE_MODE: u16 = 0o660;
+/// Only the owner may read the data, whatever the umask is. On some systems, all users share one
+/// group.
+const FILE_MODE: u16 = 0o600;
 
 /// Returns whether this error means that the file system does not have the operation. POSIX
 /// specifies `EINVAL` for this.
@@ -22,7 +23,7 @@ pub(super) fn is_unsupported(error: &io::Error) -> bool {
 
 /// Creates one directory. Other users cannot read a private one.
 pub(super) fn create_directory(path: &Path, is_private: bool) -> io::Result<()> {
-    let mode = if is_private { 0o770 } else { 0o777 };
+    let mode = if is_private { 0o700 } else { 0o777 };
     fs::DirBuilder::new().mode(mode).create(path)
 }
 
