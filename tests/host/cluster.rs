@@ -1,5 +1,6 @@
 //! Whole hosts on this machine, with their threads, files and connections.
 
+mod backups;
 mod calls;
 mod damage;
 mod databases;

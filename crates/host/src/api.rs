@@ -95,6 +95,7 @@ use crate::host_engine::Engine;
 use crate::host_engine::event::{Call, CallerRequest, Event};
 use crate::membership::CATALOG;
 use crate::placement::Kinds;
+use crate::runtime::connector::Connector;
 use crate::runtime::mailbox::{Address, Mailbox};
 use crate::service::Bounds;
 use crate::status::published::Published;
@@ -114,6 +115,8 @@ pub struct Host {
     /// Whether the first group has a state machine of the user.
     has_first_state: bool,
     thread: Mutex<Option<JoinHandle<()>>>,
+    /// Only a host whose streams run on the runtime of the user has one.
+    connector: Option<Connector>,
 }
 
 /// The handle for the work of an operator. [`Replicated::admin`] returns it, and it keeps the host
@@ -144,6 +147,7 @@ impl Host {
             bounds: Mutex::default(),
             has_first_state: first != TypeId::of::<()>(),
             thread: Mutex::default(),
+            connector: None,
         };
         (host, mailbox)
     }
@@ -151,6 +155,16 @@ impl Host {
     /// Stores the thread of the runtime, which `drop` joins.
     fn set_thread(&self, thread: JoinHandle<()>) {
         *self.thread.lock() = Some(thread);
+    }
+
+    /// Fails if the caller blocks the runtime that carries the streams. The other hosts would look
+    /// unavailable for as long as it waits for them.
+    fn check_blocking_call(&self) -> std::io::Result<()> {
+        let has_peers = self.published.hosts.lock().members.wanted.len() > 1;
+        match self.connector.as_ref().filter(|_| has_peers) {
+            Some(connector) => connector.check_caller().map_err(std::io::Error::other),
+            None => Ok(()),
+        }
     }
 
     /// Queues a request in the mailbox of the engine, without waiting for it.

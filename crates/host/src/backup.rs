@@ -13,5 +13,6 @@
 pub(crate) mod archive;
 mod consistent_cut;
 pub(crate) mod format;
+pub(crate) mod protection;
 pub(crate) mod restore;
 pub(crate) mod saving;

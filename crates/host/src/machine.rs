@@ -76,7 +76,7 @@ pub use self::disk::{DiskStateMachine, Machine, OnDisk};
 pub(crate) use self::fence::{Guard, Period, applied_result, fenced_output};
 pub(crate) use self::group_file::GroupFile;
 pub(crate) use self::group_list::GroupListChanges;
-pub(crate) use self::inert::{is_inert, with_inert_flag};
+pub(crate) use self::inert::{is_inert, owner_of, with_inert_flag};
 pub(crate) use self::items::{Contents, Hashes, Items};
 pub use self::losses::Losses;
 pub(crate) use self::losses::{LossSummary, ReplacementReasons};

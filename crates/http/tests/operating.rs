@@ -264,9 +264,9 @@ fn a_host_without_its_majority_ends_its_watches_and_keeps_earlier_backups() {
             .ctl("a", "inspect monday.backup")
             .contains("\"acme\"")
     );
-    for line in ["backup monday.backup --partial", "backup a.toml"] {
-        assert_eq!(cluster.try_ctl("a", line).0, 3, "{line}");
-    }
+    // All groups are available, so this backup lacks none.
+    cluster.ctl("a", "backup monday.backup --partial");
+    assert_eq!(cluster.try_ctl("a", "backup a.toml").0, 3);
     assert_eq!(cluster.try_ctl("ab", "stop --yes").0, 2);
 
     let client = Client::builder(cluster.urls("a")).timeout(Duration::from_secs(5));

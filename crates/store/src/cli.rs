@@ -173,7 +173,7 @@ enum Command {
     Backup {
         /// The file to write, a pipe, or `-` for the standard output.
         file: PathBuf,
-        /// Replace the file even if it has the backup of another cluster.
+        /// Replace the file even if it has the backup of another cluster, or other content.
         #[arg(long)]
         overwrite: bool,
     },

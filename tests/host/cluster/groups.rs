@@ -134,7 +134,7 @@ fn groups_survive_a_recovery_and_a_restored_backup() {
     assert_eq!(read, Ok(3), "{:?}", joined.status());
 
     let (first, second) = (directory.path().join("1"), directory.path().join("2"));
-    survivor.backup(&first).unwrap();
+    survivor.backup_only_this_group(&first).unwrap();
     group.backup(&second).unwrap();
     let directory = TempDir::new().unwrap();
     let restored = almadia_host::Host::builder(directory.path());

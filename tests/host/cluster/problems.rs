@@ -161,6 +161,16 @@ fn a_backup_copies_another_replica_or_names_the_group() {
     assert!(matches!(partial(), Err(BackupError::Unavailable(_))));
     let others = hosts.each_ref().map(|it| it.group_blocking(2, ()).unwrap());
     others[0].write_blocking("x").unwrap();
+    assert!(matches!(partial(), Err(BackupError::Protected(_))));
+    assert!(
+        BackupFile::open(&file)
+            .unwrap()
+            .summary()
+            .missing
+            .is_empty()
+    );
+    let confirmed = hosts[0].cluster_backup().allow_partial().overwrite();
+    assert_eq!(confirmed.save(&file).unwrap().missing, ["group 1"]);
     assert_eq!(partial().unwrap().missing, ["group 1"]);
 }
 

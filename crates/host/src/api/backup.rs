@@ -1,16 +1,17 @@
 //! The files of backups. That of one group has the format of a snapshot file.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
 use crate::backup::format::{BackupSummary, MAGIC};
+use crate::backup::protection::protection_from_group;
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::files::directory::{private_permissions, sync_name};
-use crate::machine::Backup;
+use crate::machine::{Backup, owner_of};
 use crate::snapshots::{Checked, write_checked};
 
 /// The maximum length of a chain of symbolic links.
@@ -109,9 +110,8 @@ impl BackupSummary {
     ///
     /// # Errors
     ///
-    /// [`BackupError::Protected`] if the file has the backup of another cluster or one that cannot
-    /// be read. Also if this backup is partial because of an unfinished restore. Other content is
-    /// not protected.
+    /// [`BackupError::Protected`] unless the file is empty, or has a readable backup of the same
+    /// cluster. Also if this backup is partial, unless the old one lacks the same groups.
     pub fn may_replace(&self, path: impl AsRef<Path>) -> Result<(), BackupError> {
         let path = path.as_ref();
         if !path.is_file() {
@@ -133,10 +133,19 @@ pub(super) fn with_path(path: &Path, error: &io::Error) -> io::Error {
 }
 
 /// Writes the backup of one group: `content`, followed by its checksum. The file replaces `path`
-/// only when it is complete.
+/// only when it is complete, and only an earlier backup of the same group.
 pub(super) fn write(content: &mut dyn Read, path: &Path) -> io::Result<()> {
     let mut new = NewBackup::create(path)?;
     write_checked(content, |chunk| new.file().write_all(chunk))?;
+    if path.is_file() {
+        new.file().rewind()?;
+        let owner = owner_of(new.file())?;
+        let old = File::open(path).map_err(|it| with_path(path, &it))?;
+        if let Some(content) = protection_from_group(owner, old)? {
+            let text = format!("the file has {content}. Name another one, or move this one away");
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
+        }
+    }
     new.complete()
 }
 

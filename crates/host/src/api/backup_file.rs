@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use super::backup;
@@ -20,7 +20,6 @@ use crate::status::notice::LostValue;
 /// The file of a [backup of a cluster](crate::Admin::backup), which is complete and undamaged.
 pub struct BackupFile {
     pub(super) archive: Archive,
-    path: PathBuf,
 }
 
 /// A reader with a position of its own. The file stays the same, even if a later backup takes its
@@ -51,10 +50,7 @@ impl Seek for SharedFileReader {
 #[doc(hidden)]
 impl From<Archive> for BackupFile {
     fn from(archive: Archive) -> Self {
-        Self {
-            archive,
-            path: PathBuf::new(),
-        }
+        Self { archive }
     }
 }
 
@@ -80,10 +76,7 @@ impl BackupFile {
         let file = File::open(path).map_err(named)?;
         match file.metadata().map_err(named)? {
             found if found.is_dir() => Err(named(io::ErrorKind::IsADirectory.into()).into()),
-            found if found.is_file() => Ok(Self {
-                path: path.to_owned(),
-                ..Self::scan(file)?
-            }),
+            found if found.is_file() => Self::scan(file),
             _ => Self::store(file),
         }
     }
@@ -166,18 +159,9 @@ impl BackupFile {
     ///
     /// # Errors
     ///
-    /// If the backup has no such group, if a file cannot be read or written, or if `path` is the
-    /// backup itself.
+    /// If the backup has no such group, if a file cannot be read or written, or if `path` has
+    /// other content than a backup of this group alone.
     pub fn extract(&self, id: u64, path: impl AsRef<Path>) -> Result<(), BackupError> {
-        let path = path.as_ref();
-        let own = self.path.canonicalize().ok();
-        if path.canonicalize().is_ok_and(|it| Some(it) == own) {
-            let error = io::Error::new(
-                io::ErrorKind::InvalidInput,
-                "it is the backup itself. Choose another file",
-            );
-            return Err(backup::with_path(path, &error).into());
-        }
         // Only the summary has this flag, and the extracted file has no summary.
         let is_inert = self
             .summary()
@@ -186,7 +170,7 @@ impl BackupFile {
             .any(|it| it.id == id && it.is_inert);
         Ok(backup::write(
             &mut with_inert_flag(self.archive.content(GroupId(id))?, is_inert)?,
-            path,
+            path.as_ref(),
         )?)
     }
 

@@ -581,7 +581,8 @@ impl HostBuilder {
     ) -> Result<Host, OpenError> {
         let mut engine = launch::engine(settings, directory, first, Instant::now())?;
         engine.set_kinds(self.kinds);
-        let (host, mailbox) = Host::of_engine(&engine, first_type);
+        let (mut host, mailbox) = Host::of_engine(&engine, first_type);
+        host.connector.clone_from(&environment.connector);
         let listener = self.listener.transpose().map_err(OpenError::Listen)?;
         let thread = runtime::start((engine, mailbox), listener, self.backlog, environment, lock);
         host.set_thread(thread.map_err(OpenError::Threads)?);

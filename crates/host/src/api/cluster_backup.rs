@@ -75,8 +75,8 @@ impl<'a> ClusterBackup<'a> {
         }
     }
 
-    /// Lets [`save`](Self::save) replace a backup that is [protected](BackupSummary::may_replace),
-    /// such as that of another cluster.
+    /// Lets [`save`](Self::save) replace a file that is [protected](BackupSummary::may_replace),
+    /// such as the backup of another cluster, or one with groups that the new backup lacks.
     pub fn overwrite(self) -> Self {
         Self {
             overwrites: true,
@@ -115,8 +115,10 @@ impl<'a> ClusterBackup<'a> {
     /// # Errors
     ///
     /// If a group is unavailable or being restored, if a host runs an older release, or if `out`
-    /// fails. The stream is then incomplete.
+    /// fails. The stream is then incomplete. Also if the call blocks the runtime of
+    /// [`connect_with`](crate::HostBuilder::connect_with).
     pub fn write_to(self, out: impl Write) -> Result<BackupSummary, BackupError> {
+        self.client.host.check_blocking_call()?;
         block_on(self.write_async(out))
     }
 
@@ -133,6 +135,15 @@ impl<'a> ClusterBackup<'a> {
         within(timeout, pin!(saved), ())
             .await
             .unwrap_or(Err(BackupError::TimedOut))
+    }
+}
+
+impl Client {
+    /// Returns false only if the first group is certain to be the only one.
+    pub(super) async fn may_have_further_groups(mut self) -> bool {
+        self.list().await.is_none_or(|it| {
+            it.groups.len() > 1 || !it.restoring.is_empty() || it.has_placement && !it.is_current
+        })
     }
 }
 

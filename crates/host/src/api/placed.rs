@@ -378,8 +378,12 @@ impl<M: Machine + Placeable> Placed<M> {
     /// # Errors
     ///
     /// If the group is deleted, this host stops, the leader cannot take a snapshot, or the file
-    /// cannot be written. An existing file with this name then stays unchanged.
+    /// cannot be written. Also if it has other content than a backup of this group in this cluster,
+    /// or if the call blocks the runtime of [`connect_with`](crate::HostBuilder::connect_with). An
+    /// existing file with this name then stays unchanged.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), PlacementError> {
+        let checked = self.client.host.check_blocking_call();
+        checked.map_err(|it| PlacementError::Backup(it.to_string()))?;
         loop {
             let mut download = block_on(StateDownload::begin(self))?;
             let is_inert = download.is_inert;

@@ -30,6 +30,8 @@ use crate::membership::CallTarget;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::{block_on, with_large_stack};
 
+const FURTHER_GROUPS: &str = "the cluster has further groups, or its list of them is unavailable, and this backup would lack them. Call `admin().backup().save` for all groups, or `backup_only_this_group`";
+
 /// A handle of a replicated state machine. All clones of the handle use the same state machine. The
 /// host stops when its last handle is dropped, or at [`Admin::shutdown`](crate::Admin::shutdown).
 ///
@@ -271,11 +273,36 @@ impl<M: Machine> Replicated<M> {
     ///
     /// # Errors
     ///
-    /// If this host stops, if the file cannot be written, or if it is a device or a pipe. In all
-    /// cases, an existing file with this name stays unchanged.
+    /// If this is the handle of the host, and the cluster has further groups, which the file would
+    /// lack. [`Admin::backup`](crate::Admin::backup) saves them all. Also the errors of
+    /// [`backup_only_this_group`](Self::backup_only_this_group).
     pub fn backup(&self, path: impl AsRef<Path>) -> io::Result<()> {
-        let path = path.as_ref();
-        with_large_stack(|| backup::write(&mut block_on(self.backup_content())?, path))
+        self.save(path.as_ref(), self.target.is_none())
+    }
+
+    /// Like [`backup`](Self::backup), but also on the handle of a host that has further groups. The
+    /// file lacks these.
+    ///
+    /// # Errors
+    ///
+    /// If this host stops, if the file cannot be written, if it is a device or a pipe, or if it has
+    /// other content than a backup of this group in this cluster. Also if the call blocks the
+    /// runtime of [`connect_with`](crate::HostBuilder::connect_with). In all cases, an existing file
+    /// with this name stays unchanged.
+    pub fn backup_only_this_group(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        self.save(path.as_ref(), false)
+    }
+
+    /// Writes the backup of this group. With `needs_all`, fails if the cluster has another group.
+    fn save(&self, path: &Path, needs_all: bool) -> io::Result<()> {
+        self.host.check_blocking_call()?;
+        with_large_stack(|| {
+            let mut content = block_on(self.backup_content())?;
+            if needs_all && block_on(self.client().may_have_further_groups()) {
+                return Err(io::Error::other(FURTHER_GROUPS));
+            }
+            backup::write(&mut content, path)
+        })
     }
 
     /// Returns the content of a backup, without its checksum. This is not part of the API.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::format::{BackupSummary, BackupWriter, GroupFrames, Item, read_item, scan};
+use super::format::{ALL_OTHERS, BackupSummary, BackupWriter, GroupFrames, Item, read_item, scan};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
@@ -112,7 +112,7 @@ impl Archive {
             // The group must exist. The entry in `missing` marks the copy as a partial backup.
             self.frames(id)?;
             summary.groups.retain(|it| it.id == id.0);
-            summary.missing = vec!["all other groups".to_owned()];
+            summary.missing = vec![ALL_OTHERS.to_owned()];
         }
         let mut out = BackupWriter::begin(out)?;
         for group in &summary.groups {

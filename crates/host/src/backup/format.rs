@@ -32,6 +32,10 @@ const NO_BACKUP: &str =
 
 /// The end of the text for a missing group that a restore has not completed.
 pub(super) const UNRESTORED: &str = " (being restored)";
+/// What a backup lacks if it does not know which groups exist.
+pub(super) const GROUP_LIST: &str = "the list of groups";
+/// What the copy of one group from a backup lacks.
+pub(super) const ALL_OTHERS: &str = "all other groups";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Item {
@@ -254,33 +258,6 @@ impl BackupSummary {
     /// If the backup cannot be read, is truncated, or is damaged.
     pub fn check(backup: impl Read) -> Result<Self, BackupError> {
         scan(&mut io::BufReader::new(backup)).map(|(summary, _)| summary)
-    }
-
-    /// Describes the content `old` if this backup [may not replace](Self::may_replace) it. This is
-    /// not part of the API.
-    ///
-    /// # Errors
-    ///
-    /// If the content cannot be read.
-    #[doc(hidden)]
-    pub fn protection_of(&self, mut old: impl Read) -> Result<Option<String>, BackupError> {
-        if !read_name(&mut old)? {
-            return Ok(None);
-        }
-        let is_restoring = self.missing.iter().any(|it| it.ends_with(UNRESTORED));
-        // `read_name` has consumed the name, so it is put in front again.
-        Ok(match Self::check(NAME.chain(old)) {
-            Ok(old) if old.cluster != self.cluster => {
-                Some(format!("the backup of another cluster ({old})"))
-            }
-            Ok(_) => {
-                is_restoring.then(|| "a backup that the unfinished restore may need".to_owned())
-            }
-            Err(BackupError::Damaged(fault)) => Some(format!(
-                "a backup whose cluster is unknown, because {fault}"
-            )),
-            Err(error) => return Err(error),
-        })
     }
 
     /// Returns the placed group with this name.

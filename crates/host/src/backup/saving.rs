@@ -13,7 +13,7 @@ use std::io::Write;
 use bytes::Bytes;
 
 use super::consistent_cut::{GroupLeader, confirmed_leaders};
-use super::format::{BackupSummary, BackupWriter, GroupBackup, Item, UNRESTORED};
+use super::format::{BackupSummary, BackupWriter, GROUP_LIST, GroupBackup, Item, UNRESTORED};
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
 use crate::membership::HostId;
@@ -142,7 +142,7 @@ impl Listing {
             .groups
             .iter()
             .filter(|(id, _)| !leaders.contains_key(id) || self.splitting.contains_key(id));
-        let list = (!self.is_current).then(|| "the list of groups".to_owned());
+        let list = (!self.is_current).then(|| GROUP_LIST.to_owned());
         list.into_iter()
             .chain(
                 self.restoring

@@ -50,7 +50,7 @@ pub enum BackupError {
     /// backup would lack them.
     #[error("a restore is unfinished, so the backup would lack these groups: {}. Complete the restore, or give it up", first_few(.0))]
     Restoring(Vec<String>),
-    /// The file has a backup that the new one must not replace without
+    /// The file has content that the new backup must not replace without
     /// [confirmation](crate::ClusterBackup::overwrite), for this reason.
     #[error("{reason}. Name another file, or confirm that it is overwritten", reason = Escaped(.0))]
     Protected(String),

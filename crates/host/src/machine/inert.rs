@@ -1,5 +1,5 @@
-//! The flag in the backup of one inert group. Only the catalog knows otherwise that the group must
-//! run no timers and no effects.
+//! The beginning of the backup of one group. It names the owner, and has a flag if the group is
+//! inert. Only the catalog knows otherwise that the group must run no timers and no effects.
 //!
 //! A backup is either a plain snapshot, or a header with the size of a snapshot, that snapshot, and
 //! entries. A snapshot begins with the data of the host, a `ReplicatedState`, which contains the
@@ -8,7 +8,7 @@
 use std::io::{self, Cursor, Read};
 
 use super::replica::ReplicaBackup;
-use super::state::ReplicatedState;
+use super::state::{Owner, ReplicatedState};
 
 /// Reads the beginning of a backup, up to the data of the state machine. Returns the data of the
 /// host. The second value is `None` if the backup is a plain snapshot. For a snapshot that is
@@ -28,6 +28,16 @@ fn read_head(from: &mut dyn Read) -> io::Result<(ReplicatedState, Option<u64>)> 
     let mut snapshot = from.take(size);
     state.read(&mut snapshot).map_err(io::Error::other)?;
     Ok((state, Some(snapshot.limit())))
+}
+
+/// Returns the cluster and the group that a backup names. Fails if the data is no backup of a group.
+pub(crate) fn owner_of(backup: &mut dyn Read) -> io::Result<Option<Owner>> {
+    let mut first = [0; 16];
+    backup.read_exact(&mut first)?;
+    if first[..] == ReplicaBackup::header(0) {
+        return Ok(None);
+    }
+    Ok(read_head(&mut first.as_slice().chain(backup))?.0.owner)
 }
 
 /// Returns the content of a backup. If `is_inert`, rewrites its header to record that the group

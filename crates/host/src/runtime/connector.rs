@@ -168,6 +168,19 @@ impl Connector {
         Ok(())
     }
 
+    /// Like [`check_runtime`](Self::check_runtime), on any thread. A thread outside of all runtimes
+    /// blocks none.
+    pub(crate) fn check_caller(&self) -> Result<(), OpenError> {
+        if Handle::try_current().is_err() {
+            return Ok(());
+        }
+        std::thread::scope(|threads| {
+            let check = std::thread::Builder::new().spawn_scoped(threads, || self.check_runtime());
+            let checked = check.map_err(OpenError::Threads)?.join();
+            checked.unwrap_or(Err(OpenError::Stopped))
+        })
+    }
+
     /// Fails if the runtime runs no tasks, for example because the caller blocks its only thread.
     /// All other hosts would then look absent, and a restore or a recovery would form a second
     /// cluster beside them.

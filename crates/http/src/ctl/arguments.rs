@@ -94,8 +94,8 @@ pub(super) enum Command {
         /// Leaves out the groups that are unavailable
         #[arg(long)]
         partial: bool,
-        /// Replaces the file even if it has the backup of another cluster. --yes does not confirm
-        /// this
+        /// Replaces the file even if it has the backup of another cluster, or groups that a
+        /// partial backup lacks. --yes does not confirm this
         #[arg(long)]
         overwrite: bool,
     },

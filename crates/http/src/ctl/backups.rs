@@ -66,14 +66,11 @@ fn open_stream(path: &Path) -> io::Result<Option<File>> {
         .transpose()
 }
 
-/// Only a complete backup replaces a file, and only an earlier backup.
-fn check_target(path: &Path, is_partial: bool) -> Result<(), &'static str> {
+/// Not even `--overwrite` replaces a file that is no backup, because scripts pass it.
+fn check_target(path: &Path) -> Result<(), &'static str> {
     let is_backup = || BackupFile::recognizes(path).unwrap_or(false);
     match path.metadata() {
         Ok(found) if found.len() == 0 => Ok(()),
-        Ok(_) if is_partial => {
-            Err("it may have groups that a partial backup lacks. Name a new file")
-        }
         Ok(_) if !is_backup() => Err("it exists, and is no backup. Name another file"),
         Ok(_) | Err(_) => Ok(()),
     }
@@ -125,7 +122,7 @@ async fn replace(
     overwrites: bool,
 ) -> Result<Reply, Error> {
     let mut new = NewBackup::create(path).map_err(Error::invalid)?;
-    check_target(path, is_partial).map_err(|it| failure(path, it))?;
+    check_target(path).map_err(|it| failure(path, it))?;
     let summary = download(session, (new.file(), path), is_partial).await?;
     match (!overwrites).then(|| summary.may_replace(path)) {
         Some(Err(BackupError::Protected(reason))) => {

@@ -231,6 +231,22 @@ fn a_stall_of_the_runtime_does_not_make_hosts_look_absent() {
 }
 
 #[test]
+fn a_backup_that_blocks_the_streams_names_the_remedy() {
+    let site = Site::new(Link::Unix, Security::Insecure, 2);
+    let runtime = runtime();
+    let host = site.serve(0, &runtime).open(Counter::default()).unwrap();
+    let _other = site.open::<Counter>(1);
+    assert_eq!(host.write_blocking("x"), Ok(1));
+    let (admin, file) = (host.admin(), site.path("backup"));
+    let save = move || admin.backup().save(&file);
+    let blocking = runtime.block_on(runtime.spawn_blocking(save.clone()));
+    blocking.unwrap().unwrap();
+    let in_task = runtime.block_on(runtime.spawn(async move { save() }));
+    let error = in_task.unwrap().unwrap_err().to_string();
+    assert!(error.contains("spawn_blocking"), "{error}");
+}
+
+#[test]
 fn a_blocked_runtime_does_not_make_running_hosts_look_absent() {
     let site = Site::new(Link::Unix, Security::Insecure, 2);
     let mut programs = site.open_all::<Counter>();
