@@ -59,7 +59,7 @@ use self::reuse::Reuse;
 use self::segment::{
     FRAME_HEADER_BYTES, HEADER_BYTES, SegmentHeader, VERSION, VERSION_WITH_KEPT, frame_bytes,
 };
-pub use crate::files::directory::{Directory, sync_name};
+pub use crate::files::directory::{Directory, persist, sync_name};
 pub use crate::files::{File, Files};
 use crate::files::{is_disk_full, remove_if_exists};
 

@@ -9,7 +9,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use almadia_host::log::{Directory, sync_name};
+use almadia_host::log::{Directory, File as _, sync_name};
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
@@ -241,7 +241,7 @@ pub(crate) fn write(file: &Path, identity: &Identity) -> io::Result<()> {
     let new = file.with_extension("new");
     let mut writer = File::create(&new)?;
     writer.write_all(&serde_json::to_vec_pretty(identity)?)?;
-    writer.sync_all()?;
+    writer.sync()?;
     fs::rename(&new, file)?;
     sync_name(file)
 }

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use almadia_host::log::sync_name;
+use almadia_host::log::{File as _, sync_name};
 use almadia_host::{
     BackupFile, BackupProgress, BackupSummary, FirstMember, OnDisk, Policy, inspect_directory,
 };
@@ -205,7 +205,7 @@ pub(crate) async fn on_cluster(
         clear(options, &directory)?;
         let flag_file = directory.path(RESTORING);
         fs::write(&flag_file, WITH_FURTHER_NODES)?;
-        fs::File::open(&flag_file)?.sync_all()?;
+        fs::File::open(&flag_file)?.sync()?;
         sync_name(&flag_file)?;
     }
     let Parts {

@@ -10,7 +10,7 @@ use crate::backup::format::{BackupSummary, MAGIC};
 use crate::backup::protection::protection_from_group;
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
-use crate::files::directory::{private_permissions, sync_name};
+use crate::files::directory::{persist, private_permissions};
 use crate::machine::{Backup, owner_of};
 use crate::snapshots::{Checked, write_checked};
 
@@ -98,9 +98,7 @@ impl NewBackup {
     ///
     /// If the disk fails.
     pub fn complete(self) -> io::Result<()> {
-        self.file.as_file().sync_all()?;
-        self.file.persist(&self.target)?;
-        sync_name(&self.target)
+        persist(self.file, &self.target)
     }
 }
 

@@ -9,6 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
+use tempfile::NamedTempFile;
+
 pub(crate) use self::system::{Lock, private_permissions, read_at};
 use self::system::{OpenDirectory, is_unsupported};
 #[cfg(unix)]
@@ -55,6 +57,21 @@ fn broken_link(link: &Path) -> io::Error {
         link.read_link().unwrap_or_default().display()
     );
     io::Error::new(io::ErrorKind::NotFound, text)
+}
+
+/// Gives a complete temporary file the name `path`, in place of any other file. Its content and its
+/// name are durable when this function returns.
+///
+/// # Errors
+///
+/// If the disk fails.
+pub fn persist(file: NamedTempFile, path: &Path) -> io::Result<()> {
+    system::sync(file.as_file(), fs::File::sync_all)?;
+    let file = file.persist(path)?;
+    // Windows does not write a rename through, and cannot sync each directory. It stores the name
+    // with the metadata of the file.
+    system::sync(&file, fs::File::sync_all)?;
+    sync_name(path)
 }
 
 /// A real directory in the file system.
@@ -169,7 +186,7 @@ impl File for fs::File {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_data()
+        system::sync(self, Self::sync_data)
     }
 
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use almadia_host::log::File as _;
 use almadia_host::{
     BackupError, BackupFile, BackupSummary, GroupBackup, NewBackup, inspect_directory,
 };
@@ -92,7 +93,7 @@ pub(super) async fn save(
             .and_then(|()| io::copy(&mut file, &mut stream))
             .map_err(unwritable)?;
         if stream.metadata().is_ok_and(|it| it.is_file()) {
-            stream.sync_all().map_err(unwritable)?;
+            stream.sync().map_err(unwritable)?;
         }
         return Ok(describe(session, "", &summary));
     }

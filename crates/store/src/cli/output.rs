@@ -9,7 +9,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use almadia_host::log::sync_name;
+use almadia_host::log::{File as _, persist};
 use tempfile::NamedTempFile;
 
 use crate::Failure;
@@ -111,7 +111,7 @@ fn temporary(target: &Path) -> io::Result<NamedTempFile> {
 
 fn complete(mut incomplete: NamedTempFile, target: &Path, old: Option<Metadata>) -> io::Result<()> {
     incomplete.rewind()?;
-    incomplete.as_file().sync_all()?;
+    incomplete.as_file().sync()?;
     if let Some(old) = old {
         if old.nlink() > 1
             || fchown(incomplete.as_file(), Some(old.uid()), Some(old.gid())).is_err()
@@ -120,14 +120,13 @@ fn complete(mut incomplete: NamedTempFile, target: &Path, old: Option<Metadata>)
         }
         incomplete.as_file().set_permissions(old.permissions())?;
     }
-    incomplete.persist(target)?;
-    sync_name(target)
+    persist(incomplete, target)
 }
 
 /// Copies the content into a file whose other names or whose owner a new file would lose.
 fn overwrite(path: &Path, mut content: NamedTempFile) -> io::Result<()> {
     let mut file = File::create(path)?;
-    let Err(error) = io::copy(&mut content, &mut file).and_then(|_| file.sync_all()) else {
+    let Err(error) = io::copy(&mut content, &mut file).and_then(|_| file.sync()) else {
         return Ok(());
     };
     let (_, kept) = content.keep()?;

@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use almadia_host::log;
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 use thiserror::Error;
@@ -265,7 +266,7 @@ impl Files {
             &[&MAGIC[..], &bytes(&[before, after, sum_of(&list)])].concat(),
             0,
         )?;
-        file.sync_data()?;
+        log::File::sync(&file)?;
         Ok(file)
     }
 }
@@ -321,7 +322,7 @@ impl StorageBackend for CheckedFile {
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        Ok(self.0.data.sync_data()?)
+        Ok(log::File::sync(&self.0.data)?)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {

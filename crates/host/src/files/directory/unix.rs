@@ -8,17 +8,35 @@ use std::path::Path;
 use std::{fs, io};
 
 use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags, flock, openat, renameat, unlinkat};
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
 
 /// Only the owner may read the data, whatever the umask is. On some systems, all users share one
 /// group.
 const FILE_MODE: u16 = 0o600;
 
 /// Returns whether this error means that the file system does not have the operation. POSIX
-/// specifies `EINVAL` for this.
+/// specifies `EINVAL` for this. macOS also returns `ENOTTY` for an unknown `fcntl`.
 pub(super) fn is_unsupported(error: &io::Error) -> bool {
-    let unsupported = [Errno::INVAL, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS];
+    let unsupported = [
+        Errno::INVAL,
+        Errno::NOTSUP,
+        Errno::OPNOTSUPP,
+        Errno::NOSYS,
+        Errno::NOTTY,
+    ];
     Errno::from_io_error(error).is_some_and(|error| unsupported.contains(&error))
+}
+
+/// Makes a file durable with `standard`, which is a call of the standard library.
+///
+/// On the systems of Apple, that call uses `F_FULLFSYNC`, which some file systems lack, such as SMB.
+/// `fsync` is the most that these offer. No other error is retried, because a second sync can report
+/// success for lost data.
+pub(super) fn sync(file: &fs::File, standard: fn(&fs::File) -> io::Result<()>) -> io::Result<()> {
+    match standard(file) {
+        Err(error) if is_unsupported(&error) => Ok(retry_on_intr(|| rustix::fs::fsync(file))?),
+        synced => synced,
+    }
 }
 
 /// Creates one directory. Other users cannot read a private one.
@@ -90,7 +108,7 @@ impl OpenDirectory {
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.0.sync_all()
+        sync(&self.0, fs::File::sync_all)
     }
 
     pub(super) fn space_bytes(&self) -> Option<(u64, u64)> {
@@ -133,7 +151,7 @@ pub(super) fn reserve(file: &fs::File, bytes: u64) -> io::Result<()> {
     ))]
     {
         let flags = rustix::fs::FallocateFlags::empty();
-        rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, flags, 0, bytes))?;
+        retry_on_intr(|| rustix::fs::fallocate(file, flags, 0, bytes))?;
         return file.set_len(bytes);
     }
     Err(Errno::NOSYS.into())
@@ -142,4 +160,13 @@ pub(super) fn reserve(file: &fs::File, bytes: u64) -> io::Result<()> {
 pub(super) fn is_sparse(metadata: &fs::Metadata) -> bool {
     // The unit of `blocks` is the same on all file systems.
     metadata.blocks().saturating_mul(512) < metadata.len()
+}
+
+#[cfg(test)]
+#[test]
+fn only_an_unsupported_sync_falls_back_to_fsync() {
+    let file = tempfile::tempfile().unwrap();
+    sync(&file, |_| Err(Errno::NOTSUP.into())).unwrap();
+    let error = sync(&file, |_| Err(Errno::IO.into())).unwrap_err();
+    assert_eq!(Errno::from_io_error(&error), Some(Errno::IO));
 }

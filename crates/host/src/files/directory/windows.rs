@@ -23,6 +23,11 @@ pub(super) fn is_unsupported(error: &io::Error) -> bool {
         || error.kind() == io::ErrorKind::Unsupported
 }
 
+/// Makes a file durable with `standard`, which is a call of the standard library.
+pub(super) fn sync(file: &fs::File, standard: fn(&fs::File) -> io::Result<()>) -> io::Result<()> {
+    standard(file)
+}
+
 /// Creates one directory. It inherits the access rights of its parent.
 pub(super) fn create_directory(path: &Path, _is_private: bool) -> io::Result<()> {
     fs::create_dir(path)
