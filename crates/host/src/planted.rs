@@ -65,6 +65,7 @@ pub(crate) enum Fault {
     RecoveryUnawaited,
     DeletionUnawaited,
     NameFreedEarly,
+    SilentQuorumIgnored,
     RecoveredServesEarly,
     DeletedReopens,
     RestoreServesEarly,

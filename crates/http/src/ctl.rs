@@ -224,6 +224,12 @@ async fn group(session: &Session, command: GroupCommand) -> Result<Reply, Error>
             ))?;
             Call::new(Method::DELETE, &path(&name, ""), None).once()
         }
+        GroupCommand::ForceUnsafeReuse { name } => {
+            session.confirm(&format!(
+                "If the silent hosts of the deleted group {name:?} run, they acknowledge writes that a new group with this name will lack."
+            ))?;
+            post(&path(&name, "/force-unsafe-reuse"), json!({}))
+        }
         GroupCommand::Policy { name, change } => {
             // The route replaces the whole policy.
             let mut policy =

@@ -23,6 +23,7 @@ use almadia_host::Verification;
 pub(crate) use self::collisions::collide;
 pub(crate) use self::disasters::{begin_restore, stick_timers};
 pub(crate) use self::late_hosts::delay;
+pub(crate) use self::name_reuse::split_off;
 pub(crate) use self::offline_tasks::{Tool, recover, restore};
 pub(crate) use self::random::run;
 pub(crate) use self::returning_hosts::{check_set_aside, cut_off};

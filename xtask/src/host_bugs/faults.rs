@@ -45,6 +45,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("recovery-unawaited", "a late member forwards calls to a lost leader after the recovery has returned", Scenario("a_recovery_waits_for_a_late_member")),
     ("deletion-unawaited", "a group answers after its deletion has returned", Runs(PLACEMENT, 0)),
     ("name-freed-early", "a deleted group answers after another caller has taken its name", Runs(PLACEMENT, 0)),
+    ("silent-quorum-ignored", "a name is used again while hosts that are cut off serve the deleted group", Scenario("a_name_stays_taken_while_its_group_is_cut_off")),
     ("recovered-serves-early", "a late member forwards calls to a lost leader after the recovered group has served one", Scenario("a_recovered_group_waits_for_a_late_member")),
     ("deleted-reopens", "a paused host opens a deleted group again", Scenario("a_deleted_group_does_not_open_after_a_rollback")),
     ("restore-serves-early", "callers get a restored group with a single copy", Scenario("a_restored_group_is_found_only_when_it_is_durable")),

@@ -230,17 +230,20 @@ impl Client {
     /// catalog.
     ///
     /// The first group records when the cluster begins to use retirements, and this host may not
-    /// have applied that entry yet. So the call reads the first group before it returns false. It
+    /// have applied that entry yet. So the call reads the first group unless the upgrade has ended. It
     /// waits only one election timeout for this read, because groups must remain deletable while
     /// the first group does not work.
     pub(super) async fn records_retirements(&self) -> PlacementResult<bool> {
-        let is_recorded = || self.inspect(|context| context.view.records_retirements);
-        if is_recorded().await? {
+        if self
+            .inspect(|context| context.view.has_safe_defaults)
+            .await?
+        {
             return Ok(true);
         }
         let gives_up = self.wait_until(|context| (context.waited > ELECTION_TICKS).then_some(()));
         drop(race(self.sync_first_group(), gives_up).await);
-        is_recorded().await
+        self.inspect(|context| context.view.records_retirements)
+            .await
     }
 
     /// Asks the hosts about one placed group, or about all if `of` is the catalog, and builds the

@@ -19,8 +19,8 @@ use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, HostId, ReplicaId};
 use crate::placement::{
-    Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
-    PlacementRequest, Policy, Record, RestoreOrigin, WatchContext,
+    CatalogChange, Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError,
+    PlacementReport, PlacementRequest, Policy, Record, RestoreOrigin, WatchContext,
 };
 use crate::recovery::recover_group;
 use crate::status::Status;
@@ -388,8 +388,9 @@ impl Placement {
     /// it. The name stays taken until then, even if this call times out: on all hosts, the calls
     /// wait that create or delete a group with this name, and so does [`group`](Self::group).
     ///
-    /// **Hosts that are cut off or far behind can still acknowledge calls to the old group**, if
-    /// they have a majority of its replicas. Stop them before you use the name again.
+    /// Hosts that are cut off can still serve the old group, if they have a majority of its
+    /// replicas. The call succeeds anyway, but a new group with this name gets
+    /// [`PlacementError::MayStillServe`] until they have stopped it, or have left the cluster.
     ///
     /// # Errors
     ///
@@ -411,6 +412,35 @@ impl Placement {
             }
         };
         self.client.within_timeout(delete).await
+    }
+
+    /// Frees the name of a deleted group that hosts [may still
+    /// serve](PlacementError::MayStillServe). Does nothing for any other name.
+    ///
+    /// **If these hosts run, they acknowledge writes that a new group with this name lacks.** Switch
+    /// them off first. When they return, keep their clients away until they are ready.
+    ///
+    /// # Errors
+    ///
+    /// If placement is not enabled, or this host stops.
+    pub async fn force_unsafe_reuse(&self, name: &str) -> Result<(), PlacementError> {
+        let free = async {
+            self.client.sync_catalog().await?;
+            self.await_deletion(name).await?;
+            let own = name.to_owned();
+            let end = self.client.inspect(move |context| {
+                let retirement = context.view.catalog.retirement_of_deleted(&own);
+                let after = retirement.filter(|it| it.is_overdue)?.began_after;
+                Some(Order::Decided(CatalogChange::Retired(own.clone(), after)))
+            });
+            if let Some(order) = end.await? {
+                // The catalog refuses the command only if the retirement has ended meanwhile.
+                let request = |caller| PlacementRequest::Order(order, caller);
+                self.client.try_submit(request).await?;
+            }
+            Ok(())
+        };
+        self.client.within_timeout(free).await
     }
 
     /// Commits the deletion of the group that has this name now. Returns its id, and the hosts that

@@ -263,6 +263,10 @@ pub(crate) enum CatalogChange {
     AmendAndRetire(Amendment),
     /// Ends the retirement of this name that began after this index.
     Retired(String, u64),
+    /// Like `DeleteAndRetire`, but the retirement lasts for as long as the group may have a quorum.
+    DeleteAndOutlast(GroupId, u64),
+    /// These hosts have not confirmed the retirement of this name that began after this index.
+    Overdue(String, u64, Vec<HostId>),
 }
 
 impl CatalogChange {
@@ -285,7 +289,9 @@ impl CatalogChange {
             | Self::Balance(_)
             | Self::DeleteAndRetire(..)
             | Self::AmendAndRetire(_)
-            | Self::Retired(..) => false,
+            | Self::Retired(..)
+            | Self::DeleteAndOutlast(..)
+            | Self::Overdue(..) => false,
         }
     }
 }
@@ -493,7 +499,15 @@ impl Catalog {
             }
             CatalogChange::Amend(amendment) => self.amend(amendment),
             CatalogChange::AmendAndRetire(amendment) => self.amend_and_retire(amendment),
-            CatalogChange::DeleteAndRetire(id, epoch) => return self.delete_and_retire(id, epoch),
+            CatalogChange::DeleteAndRetire(id, epoch) => {
+                return self.delete_and_retire(id, epoch, false);
+            }
+            CatalogChange::DeleteAndOutlast(id, epoch) => {
+                return self.delete_and_retire(id, epoch, true);
+            }
+            CatalogChange::Overdue(name, after, silent) => {
+                self.prolong_retirement(name, after, &silent)?
+            }
             CatalogChange::Retired(name, began_after) => self.end_retirement(name, began_after)?,
             CatalogChange::Reserve(names) => self.reserve(names)?,
             CatalogChange::Abandon => return Some(self.abandon()),

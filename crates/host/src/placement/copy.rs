@@ -109,6 +109,7 @@ impl CatalogCopy {
         Self {
             view: ClusterView {
                 records_retirements: storage.metadata.formats.has(Features::RETIREMENTS),
+                has_safe_defaults: storage.metadata.formats.has(Features::SAFE_DEFAULTS),
                 ..ClusterView::default()
             },
             versions: BTreeMap::new(),
@@ -208,6 +209,7 @@ impl CatalogCopy {
     /// for retirements.
     pub(crate) const fn use_formats(&mut self, formats: Features) {
         self.view.records_retirements = formats.has(Features::RETIREMENTS);
+        self.view.has_safe_defaults = formats.has(Features::SAFE_DEFAULTS);
     }
 
     /// Writes the current index of the catalog to the WAL, so that this host never acts on an older
@@ -368,9 +370,9 @@ impl CatalogCopy {
         );
     }
 
-    /// Proposes the end of the retirement of a name that began after this index.
-    pub(super) fn end_retirement(&mut self, name: String, began_after: u64) {
-        self.add(CatalogChange::Retired(name, began_after), None, None);
+    /// Proposes a command that ends or prolongs a retirement.
+    pub(super) fn propose_retirement(&mut self, change: CatalogChange) {
+        self.add(change, None, None);
     }
 
     /// Turns the call of a user into a command, and proposes it. If the call has to wait, the

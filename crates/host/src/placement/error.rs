@@ -128,4 +128,15 @@ pub enum PlacementError {
         "not split: the group has had another split or another leader since the read, or this host does not lead it. Read its bounds again on the leader"
     )]
     Fenced,
+    /// The name has belonged to a deleted group, which hosts that do not answer may still serve.
+    #[error(
+        "the deleted group {name:?} may still serve calls on the members {hosts:?}, which have not confirmed its end. Reconnect, replace or remove them, and try again. If they are switched off, you can call `Placement::force_unsafe_reuse`"
+    )]
+    #[non_exhaustive]
+    MayStillServe {
+        /// The name of the group.
+        name: String,
+        /// The names of the members.
+        hosts: Vec<String>,
+    },
 }

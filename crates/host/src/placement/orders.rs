@@ -144,6 +144,9 @@ impl ClusterView {
                     return Err(PlacementError::NoSuchGroup(name));
                 }
                 self.decide_for(record, order)?.map(|change| {
+                    if self.has_safe_defaults && matches!(change, GroupChange::Delete) {
+                        return CatalogChange::DeleteAndOutlast(id, record.epoch);
+                    }
                     if self.records_retirements && matches!(change, GroupChange::Delete) {
                         return CatalogChange::DeleteAndRetire(id, record.epoch);
                     }
@@ -195,6 +198,16 @@ impl ClusterView {
     pub(super) fn check_name(&self, name: &str) -> Result<(), PlacementError> {
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
             return Err(PlacementError::Name);
+        }
+        let retirement = self.catalog.retirement_of_deleted(name);
+        if let Some(overdue) = retirement.filter(|it| it.is_overdue) {
+            let members = overdue.hosts.iter().filter(|&&it| self.is_member(it));
+            let hosts = Vec::from_iter(members.map(|&it| self.name(it)));
+            // Without members, the retirement is about to end.
+            if !hosts.is_empty() {
+                let name = name.to_owned();
+                return Err(PlacementError::MayStillServe { name, hosts });
+            }
         }
         match self.find(name) {
             Ok(_) => Err(PlacementError::Exists(name.to_owned())),

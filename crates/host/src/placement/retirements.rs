@@ -8,7 +8,8 @@
 //!    and runs no dropped replica. It then routes no new call to one, and a restart would not open
 //!    one again. This needs no work of the group's state machine.
 //! 3. When all have answered, or have had `SCATTER_GATHER_TICKS` for it, the leader commits the end
-//!    of the retirement.
+//!    of the retirement. But if the silent members have a quorum of a deleted group, it records
+//!    them as overdue, and keeps asking them. A host that has left the cluster no longer counts.
 //!
 //! A new leader of the catalog repeats the second step. Until an upgrade has ended, the catalog has
 //! no retirements, and only the caller asks.
@@ -18,6 +19,7 @@ use std::mem;
 
 use tokio::sync::oneshot::Sender;
 
+use super::catalog::CatalogChange;
 use super::copy::CatalogCopy;
 use super::reconciler::{Reconciler, ReconcilerContext};
 use super::relay::{Relay, RelayOutbox, RpcId};
@@ -31,7 +33,7 @@ use crate::membership::{CATALOG, Features, HostId, Liveness};
 use crate::small::SortedMap;
 use crate::storage::Storage;
 use crate::transport::Transport;
-use crate::tuning::{RETIREMENT_TICKS, SCATTER_GATHER_TICKS};
+use crate::tuning::{ELECTION_TICKS, RETIREMENT_TICKS, SCATTER_GATHER_TICKS};
 
 const UNCONFIRMED: &str =
     "a member has not confirmed a deletion or a recovery, and can still use the old replicas";
@@ -65,6 +67,8 @@ struct PendingRetirement {
     /// catalog, which no group needs to work.
     delays_calls: bool,
     next_request: Tick,
+    /// Whether the hosts need no further request, because only the lease of a silent one remains.
+    awaits_lease: bool,
 }
 
 /// A request to stop using the dropped replicas of a group.
@@ -155,6 +159,7 @@ impl Retirements {
                     since: now,
                     delays_calls: catalog.record(retirement.group).is_some(),
                     next_request: now,
+                    awaits_lease: false,
                 };
                 self.pending.insert(name.clone(), pending);
                 self.due.push(name);
@@ -163,7 +168,7 @@ impl Retirements {
     }
 
     /// Asks the hosts of the due retirements, if this host leads the catalog.
-    pub(crate) fn lead(&mut self, local: &ReconcilerContext<'_>, liveness: &Liveness) {
+    pub(crate) fn lead(&mut self, local: &mut ReconcilerContext<'_>, liveness: &Liveness) {
         let due = mem::take(&mut self.due);
         if due.is_empty() || !local.catalog.is_usable() {
             return;
@@ -179,12 +184,53 @@ impl Retirements {
             if let Some((pending, retirement)) = pending.zip(retirement) {
                 // A recovery of the catalog can lose the command that ends the retirement.
                 pending.next_request = now + 2 * RETIREMENT_TICKS;
+                if pending.awaits_lease {
+                    let end = CatalogChange::Retired(name, retirement.began_after);
+                    local.catalog.propose_retirement(end);
+                    continue;
+                }
                 let id = retirement.group;
                 let hosts = retirement.hosts.clone();
                 let waiter = RetirementWaiter::Catalog(name, retirement.began_after);
                 self.ask(id, hosts, waiter, local.catalog, liveness, local.storage);
             }
         }
+    }
+
+    /// Ends the retirement of `name` that began after the index `after`, unless the hosts that are
+    /// not among the `confirmed` ones can still serve its group. Returns `None` if it has ended
+    /// already.
+    fn conclude(
+        &mut self,
+        (name, after): (String, u64),
+        confirmed: &[HostId],
+        local: &mut ReconcilerContext<'_>,
+    ) -> Option<()> {
+        let catalog = local.catalog.catalog();
+        let retirement = catalog.retirements.get(&name);
+        let retirement = retirement.filter(|it| it.began_after == after)?;
+        let pending = self.pending.get_mut(&name)?;
+        let mut silent = retirement.hosts.clone();
+        silent.retain(|it| !confirmed.contains(it) && catalog.members().contains_key(it));
+        let has_quorum = retirement.has_quorum(&silent);
+        planted!(SilentQuorumIgnored => let has_quorum = false);
+        let is_deleted = catalog.get(retirement.group).is_none();
+        let soon = local.groups.now() + ELECTION_TICKS;
+        let change = if has_quorum {
+            if retirement.is_overdue && silent == retirement.hosts {
+                pending.next_request = soon;
+                return Some(());
+            }
+            CatalogChange::Overdue(name, after, silent)
+        } else if local.groups.settings.has_leases && !silent.is_empty() && is_deleted {
+            // A silent leader answers reads until the lease from its stopped followers has expired.
+            (pending.awaits_lease, pending.next_request) = (true, soon);
+            return Some(());
+        } else {
+            CatalogChange::Retired(name, after)
+        };
+        local.catalog.propose_retirement(change);
+        Some(())
     }
 
     /// Stores the request of the host `from` to confirm that this host no longer uses the dropped
@@ -261,7 +307,11 @@ impl Retirements {
             }
             match waiter {
                 RetirementWaiter::Caller(caller) => reply(caller, ()),
-                RetirementWaiter::Catalog(name, after) => local.catalog.end_retirement(name, after),
+                RetirementWaiter::Catalog(name, after) => {
+                    let complete = responses.iter().filter(|it| it.is_complete);
+                    let confirmed = Vec::from_iter(complete.map(|it| it.host));
+                    self.conclude((name, after), &confirmed, local);
+                }
             }
         }
         let Some(lowest_index) = self.asked.keys().next().map(|request| request.index) else {

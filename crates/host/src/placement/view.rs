@@ -24,6 +24,8 @@ pub(crate) struct ClusterView {
     pub(super) planned: Loads,
     /// Whether all members can store retirements in the catalog, because the upgrade has ended.
     pub(crate) records_retirements: bool,
+    /// The same for the commands of 0.2.
+    pub(crate) has_safe_defaults: bool,
 }
 
 impl ClusterView {

@@ -197,6 +197,8 @@ pub(super) enum GroupCommand {
     },
     /// Deletes a group with its data
     Delete { name: String },
+    /// Frees the name of a deleted group that silent hosts may still serve. Switch them off first
+    ForceUnsafeReuse { name: String },
     /// Changes the policy of a group. The parts that you do not name stay
     Policy {
         name: String,

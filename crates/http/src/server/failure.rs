@@ -19,6 +19,10 @@ const COMMANDS: &[(&str, &str)] = &[
         "Continue that one, or run `almadiactl abandon-restore`",
     ),
     ("`Placement::report`", "`almadiactl groups`"),
+    (
+        "call `Placement::force_unsafe_reuse`",
+        "run `almadiactl group force-unsafe-reuse`",
+    ),
     ("`Placement::names`", "`almadiactl groups --json`"),
     ("`Placement::group`", "`almadiactl group show`"),
     ("`Status::notices`", "`almadiactl status`"),

@@ -56,6 +56,8 @@ pub(crate) async fn begin_empty(
     } else {
         RegionId(hasher.finish() >> 11)
     };
+    // The operator has declared the nodes lost that may have had a region with this name.
+    host.force_unsafe_reuse(&id.to_string()).await?;
     let group = group_for(host, id, policy).await?;
     group
         .write(PlacedCommand::Open(Region::instead_of_lost(range)).encode())

@@ -1,12 +1,12 @@
 //! The scenarios in which a new group takes the name of a deleted one.
 
-use almadia_host::Policy;
+use almadia_host::{PlacementError, Policy};
 
 use super::placement::create_with_data;
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{PlacedHandle, SECOND, Time};
+use crate::service::cluster::{PlacedHandle, SECOND, Time, name};
 use crate::service::operator::CATALOG;
-use crate::service::world::{World, delay};
+use crate::service::world::{World, delay, split_off};
 
 /// Deletes a group, and drops the call as soon as the catalog has committed this. Returns its name.
 fn begin_deletion(world: &mut World<'_>, at: usize, id: u64) -> String {
@@ -71,4 +71,65 @@ pub(super) fn a_silent_host_delays_a_name_only_briefly(world: &mut World<'_>) {
     let expected = 3 * SECOND / 2..3 * SECOND;
     assert!(expected.contains(&waited), "the name takes {waited} µs");
     world.start(silent);
+}
+
+/// Deletes a group with three replicas while two of its five hosts are cut off for 20 seconds, and
+/// checks that its name stays taken. Returns a host outside of that partition, and the name.
+fn delete_in_partition(world: &mut World<'_>) -> (usize, String) {
+    world.prepare_placement(5, 5, 3..=3);
+    world.begin_placement(5);
+    world.heal();
+    let id = create_with_data(world);
+    let hosts = Vec::from_iter(
+        running_replicas(&world.cluster, Some(id))
+            .iter()
+            .map(|it| it.0),
+    );
+    let (at, silent) = (hosts[0], &hosts[1..]);
+    split_off(world, silent, world.now() + 20 * SECOND);
+    let (group, sort) = (begin_deletion(world, at, id), world.plan.sorts[0]);
+    let own = group.clone();
+    let results = world.complete(at, |placement| async move {
+        let created = PlacedHandle::create(&placement, &own, sort, Policy::replicas(1)).await;
+        (created.err(), placement.delete(&own).await)
+    });
+    let (
+        Some(PlacementError::MayStillServe { mut hosts, .. }),
+        Err(PlacementError::NoSuchGroup(_)),
+    ) = results
+    else {
+        panic!("the name is not kept: {results:?}");
+    };
+    hosts.sort();
+    assert_eq!(hosts, Vec::from_iter(silent.iter().map(|&it| name(it))));
+    (at, group)
+}
+
+pub(super) fn a_name_stays_taken_while_its_group_is_cut_off(world: &mut World<'_>) {
+    let (at, group) = delete_in_partition(world);
+    world.pass(30 * SECOND);
+    create_again(world, at, group);
+}
+
+pub(super) fn an_operator_can_force_the_reuse_of_a_name(world: &mut World<'_>) {
+    let (at, group) = delete_in_partition(world);
+    let own = group.clone();
+    let forced = world.complete(at, |it| async move { it.force_unsafe_reuse(&own).await });
+    forced.expect("the catalog works");
+    assert!(create_again(world, at, group) < 3 * SECOND);
+}
+
+pub(super) fn a_name_is_free_when_the_host_of_its_group_has_left(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 1..=1);
+    world.begin_placement(3);
+    world.heal();
+    let id = create_with_data(world);
+    let lost = running_replicas(&world.cluster, Some(id))[0].0;
+    let at = (lost + 1) % 3;
+    world.stop_for_long(lost);
+    let group = begin_deletion(world, at, id);
+    world.pass(10 * SECOND);
+    world.begin_change(None, Some(lost));
+    world.pass(15 * SECOND);
+    create_again(world, at, group);
 }

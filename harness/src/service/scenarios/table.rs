@@ -117,6 +117,9 @@ scenarios! {
     members::a_removal_that_a_later_entry_takes_back_is_cancelled: Hosts(3), DISK;
     name_reuse::a_new_leader_of_the_catalog_frees_a_name: Placement, MEMORY;
     name_reuse::a_silent_host_delays_a_name_only_briefly: Placement, MEMORY;
+    name_reuse::a_name_stays_taken_while_its_group_is_cut_off: Placement, MEMORY;
+    name_reuse::an_operator_can_force_the_reuse_of_a_name: Placement, MEMORY;
+    name_reuse::a_name_is_free_when_the_host_of_its_group_has_left: Placement, MEMORY;
     network_paths::a_host_with_a_blocked_port_is_replaced: Placement, ALL;
     network_paths::a_host_that_loses_large_packets_is_replaced: Placement, ALL;
     network_paths::a_stalled_snapshot_tests_its_path: Placement, BOTH;

@@ -3,13 +3,18 @@
 //! The clients on all hosts keep the handle that they have found by the name, and most hosts learn
 //! late of the deletion. The operator's call can time out, and a second operator can race for the
 //! name. As soon as any call has shown that the old group is gone, no kept handle may reach it.
+//!
+//! Hosts can also be cut off, or be later than a deletion waits. They may then serve the old group,
+//! but only while no new one has its name.
 
 use almadia_host::{PlacementError, Policy};
 
 use super::World;
 use super::late_hosts::delay;
-use crate::service::cluster::{FIRST, MILLISECOND, PlacedHandle, SECOND, Signal, name};
+use crate::service::checks::running_replicas;
+use crate::service::cluster::{FIRST, MILLISECOND, PlacedHandle, SECOND, Signal, Time, name};
 use crate::service::code::Sort;
+use crate::service::faults::Fault;
 use crate::service::operator::{CATALOG, Operator};
 
 /// The group that the operators create again and again.
@@ -26,21 +31,88 @@ pub(super) fn reuse_name(world: &mut World<'_>) {
         sort: world.plan.sorts[0],
         policy: Policy::replicas(world.plan.replicas.map_or(1, |(least, _)| least)),
     };
+    pass_name_on(world, &wanted);
+    world.heal();
+    // All checks apply to the last group with the name.
+    if id_of(world, &wanted).is_some() {
+        world.operator.placed.doomed.remove(&wanted.name);
+    }
+}
+
+fn pass_name_on(world: &mut World<'_>, wanted: &Wanted) {
     for _ in 0..3 {
         let (Some(at), Some(other)) = (world.any_member(), world.any_member()) else {
             return;
         };
-        if id_of(world, &wanted).is_none() {
+        if id_of(world, wanted).is_none() {
             let Wanted { name, sort, policy } = wanted.clone();
             world.operate(|_, console| Operator::create_named(console, at, (sort, name), policy));
             world.wait_for_calls("create");
         }
-        let Some(id) = id_of(world, &wanted) else {
+        let Some(id) = id_of(world, wanted) else {
             return;
         };
         world.operator.placed.deleted.remove(&wanted.name);
-        replace(world, id, &wanted, [at, other]);
+        if has_ended_upgrade(world) && world.dice.chance(400) {
+            return replace_beside_silent_hosts(world, id, wanted, at);
+        }
+        replace(world, id, wanted, [at, other]);
     }
+}
+
+/// Until then, the manual promises only that the first call of `delete` waits for a limited time.
+fn has_ended_upgrade(world: &World<'_>) -> bool {
+    world.operator.members.iter().all(|&at| {
+        let host = world.cluster.handle(at, FIRST);
+        host.is_some_and(|it| it.status().has_ended_upgrade)
+    })
+}
+
+/// Cuts these machines off from all other members. They still reach each other.
+pub(crate) fn split_off(world: &mut World<'_>, machines: &[usize], until: Time) {
+    world.faults.record_active(Fault::Partition, until);
+    world
+        .faults
+        .mark_unreachable(machines.iter().copied(), until);
+    for &other in world
+        .operator
+        .members
+        .iter()
+        .filter(|it| !machines.contains(it))
+    {
+        for &at in machines {
+            world.cluster.network.separate(at, other, until);
+        }
+    }
+}
+
+/// Deletes a group on the machine `at`, and takes its name, while other hosts of that group do not
+/// learn of this.
+fn replace_beside_silent_hosts(world: &mut World<'_>, id: u64, wanted: &Wanted, at: usize) {
+    let members = world.operator.members.clone();
+    members.iter().for_each(|&at| world.read(at, id));
+    world.wait_for_calls("read");
+    let replicas = running_replicas(&world.cluster, Some(id));
+    let mut silent = Vec::from_iter(replicas.iter().map(|it| it.0).filter(|&it| it != at));
+    // The catalog keeps its majority.
+    silent.truncate(world.operator.voters().saturating_sub(1) / 2);
+    let duration = world.dice.below(12 * SECOND);
+    if world.dice.chance(700) {
+        split_off(world, &silent, world.now() + duration);
+    } else {
+        silent
+            .iter()
+            .for_each(|&it| delay(world, it, CATALOG, duration));
+    }
+    delete(world, at, id, wanted);
+    world.wait_for_calls("delete");
+    world.operator.placed.known.remove(&id);
+    let Some(group) = take_name(world, at, wanted) else {
+        return;
+    };
+    members.iter().for_each(|&at| call_deleted(world, at, id));
+    world.operator.placed.deleted.remove(&wanted.name);
+    world.operate(|operator, console| operator.remember(console, &group, wanted.sort));
 }
 
 fn id_of(world: &World<'_>, wanted: &Wanted) -> Option<u64> {
@@ -59,12 +131,7 @@ fn replace(world: &mut World<'_>, id: u64, wanted: &Wanted, [at, other]: [usize;
         let duration = world.dice.below(SECOND / 2);
         delay(world, late, CATALOG, duration);
     }
-    // Until an upgrade has ended, the manual promises only that the first call waits.
-    let has_ended_upgrade = |&at: &usize| {
-        let host = world.cluster.handle(at, FIRST);
-        host.is_some_and(|it| it.status().has_ended_upgrade)
-    };
-    let may_race = members.iter().all(has_ended_upgrade);
+    let may_race = has_ended_upgrade(world);
     let times_out = may_race && world.dice.chance(500);
     let has_rival = may_race && world.dice.chance(600);
 
@@ -99,6 +166,7 @@ fn delete(world: &mut World<'_>, at: usize, id: u64, wanted: &Wanted) {
 
 /// The second operator tries to create the group until it succeeds, or until no deletion runs.
 fn take_name(world: &mut World<'_>, at: usize, wanted: &Wanted) -> Option<PlacedHandle> {
+    let limit = world.now() + 60 * SECOND;
     loop {
         let is_last = !world.is_calling("delete");
         let Wanted { name, sort, policy } = wanted.clone();
@@ -109,6 +177,9 @@ fn take_name(world: &mut World<'_>, at: usize, wanted: &Wanted) -> Option<Placed
             Ok(group) => return Some(group),
             Err(PlacementError::Exists(_)) if !is_last => world.pass(MILLISECOND),
             Err(PlacementError::Exists(_)) => return None,
+            Err(PlacementError::MayStillServe { .. }) if world.now() < limit => {
+                world.pass(SECOND / 4)
+            }
             // The late hosts can count as unusable.
             Err(PlacementError::Replicas { .. }) => return None,
             Err(error) => panic!("the second operator cannot take a name: {error}"),

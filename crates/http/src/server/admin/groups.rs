@@ -119,6 +119,17 @@ pub(super) fn changes(admin: &Arc<Admin>) -> Vec<Route> {
             },
         ),
         admin.route(
+            (Method::POST, "/admin/groups/{name}/force-unsafe-reuse"),
+            (
+                "forceUnsafeReuse",
+                "Frees the name of a deleted group that silent hosts may still serve",
+            ),
+            |it, name, ()| async move {
+                it.placement.force_unsafe_reuse(&name).await?;
+                Reply::done(format!("no deleted group keeps the name {name:?}"))
+            },
+        ),
+        admin.route(
             (Method::POST, "/admin/groups/{name}/policy"),
             (
                 "setPolicy",
