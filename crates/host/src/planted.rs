@@ -127,6 +127,8 @@ pub(crate) enum Fault {
     ServiceGroupClocks,
     CutUnpaused,
     BackupLeaderChanged,
+    PartialReplaces,
+    CopyActive,
     SnapshotReplicas,
     RemovalUnconfirmed,
     RemovedEarly,

@@ -224,6 +224,12 @@ async fn group(session: &Session, command: GroupCommand) -> Result<Reply, Error>
             ))?;
             Call::new(Method::DELETE, &path(&name, ""), None).once()
         }
+        GroupCommand::Activate { name } => {
+            session.confirm(&format!(
+                "The group {name:?} will run its timers and its pending effects, even those that its original has run since the backup."
+            ))?;
+            post(&path(&name, "/activate"), json!({}))
+        }
         GroupCommand::ForceUnsafeReuse { name } => {
             session.confirm(&format!(
                 "If the silent hosts of the deleted group {name:?} run, they acknowledge writes that a new group with this name will lack."

@@ -42,19 +42,20 @@ fn a_backup_passes_through_pipes() {
     assert!(!shell(&cluster, cut));
     assert!(shell(
         &cluster,
-        r#""$CTL" backup - --json | "$CTL" restore - --group acme --as first --inert"#
+        r#""$CTL" backup - --json | "$CTL" restore - --group acme --as first"#
     ));
     assert!(shell(
         &cluster,
         r#"mkfifo pipe; "$CTL" backup pipe & "$CTL" restore pipe --group first --as second"#
     ));
     assert_eq!(deposit(&cluster, "second", 0), Reply::Free(5));
+    cluster.ctl("a", "group activate first --yes");
     let report = cluster.json("a", "groups");
     let groups = report["groups"].as_array().unwrap().iter();
     let groups = Vec::from_iter(groups.map(|it| json!([it["name"], it["is_inert"]])));
     assert_eq!(
         json!(groups),
-        json!([["acme", false], ["first", true], ["second", true]])
+        json!([["acme", false], ["first", false], ["second", true]])
     );
     assert_eq!(cluster.json("a", "abandon-restore")["abandoned"], 0);
 }

@@ -151,6 +151,8 @@ pub(crate) struct Operator {
     /// The last backup of each group on all hosts, and the state in it.
     pub(crate) backups: BTreeMap<u64, (Vec<u8>, Point)>,
     pub(crate) cluster_backup: Option<ClusterBackup>,
+    /// The content of the file to which the backups of the cluster go.
+    pub(crate) scheduled_backup: Vec<u8>,
     pub(crate) placed: Placing,
     pub(crate) rollout: Rollout,
     procedure: Option<Procedure>,
@@ -198,6 +200,7 @@ impl Operator {
             deleted: BTreeMap::new(),
             backups: BTreeMap::new(),
             cluster_backup: None,
+            scheduled_backup: Vec::new(),
             placed: Placing::new(plan),
             procedure: None,
             has_begun_recovery: false,
@@ -362,6 +365,7 @@ impl Operator {
             "move",
             "policy",
             "delete",
+            "activate",
             "adopt",
             "enable",
             "pause",

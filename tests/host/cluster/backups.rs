@@ -1,9 +1,11 @@
-//! A backup omits no data silently, and replaces no other data.
+//! A backup omits no data silently, and replaces no other data. Its restore is durable, and
+//! repeats no effects.
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
-use almadia_host::{BackupFile, Policy};
+use almadia_host::{BackupError, BackupFile, Policy, WriteError};
 use pollster::block_on;
 use tempfile::TempDir;
 
@@ -64,4 +66,75 @@ fn the_backup_on_the_handle_of_a_host_omits_no_group() {
         assert!(error.contains("admin().backup()"), "{error}");
         host.backup_only_this_group(&file).unwrap();
     }
+}
+
+#[test]
+fn only_a_group_that_takes_the_place_of_its_original_is_active() {
+    let root = TempDir::new().unwrap();
+    let builder = alone(root.path().join("host")).min_free_bytes(0);
+    let builder = builder.kind("counter", |_| Counter::default());
+    let host = builder.open(Counter::default()).unwrap();
+    let [first, placed] = ["first", "placed"].map(|it| root.path().join(it));
+    host.backup(&first).unwrap();
+    let (placement, policy) = (host.placement(), || Policy::replicas(1));
+    block_on(placement.enable()).unwrap();
+    let original = block_on(placement.create::<Counter>("counter", "a", policy())).unwrap();
+    original.backup(&placed).unwrap();
+    block_on(placement.delete("a")).unwrap();
+    for (name, file, is_inert) in [
+        ("a", &placed, false),
+        ("b", &placed, true),
+        ("c", &first, true),
+    ] {
+        let group =
+            block_on(placement.restore::<Counter>("counter", name, policy(), file)).unwrap();
+        assert_eq!(
+            block_on(group.status()).unwrap().is_inert,
+            is_inert,
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn a_restore_waits_for_the_joining_members_that_a_majority_needs() {
+    let root = TempDir::new().unwrap();
+    let (sockets, addresses) = super::sockets(3);
+    let settings = |at: usize| {
+        let builder = super::builder(
+            &root.path().join(at.to_string()),
+            &sockets[at],
+            &addresses[..1],
+        );
+        builder
+            .min_free_bytes(0)
+            .kind("counter", |_| Counter::default())
+    };
+    let host = settings(0).open(()).unwrap();
+    let (admin, placement, file) = (host.admin(), host.placement(), root.path().join("file"));
+    block_on(placement.enable()).unwrap();
+    block_on(placement.create::<Counter>("counter", "a", Policy::replicas(1))).unwrap();
+    admin.backup().save(&file).unwrap();
+    let backup = BackupFile::open(file).unwrap();
+    let impatient = |seconds| admin.with_timeout(Duration::from_secs(seconds));
+    for name in &addresses[1..] {
+        assert_eq!(
+            block_on(impatient(1).add_member(name)),
+            Err(WriteError::TimedOut)
+        );
+    }
+    let restore = |seconds| {
+        block_on(
+            impatient(seconds)
+                .restore(&backup)
+                .group_as("a", "b")
+                .replicas(3)
+                .run(),
+        )
+    };
+    assert!(matches!(restore(3), Err(BackupError::TimedOut)));
+    let _second = settings(1).join().open(()).unwrap();
+    restore(60).unwrap();
+    let group = block_on(placement.group::<Counter>("b")).unwrap();
+    assert_eq!(block_on(group.status()).unwrap().replicas.len(), 2);
 }

@@ -112,6 +112,8 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     // A backup is a consistent cut.
     ("cut-unpaused", "writes continue while a backup chooses its consistent cut", Scenario("a_backup_with_a_late_host_shows_one_moment")),
     ("backup-leader-changed", "a backup trusts a leader that was elected during its pause", Test("a_cut_needs_a_steady_leader_with_a_majority")),
+    ("partial-replaces", "a partial backup replaces the last copy of a group", Scenario("a_scheduled_backup_keeps_the_copy_of_a_lost_group")),
+    ("copy-active", "a copy repeats the effects of its original", Scenario("an_inert_copy_runs_no_timers_and_no_effects")),
     // A member leaves only when no group needs it.
     ("snapshot-replicas", "a snapshot has the first replicas, and not the present ones", Runs(GROUPS, 0)),
     ("removal-unconfirmed", "a host reports its own removal before the others know it", Test("a_host_reports_its_own_removal_only_after_the_confirmation")),

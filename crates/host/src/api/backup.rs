@@ -11,7 +11,7 @@ use crate::backup::protection::protection_from_group;
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::files::directory::{persist, private_permissions};
-use crate::machine::{Backup, owner_of};
+use crate::machine::{Backup, BackupHead};
 use crate::snapshots::{Checked, write_checked};
 
 /// The maximum length of a chain of symbolic links.
@@ -109,7 +109,8 @@ impl BackupSummary {
     /// # Errors
     ///
     /// [`BackupError::Protected`] unless the file is empty, or has a readable backup of the same
-    /// cluster. Also if this backup is partial, unless the old one lacks the same groups.
+    /// cluster. Also if this backup is partial, unless the old one lacks the same groups, and if
+    /// the old one is later and has further groups.
     pub fn may_replace(&self, path: impl AsRef<Path>) -> Result<(), BackupError> {
         let path = path.as_ref();
         if !path.is_file() {
@@ -137,7 +138,7 @@ pub(super) fn write(content: &mut dyn Read, path: &Path) -> io::Result<()> {
     write_checked(content, |chunk| new.file().write_all(chunk))?;
     if path.is_file() {
         new.file().rewind()?;
-        let owner = owner_of(new.file())?;
+        let owner = BackupHead::read(new.file())?.owner;
         let old = File::open(path).map_err(|it| with_path(path, &it))?;
         if let Some(content) = protection_from_group(owner, old)? {
             let text = format!("the file has {content}. Name another one, or move this one away");

@@ -13,7 +13,7 @@ use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::files::directory::read_at;
 use crate::log::GroupId;
-use crate::machine::{Backup, Machine, Replica, guarded, while_opening, with_inert_flag};
+use crate::machine::{Backup, Label, Machine, Replica, guarded, while_opening, with_label};
 use crate::service::{Served, Service};
 use crate::status::notice::LostValue;
 
@@ -162,14 +162,14 @@ impl BackupFile {
     /// If the backup has no such group, if a file cannot be read or written, or if `path` has
     /// other content than a backup of this group alone.
     pub fn extract(&self, id: u64, path: impl AsRef<Path>) -> Result<(), BackupError> {
-        // Only the summary has this flag, and the extracted file has no summary.
-        let is_inert = self
-            .summary()
-            .groups
-            .iter()
-            .any(|it| it.id == id && it.is_inert);
+        // Only the summary has these facts, and the extracted file has no summary.
+        let group = self.summary().groups.iter().find(|it| it.id == id);
+        let label = Label {
+            name: group.and_then(|it| it.name.clone()),
+            is_inert: group.is_some_and(|it| it.is_inert),
+        };
         Ok(backup::write(
-            &mut with_inert_flag(self.archive.content(GroupId(id))?, is_inert)?,
+            &mut with_label(self.archive.content(GroupId(id))?, label)?,
             path.as_ref(),
         )?)
     }

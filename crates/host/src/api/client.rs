@@ -228,22 +228,28 @@ impl Client {
 
     /// Returns whether the next deletions and recoveries of this host begin a retirement in the
     /// catalog.
-    ///
-    /// The first group records when the cluster begins to use retirements, and this host may not
-    /// have applied that entry yet. So the call reads the first group unless the upgrade has ended. It
-    /// waits only one election timeout for this read, because groups must remain deletable while
-    /// the first group does not work.
     pub(super) async fn records_retirements(&self) -> PlacementResult<bool> {
-        if self
+        self.sync_formats().await?;
+        self.inspect(|context| context.view.records_retirements)
+            .await
+    }
+
+    /// Lets this host learn whether the upgrade has ended, which the first group records.
+    pub(super) async fn sync_formats(&self) -> PlacementResult<()> {
+        if !self
             .inspect(|context| context.view.has_safe_defaults)
             .await?
         {
-            return Ok(true);
+            self.try_sync_first_group().await;
         }
+        Ok(())
+    }
+
+    /// Like [`sync_first_group`](Self::sync_first_group), but waits only one election timeout,
+    /// because placed groups must remain manageable while the first group does not work.
+    pub(super) async fn try_sync_first_group(&self) {
         let gives_up = self.wait_until(|context| (context.waited > ELECTION_TICKS).then_some(()));
         drop(race(self.sync_first_group(), gives_up).await);
-        self.inspect(|context| context.view.records_retirements)
-            .await
     }
 
     /// Asks the hosts about one placed group, or about all if `of` is the catalog, and builds the

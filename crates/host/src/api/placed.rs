@@ -18,7 +18,7 @@ use super::stopwatch::measure_read;
 use super::writing::{GuardedCommand, OnOverload, WritePath};
 use crate::error::{CallError, WriteError};
 use crate::log::GroupId;
-use crate::machine::{Guard, Machine, Output, with_inert_flag};
+use crate::machine::{Guard, Label, Machine, Output, with_label};
 use crate::placement::report::GroupReport;
 use crate::placement::{
     GroupOrder, Order, Placeable, PlacementError, PlacementRequest, ReadRequest, decode_answer,
@@ -386,8 +386,8 @@ impl<M: Machine + Placeable> Placed<M> {
         checked.map_err(|it| PlacementError::Backup(it.to_string()))?;
         loop {
             let mut download = block_on(StateDownload::begin(self))?;
-            let is_inert = download.is_inert;
-            let written = with_inert_flag(&mut download, is_inert)
+            let label = download.label.clone();
+            let written = with_label(&mut download, label)
                 .and_then(|mut it| backup::write(&mut it, path.as_ref()));
             // An error of the download takes precedence. False means that the leader has lost its
             // copy, so the loop starts again.
@@ -413,7 +413,7 @@ impl<M: Machine + Placeable> Placed<M> {
                 content.extend_from_slice(&download.chunk);
                 if download.is_last {
                     let mut all = Vec::new();
-                    let read = with_inert_flag(&content[..], download.is_inert)
+                    let read = with_label(&content[..], download.label)
                         .and_then(|mut it| it.read_to_end(&mut all));
                     return read
                         .map(|_| all)
@@ -554,7 +554,7 @@ struct StateDownload<'a, M> {
     next: u64,
     chunk: Bytes,
     is_last: bool,
-    is_inert: bool,
+    label: Label,
     /// The last result of `fetch_chunk` in `read`.
     outcome: PlacementResult<bool>,
 }
@@ -570,7 +570,10 @@ impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
         });
         Ok(Self {
             group,
-            is_inert: group.client.within_timeout(is_inert).await?,
+            label: Label {
+                name: Some(group.name().to_owned()),
+                is_inert: group.client.within_timeout(is_inert).await?,
+            },
             copy: group.client.ask(PlacementRequest::Number).await?,
             next: 0,
             chunk: Bytes::new(),

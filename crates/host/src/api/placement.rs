@@ -16,8 +16,8 @@ use super::placed::Placed;
 use super::replicated::Replicated;
 use super::timeout::within;
 use crate::log::GroupId;
-use crate::machine::{AnyReplica, Backup, Machine};
-use crate::membership::{CATALOG, HostId, ReplicaId};
+use crate::machine::{AnyReplica, Backup, BackupHead, Machine};
+use crate::membership::{CATALOG, FIRST_GROUP, HostId, ReplicaId};
 use crate::placement::{
     CatalogChange, Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError,
     PlacementReport, PlacementRequest, Policy, Record, RestoreOrigin, WatchContext,
@@ -572,8 +572,10 @@ impl Placement {
     /// Creates a group from a backup of a [placed](Placed::backup) or [another](Replicated::backup)
     /// group. This host gets the first replica. The call needs a majority of the hosts for its
     /// replicas, and returns when those have the data. Until then, other callers get
-    /// [`PlacementError::Restoring`], and the group runs no timers and no effects. The copy of an
-    /// inert group is inert.
+    /// [`PlacementError::Restoring`], and the group runs no timers and no effects.
+    ///
+    /// A group that gets another name than it had stays inert until you [`activate`](Self::activate)
+    /// it. So does the copy of an inert group, and that of a group which still exists.
     ///
     /// # Errors
     ///
@@ -612,13 +614,8 @@ impl Placement {
     ) -> Result<Placed<M>, PlacementError> {
         let mut description = self.describe::<M>(kind, name, policy)?;
         let restore = async {
-            let content = backup();
-            if self
-                .client
-                .ask(|caller| PlacementRequest::IsInert(content, caller))
-                .await?
-            {
-                // The copy of an inert group must run no timers and no effects either. Only
+            if self.must_be_inert(backup(), name).await? {
+                // Only
                 // releases that know reservations of names can record this, so all members need
                 // one.
                 if !self.client.ask(PlacementRequest::CanReserve).await? {
@@ -631,6 +628,49 @@ impl Placement {
         };
         let id = self.client.within_timeout(restore).await?;
         Ok(Placed::new(&self.client, id, name))
+    }
+
+    /// Returns whether a group with this name and this backup could repeat the timers and the
+    /// effects of another one.
+    async fn must_be_inert(&self, backup: Backup, name: &str) -> PlacementResult<bool> {
+        let head = self
+            .client
+            .ask(|caller| PlacementRequest::ReadHead(backup, caller));
+        let BackupHead { owner, label } = head.await?;
+        if label.is_inert || label.name.is_some_and(|it| it != name) {
+            return Ok(true);
+        }
+        // The backup need not have a name.
+        let published = &self.client.host.published;
+        let cluster = published.hosts.lock().cluster;
+        let Some(id) = owner
+            .filter(|it| Some(it.cluster) == cluster)
+            .map(|it| it.group)
+        else {
+            return Ok(false);
+        };
+        self.client.sync_catalog().await?;
+        let is_on_all_hosts = id == FIRST_GROUP || published.groups.lock().contains(&id);
+        let is_placed = self
+            .client
+            .inspect(move |context| context.view.catalog.get(id).is_some());
+        Ok(is_on_all_hosts || is_placed.await?)
+    }
+
+    /// Lets an [inert](crate::Restore::inert) group run its timers and its effects from now on.
+    /// **This includes those that the original has run since the backup.** Does nothing for another
+    /// group.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such group, or if the upgrade of the cluster is not finalized.
+    pub async fn activate(&self, name: &str) -> Result<(), PlacementError> {
+        let activate = async {
+            self.client.sync_formats().await?;
+            let order = Order::Group(name.to_owned(), None, GroupOrder::Activate);
+            self.client.submit(order).await.map(drop)
+        };
+        self.client.within_timeout(activate).await
     }
 
     /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the

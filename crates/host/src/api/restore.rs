@@ -112,7 +112,7 @@ impl Admin {
     /// ```no_run
     /// # async fn restore(admin: almadia_host::Admin) -> Result<(), almadia_host::BackupError> {
     /// let backup = almadia_host::BackupFile::open("monday.backup")?;
-    /// admin.restore(&backup).group_as("acme", "acme-monday").inert().run().await?;
+    /// admin.restore(&backup).group_as("acme", "acme-monday").run().await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -161,8 +161,8 @@ impl<'a> Restore<'a> {
         self.group_as(name, name)
     }
 
-    /// Restores only the group with this name, under another one. The copy runs its timers and its
-    /// effects, unless it is [inert](Self::inert).
+    /// Restores only the group with this name, under another one. The copy is
+    /// [inert](Self::inert), because it would repeat the timers and the effects of the original.
     pub fn group_as(mut self, name: &str, new_name: &str) -> Self {
         self.job.only = Some(SingleGroup {
             saved_name: name.to_owned(),
@@ -185,8 +185,9 @@ impl<'a> Restore<'a> {
         self
     }
 
-    /// Lets the groups never run their timers and their effects. They still serve calls. Use this
-    /// for a copy that you only inspect.
+    /// Lets the groups run no timers and no effects until you
+    /// [activate](crate::Placement::activate) them. They still serve calls. Use this for a copy of a
+    /// whole cluster. A group that gets another name is always inert.
     #[doc(alias = "disable_timers", alias = "disable_effects")]
     pub const fn inert(mut self) -> Self {
         self.job.is_inert = true;
@@ -210,7 +211,8 @@ impl<'a> Restore<'a> {
     }
 
     /// Enables placement, and restores the groups. Returns when each of them is durable on a
-    /// majority of its replicas. The planner adds the other replicas when their hosts work.
+    /// majority of its replicas, or of all members if these are fewer. It waits for members that are
+    /// still joining, if it needs them for this. The planner adds the other replicas later.
     /// Afterwards, no host can be downgraded to a release without this call.
     ///
     /// # Errors
@@ -258,31 +260,6 @@ async fn wait_for_status(client: &Client) -> PlacementResult<()> {
     Ok(())
 }
 
-/// Refuses to fill a new cluster before most of its members have joined. The groups would count as
-/// complete on too few hosts.
-async fn check_members(client: &Client) -> PlacementResult<()> {
-    // A host that has just started can still count members that were removed.
-    client.sync_first_group().await?;
-    let members = client.inspect(|context| {
-        // `wanted` has the configured members that are not being removed. `joined` has those that
-        // the catalog lists.
-        let wanted = BTreeSet::from_iter(context.wanted.staying().cloned());
-        let joined = BTreeSet::from_iter(context.view.catalog.members().values().cloned());
-        (wanted, joined)
-    });
-    let (wanted, joined) = members.await?;
-    let mut absent = &wanted - &joined;
-    if 2 * absent.len() >= wanted.len() {
-        if let Some(name) = absent.pop_first() {
-            return Err(PlacementError::Member(
-                name,
-                "has not joined, and the restore needs a majority. Start its host, or remove it",
-            ));
-        }
-    }
-    Ok(())
-}
-
 /// Converts an error that occurs before a restore has reserved any name, so that nothing was
 /// restored.
 fn refused(error: PlacementError) -> BackupError {
@@ -325,11 +302,13 @@ impl<'a> RestoreJob<'a> {
         let name = self.name_of(saved)?;
         let mut policy = saved.policy.clone().unwrap_or(Policy::replicas(1));
         policy.replicas = self.replicas.unwrap_or(policy.replicas);
+        let is_copy = saved.name.as_ref() != Some(name);
+        planted!(CopyActive => let is_copy = false);
         // By the origin, a repeated restore recognizes its own groups.
         let origin = RestoreOrigin {
             backup: self.backup.summary().id,
             group: GroupId(saved.id),
-            is_inert: self.is_inert || saved.is_inert,
+            is_inert: self.is_inert || saved.is_inert || is_copy,
         };
         Some(Description {
             name: name.clone(),
@@ -448,6 +427,8 @@ impl<'a> RestoreJob<'a> {
     ) -> PlacementResult<ReservationPurpose> {
         self.check_kinds(&client.host.kinds)?;
         client.enable().await?;
+        // The first group names the members that are still joining.
+        client.try_sync_first_group().await;
         client.sync_catalog().await?;
         // This waits until all healthy members have reported their zones and kinds. An unused
         // catalog has never had a group. A rebuilding one belongs to a new cluster that still lacks
@@ -461,9 +442,6 @@ impl<'a> RestoreJob<'a> {
             })
         });
         let (is_unused, is_rebuilding) = found.await?;
-        if is_rebuilding {
-            check_members(client).await?;
-        }
         // Each kind is checked once. `members_with` counts the members that could have a replica of
         // it, even if they are down.
         let mut kinds = BTreeSet::new();

@@ -5,9 +5,11 @@
 
 use std::io::{self, Read};
 
-use super::format::{ALL_OTHERS, BackupSummary, GROUP_LIST, MAGIC, UNRESTORED, read_name};
+use super::format::{
+    ALL_OTHERS, BackupSummary, GROUP_LIST, GroupBackup, MAGIC, UNRESTORED, read_name,
+};
 use crate::error::backup::BackupError;
-use crate::machine::{Owner, owner_of};
+use crate::machine::{BackupHead, Owner};
 
 /// What an existing file contains.
 enum OldContent {
@@ -29,7 +31,9 @@ impl OldContent {
         }
         if !read_name(&mut first.as_slice())? {
             let unknown = |_| Self::Unknown("content that is no readable backup".to_owned());
-            return Ok(owner_of(&mut whole).map_or_else(unknown, Self::Group));
+            return Ok(
+                BackupHead::read(&mut whole).map_or_else(unknown, |it| Self::Group(it.owner))
+            );
         }
         match BackupSummary::check(whole) {
             Ok(summary) => Ok(Self::Cluster(summary)),
@@ -62,6 +66,16 @@ pub(crate) fn protection_from_group(
 }
 
 impl BackupSummary {
+    /// Returns whether this backup lacks a group of `old` that need not have been deleted. Backups can
+    /// overlap, and a recovery can take a cluster back.
+    fn may_precede_groups_of(&self, old: &Self) -> bool {
+        let own = |id| Some(&self.groups[self.groups.binary_search_by_key(&id, |it| it.id).ok()?]);
+        let is_ahead =
+            |old: &GroupBackup| own(old.id).is_some_and(|it| it.last_entry < old.last_entry);
+        let is_later = old.unix_millis > self.unix_millis || old.groups.iter().any(is_ahead);
+        is_later && old.groups.iter().any(|it| own(it.id).is_none())
+    }
+
     /// Describes the content `old` if this backup [may not replace](Self::may_replace) it. This is
     /// not part of the API.
     ///
@@ -72,7 +86,12 @@ impl BackupSummary {
     pub fn protection_of(&self, old: impl Read) -> Result<Option<String>, BackupError> {
         let also_missing = match OldContent::read(old)? {
             OldContent::Nothing => return Ok(None),
-            OldContent::Cluster(old) if old.cluster == self.cluster => old.missing,
+            OldContent::Cluster(old) if old.cluster == self.cluster => {
+                if self.may_precede_groups_of(&old) {
+                    return Ok(Some(format!("a later backup with further groups ({old})")));
+                }
+                old.missing
+            }
             OldContent::Group(Some(old)) if old.cluster == self.cluster => Vec::new(),
             OldContent::Cluster(old) => {
                 return Ok(Some(format!("the backup of another cluster ({old})")));
@@ -93,6 +112,7 @@ impl BackupSummary {
             [GROUP_LIST, ALL_OTHERS].contains(&it.as_str()) || !also_missing.contains(it)
         };
         let lost = self.missing.iter().find(may_be_lost);
+        planted!(PartialReplaces => let lost = lost.filter(|_| false));
         Ok(lost.map(|it| format!("a backup that may have what the new, partial one lacks: {it}")))
     }
 }

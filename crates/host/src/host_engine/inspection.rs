@@ -35,6 +35,8 @@ pub struct ListedGroup {
     pub barred: Vec<String>,
     /// Whether it is the old or the new group of a running split.
     pub is_splitting: bool,
+    /// Whether it runs no timers and no effects until it is activated.
+    pub is_inert: bool,
 }
 
 impl Engine {
@@ -55,6 +57,7 @@ impl Engine {
             leaving: record.replicas.len() - record.target().len(),
             barred: barred.map(|(_, name)| name.clone()).collect(),
             is_splitting: record.is_splitting(),
+            is_inert: record.description.is_inert(),
         })
     }
 

@@ -151,6 +151,7 @@ impl Engine {
         match request {
             PlacementRequest::Enable(caller) => self.request_placement(caller),
             PlacementRequest::Read(reader) => {
+                catalog.note_joining(groups);
                 if let Some(group) = groups.touch(CATALOG) {
                     let needs_majority = true;
                     group.read(needs_majority, reader);
@@ -196,7 +197,7 @@ impl Engine {
             PlacementRequest::Retire(id, asked, caller) => {
                 (parts.retirements).begin(id, asked, caller, catalog, hosts, &self.storage)
             }
-            PlacementRequest::IsInert(backup, caller) => collector.read_inert_flag(backup, caller),
+            PlacementRequest::ReadHead(backup, caller) => collector.read_head(backup, caller),
             PlacementRequest::Cancel(id) => parts.router.cancel(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
@@ -529,6 +530,7 @@ impl Engine {
             parts.server.tick(groups, &mut parts.outbox);
             parts.transactions.tick(groups, &mut parts.outbox);
             parts.retirements.tick(groups);
+            catalog.note_joining(groups);
             parts
                 .collector
                 .tick(&parts.reconciler, groups, &mut parts.outbox);

@@ -124,9 +124,12 @@ impl Replaced {
             let (last, _) = self.scan(after)?;
             snapshots.write_state_aside(
                 &name,
-                &mut super::with_inert_flag(
+                &mut super::with_label(
                     backup_of(log, snapshots, id, last)?,
-                    self.is_inert && id.is_some(),
+                    super::Label {
+                        name: None,
+                        is_inert: self.is_inert,
+                    },
                 )?,
                 &|| {},
             )

@@ -740,8 +740,8 @@ impl<M: Machine> Replica<M> {
         load: SnapshotLoader<M>,
     ) -> Result<(), ReplicaError> {
         state.owner = self.owner;
-        // Only a backup carries this flag. For a running group, the catalog has it.
-        state.is_inert = false;
+        // Only a backup has a label. For a running group, the catalog has these facts.
+        state.label = super::Label::default();
         let loaded = load(&mut self.machine, from, &state.position());
         loaded.map_err(|error| {
             if is_unknown(&error) {

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::group_file::{FilePrefix, ListedState};
 use super::group_list::{GroupList, NO_IDS};
+use super::label::Label;
 use super::results::Requests;
 use crate::error::replica::ReplicaError;
 use crate::log::GroupId;
@@ -62,8 +63,8 @@ pub(crate) struct ReplicatedState {
     pub(crate) owner: Option<Owner>,
     pub(crate) roles: Option<Arc<Roles>>,
     pub(crate) directed: Option<Arc<Directed>>,
-    /// Only a backup has this [flag](super::inert).
-    pub(super) is_inert: bool,
+    /// Only a backup has this [label](super::label).
+    pub(super) label: Label,
 }
 
 /// The fields that the first release of the format lacks.
@@ -83,6 +84,8 @@ struct Extras {
     file: Option<FilePrefix>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_inert: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
 }
 
 impl ReplicatedState {
@@ -330,7 +333,8 @@ impl ReplicatedState {
             adopted: ids.adopted.clone(),
             roles: self.roles.clone(),
             directed: self.directed.clone(),
-            is_inert: self.is_inert,
+            is_inert: self.label.is_inert,
+            name: self.label.name.clone(),
             file,
         };
         if extras != Extras::default() {
@@ -388,7 +392,10 @@ impl ReplicatedState {
             return Err(ReplicaError::UnknownSnapshot);
         }
         self.members = Arc::new(members);
-        self.is_inert = extras.is_inert;
+        self.label = Label {
+            name: extras.name,
+            is_inert: extras.is_inert,
+        };
         self.owner = extras.owner;
         self.roles = extras.roles;
         self.directed = extras.directed;

@@ -333,6 +333,8 @@ pub(crate) enum GroupChange {
     Delete,
     /// The recovery with this term has ended before the adoption of the group.
     Recovered(u64),
+    /// An inert group runs its timers and its effects from now on.
+    Activate,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -707,6 +709,7 @@ impl Catalog {
                 record.found_on(&[replica.host()])?;
             }
             GroupChange::Recovered(term) => record.note_recovery(term)?,
+            GroupChange::Activate => record.description.activate(),
             GroupChange::Delete => {
                 // Only the log of a parent shows whether its child has begun.
                 if record.child.is_some() {

@@ -23,7 +23,7 @@ use crate::files::AnyFiles;
 use crate::group::{GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob, reply};
 use crate::log::{GroupId, GroupLog};
-use crate::machine::{Backup, is_inert};
+use crate::machine::{Backup, BackupHead};
 use crate::membership::{CATALOG, HostId, Liveness, ReplicaId};
 use crate::small::SortedMap;
 use crate::status::State;
@@ -316,11 +316,14 @@ impl StatusCollector {
         }
     }
 
-    /// Reads a backup in a job, and reports to the caller whether it is marked as inert: its group
-    /// runs no timers and no effects.
-    pub(crate) fn read_inert_flag(&mut self, backup: Backup, caller: Sender<bool>) {
+    /// Reads the beginning of a backup in a job. A damaged one gives an empty result, because its
+    /// restore reports the cause.
+    pub(crate) fn read_head(&mut self, backup: Backup, caller: Sender<BackupHead>) {
         self.jobs.push(TypedJob::background(|| {
-            reply(caller, backup().is_ok_and(is_inert));
+            let head = backup()
+                .ok()
+                .and_then(|mut it| BackupHead::read(&mut it).ok());
+            reply(caller, head.unwrap_or_default());
             None
         }));
     }

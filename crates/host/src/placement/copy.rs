@@ -412,6 +412,14 @@ impl CatalogCopy {
         );
     }
 
+    /// Notes the members that are still joining. Call this at each tick, and before each read of the
+    /// catalog, with which a decision about a restore begins.
+    pub(crate) fn note_joining(&mut self, groups: &GroupsView) {
+        let listed = BTreeSet::from_iter(self.view.catalog.members().values());
+        let joining = groups.wanted().staying().filter(|it| !listed.contains(it));
+        self.view.joining = joining.cloned().collect();
+    }
+
     /// Passes the waiting commands to the catalog. Ends them if this host no longer takes part in
     /// it.
     pub(crate) fn send(&mut self, groups: &mut Groups) {
@@ -434,7 +442,6 @@ impl CatalogCopy {
         let replica = groups.get(CATALOG);
         let context = WatchContext {
             view: &self.view,
-            wanted: groups.wanted(),
             versions: &self.versions,
             is_enabled: self.is_enabled(),
             has_leader: replica.is_some_and(|it| it.leader().is_some()),

@@ -52,6 +52,7 @@ pub(crate) enum GroupOrder {
     Move(String, String),
     /// Lets the member with this name lead.
     Lead(String),
+    Activate,
     Split {
         name: String,
         commands: [Bytes; 2],
@@ -315,6 +316,13 @@ impl ClusterView {
                 return refuse("is being split off. Try again afterwards");
             }
             GroupOrder::Delete(epoch) => (epoch == record.epoch).then_some(GroupChange::Delete),
+            GroupOrder::Activate if !self.has_safe_defaults => {
+                return refuse(
+                    "can be activated only when the upgrade is finalized. Upgrade all hosts, and remove `compatible_with`",
+                );
+            }
+            // The child of a running split has already inherited the flag.
+            GroupOrder::Activate => (!record.is_splitting()).then_some(GroupChange::Activate),
             GroupOrder::Policy(policy) => {
                 let mut hosts = hosts_of(record.target());
                 hosts.retain(|&it| self.catalog.head.member_list.stays(it));

@@ -30,7 +30,7 @@ pub(crate) struct Description {
 pub(crate) struct RestoreOrigin {
     pub(crate) backup: u64,
     pub(crate) group: GroupId,
-    /// Whether the group never runs timers and effects.
+    /// Whether the group runs no timers and no effects until it is activated.
     pub(crate) is_inert: bool,
 }
 
@@ -52,6 +52,15 @@ impl RestoreOrigin {
 impl Description {
     pub(crate) fn is_inert(&self) -> bool {
         self.origin.is_some_and(|it| it.is_inert)
+    }
+
+    /// Lets the group run its timers and its effects.
+    pub(super) fn activate(&mut self) {
+        let origin = self.origin.filter(|it| *it != RestoreOrigin::INERT);
+        self.origin = origin.map(|it| RestoreOrigin {
+            is_inert: false,
+            ..it
+        });
     }
 
     /// Describes a group that is split off. It inherits the kind and the policy, and is inert if

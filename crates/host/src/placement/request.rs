@@ -17,7 +17,7 @@ use super::{GroupInfo, PlacementError};
 use crate::flow::Deadline;
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Reader};
-use crate::membership::{HostId, Wanted};
+use crate::membership::HostId;
 use crate::status::published::GroupStatus;
 
 /// Receives the id of the group that an order has created or changed. `None` if the order has to be
@@ -38,7 +38,6 @@ pub(crate) type LocalParts = (
 /// What a [`Watcher`] sees.
 pub(crate) struct WatchContext<'a> {
     pub(crate) view: &'a ClusterView,
-    pub(crate) wanted: &'a Wanted,
     /// The version of each kind of services, as far as this host knows it.
     pub(crate) versions: &'a BTreeMap<String, u32>,
     pub(crate) is_enabled: bool,
@@ -57,8 +56,8 @@ pub(crate) enum PlacementRequest {
     /// Answer when these hosts no longer use the replicas of a group that a deletion or a recovery
     /// has dropped.
     Retire(GroupId, Vec<HostId>, Sender<()>),
-    /// Returns whether this is the backup of an inert group.
-    IsInert(Backup, Sender<bool>),
+    /// Returns the facts at the beginning of a backup.
+    ReadHead(Backup, Sender<crate::machine::BackupHead>),
     /// The function gets this host and the token of the backup. The first sender receives the
     /// reason if the backup cannot be restored.
     Restore(

@@ -108,6 +108,7 @@ impl ClusterView {
     }
 
     /// Returns the number of members that could have a replica of a kind, if all of them worked.
+    /// This includes those that are still joining.
     pub(crate) fn members_with(&self, kind: &str) -> usize {
         let member_list = &self.catalog.head.member_list;
         member_list
@@ -115,6 +116,7 @@ impl ClusterView {
             .keys()
             .filter(|&&it| member_list.stays(it) && !self.lacks_kind(it, kind))
             .count()
+            + self.joining.len()
     }
 
     /// Returns the size of a majority of the replicas that a group can have in this cluster. Fails
@@ -129,7 +131,8 @@ impl ClusterView {
             .keys()
             .filter(|&&it| self.profile(it).is_none());
         // A member without a profile may still turn out to be suitable.
-        let may_suffice = !self.has_profiles() || usable + unknown.count() >= needed;
+        let unknown = unknown.count() + self.joining.len();
+        let may_suffice = !self.has_profiles() || usable + unknown >= needed;
         if wanted == 0 || !may_suffice {
             return Err(PlacementError::Replicas { wanted, usable });
         }
@@ -282,7 +285,7 @@ impl ClusterView {
             backup_unix_millis: reserved.values().next()?.unix_millis,
             count: reserved.len(),
             names: reserved.keys().take(MAX_NAMED).cloned().collect(),
-            absent_members: absent.cloned().collect(),
+            absent_members: absent.chain(&self.joining).cloned().collect(),
         })
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct ClusterView {
     pub(crate) records_retirements: bool,
     /// The same for the commands of 0.2.
     pub(crate) has_safe_defaults: bool,
+    /// The names of the wanted members that the catalog does not list yet.
+    pub(super) joining: Vec<String>,
 }
 
 impl ClusterView {
@@ -34,6 +36,7 @@ impl ClusterView {
         Self {
             catalog: self.catalog.shared(),
             health: self.health.clone(),
+            joining: self.joining.clone(),
             planned: self.planned.clone(),
             ..*self
         }
@@ -45,6 +48,7 @@ impl ClusterView {
         Self {
             catalog: self.catalog.with_only(group),
             health: self.health.clone(),
+            joining: self.joining.clone(),
             planned: Loads::default(),
             ..*self
         }

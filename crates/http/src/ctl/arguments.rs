@@ -195,6 +195,8 @@ pub(super) enum GroupCommand {
         #[command(flatten)]
         policy: Policy,
     },
+    /// Lets an inert copy run its timers and its effects
+    Activate { name: String },
     /// Deletes a group with its data
     Delete { name: String },
     /// Frees the name of a deleted group that silent hosts may still serve. Switch them off first
@@ -236,7 +238,7 @@ pub(super) struct Restore {
     /// Restores only this group
     #[arg(long)]
     pub(super) group: Option<String>,
-    /// Gives that group another name
+    /// Gives that group another name. The copy is inert until `group activate`
     #[arg(long = "as", requires = "group", value_parser = NotEmpty::new())]
     pub(super) new_name: Option<String>,
     /// The number of replicas, in place of the saved one
@@ -245,7 +247,7 @@ pub(super) struct Restore {
     /// Leaves the groups that exist as they are, and lists them
     #[arg(long)]
     pub(super) skip_existing: bool,
-    /// Lets the groups never run their timers and their effects, for a copy that you only inspect
+    /// Lets the groups run no timers and no effects until `group activate`
     #[arg(long)]
     pub(super) inert: bool,
 }

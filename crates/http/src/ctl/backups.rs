@@ -217,7 +217,9 @@ pub(super) async fn restore(session: &Session, given: Restore) -> Result<Reply, 
             "Only placed groups are restored. If other groups have data, start a new cluster with `PROGRAM SETTINGS --restore FILE`.",
         );
     }
-    if !given.inert {
+    if given.new_name.is_some() && given.new_name != given.group {
+        remark("The copy runs no timers and no effects until `almadiactl group activate`.");
+    } else if !given.inert {
         remark(
             "Restored groups run their timers and their pending effects, even those that have run since the backup. A copy for inspection needs --inert.",
         );

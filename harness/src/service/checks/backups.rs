@@ -75,6 +75,6 @@ pub(super) fn check_left_out(view: View<'_, '_>, group: u64, had_data: bool) {
     let has_data = is_placed || is_further && had_data;
     assert!(
         !has_data || order.may_lack_copy(),
-        "a complete backup lacks group {group}"
+        "a backup lacks group {group}, but is complete or has replaced one with this group"
     );
 }

@@ -89,7 +89,9 @@ pub(crate) fn find_unhealed_background_client(view: View<'_, '_>) -> Option<Stri
             .effects()
             .clone()
             .into_iter()
-            .find(|&(group, count)| count > 0 && lasts(group) && injector.has_machine(group));
+            .find(|&(group, count)| {
+                count > 0 && lasts(group) && !is_inert(view, group) && injector.has_machine(group)
+            });
         let pending = pending.map(|it| format!("an effect of group {} stays pending", it.0));
         let wrong = || {
             (!knows_leaderships(view, at, &lasts))
@@ -153,12 +155,13 @@ fn of_service(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Opt
     if schedule.first_state.is_some() && !view.cluster.config.lacks_features() {
         return Some("the first state is not stored".to_owned());
     }
-    of_schedule(view, &schedule, status.version)
+    of_schedule(view, group, &schedule, status.version)
 }
 
 /// Returns what the timers, the keys or the version of a replica of a service still lack.
 pub(super) fn of_schedule(
     view: View<'_, '_>,
+    group: u64,
     schedule: &ServiceSchedule,
     version: Option<u32>,
 ) -> Option<String> {
@@ -172,6 +175,7 @@ pub(super) fn of_schedule(
         .timer
         .as_ref()
         .is_some_and(|it| it.0 < cluster.true_time() - MAX_OFFSET)
+        && !is_inert(view, group)
     {
         let advice = "Its command must remove or postpone it, and `next_timer` must not put one before it that needs a higher version";
         return Some(format!("a timer stays due. {advice}"));
@@ -182,6 +186,11 @@ pub(super) fn of_schedule(
         cluster.config.lacks_features() && view.operator.placed.is_enabled && !is_upgraded(view);
     (version != Some(lowest) && !may_lag)
         .then(|| format!("the version is {version:?}, and not {lowest}"))
+}
+
+/// Returns whether a group is a copy that no operator has activated.
+fn is_inert(view: View<'_, '_>, group: u64) -> bool {
+    view.cluster.listings(group).any(|it| it.is_inert)
 }
 
 fn is_upgraded(view: View<'_, '_>) -> bool {

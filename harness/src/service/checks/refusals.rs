@@ -5,7 +5,7 @@ use almadia_host::host_engine::ListedGroup;
 
 use super::View;
 use super::causes::{Causes, has_broken, has_old_program, is_closed, is_stopping};
-use crate::service::cluster::name;
+use crate::service::cluster::{FIRST, name};
 use crate::service::code::COPY;
 
 /// A call of placement.
@@ -67,6 +67,13 @@ impl Attempt {
             }
             (PlacementError::Backup(_), "restore") => causes.may_fail(view) || is_upgraded,
             (PlacementError::Group(..), "restore") => is_upgraded || config.lacks_features(),
+            (PlacementError::Group(..), "activate") => {
+                view.handle(self.at, FIRST)
+                    .is_none_or(|it| !it.status().has_ended_upgrade)
+                    || causes.may_need_upgrade(view)
+            }
+            // A recovery can bring back the reservation of the name.
+            (PlacementError::Restoring(_), "activate") => is_recovered,
             (PlacementError::Group(..), "delete") => self.is_listed(view, |it| it.is_splitting),
             (PlacementError::UnknownKind(_), _) => config.without_kinds == Some(self.at),
             (PlacementError::Read(error), "split") => {

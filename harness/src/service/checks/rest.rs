@@ -49,7 +49,7 @@ fn of_services(view: View<'_, '_>) -> Option<String> {
         let is_service = cluster.history.lock().group(group).is_service;
         let schedules = cluster.machines[at].injector.schedules();
         let schedule = schedules.get(&group).filter(|_| is_service)?;
-        let reason = of_schedule(view, schedule, Some(schedule.version))?;
+        let reason = of_schedule(view, group, schedule, Some(schedule.version))?;
         Some(format!("{reason}: group {group} on {}", name(at)))
     })
 }

@@ -23,9 +23,21 @@ pub(crate) struct ClusterBackup {
 impl Operator {
     pub(super) fn forget_backups(&mut self) {
         (self.backups, self.cluster_backup) = (BTreeMap::new(), None);
+        self.scheduled_backup.clear();
     }
 
     pub(crate) fn back_up_cluster(&mut self, console: &mut Console<'_, '_>, at: usize) {
+        let is_partial = self.dice.chance(250);
+        self.back_up_on_schedule(console, at, is_partial);
+    }
+
+    /// Makes a backup into the file that all backups share, whatever the state of the cluster is.
+    pub(crate) fn back_up_on_schedule(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        is_partial: bool,
+    ) {
         let may_begin = self.has_current_release(console)
             && console.callers(("back up cluster", 0)).count() < 2;
         let Some(host) = console.handle(at, FIRST).cloned().filter(|_| may_begin) else {
@@ -43,7 +55,6 @@ impl Operator {
         calls
             .iter()
             .for_each(|&it| console.record(Record::Began(it)));
-        let is_partial = self.dice.chance(250);
         console.note(format_args!("{} backs up the cluster", name(at)));
         console.call(at, ("back up cluster", 0), async move {
             let mut content = Vec::new();
@@ -55,6 +66,18 @@ impl Operator {
         });
     }
 
+    /// Replaces the file of the scheduled backups, unless it is protected. Returns the groups that it
+    /// has had before such a replacement.
+    fn replace_scheduled_backup(&mut self, summary: &BackupSummary, content: &[u8]) -> Vec<u64> {
+        let protection = summary.protection_of(&self.scheduled_backup[..]);
+        if protection.expect("it is in memory").is_some() {
+            return Vec::new();
+        }
+        let old = std::mem::replace(&mut self.scheduled_backup, content.to_vec());
+        let old = BackupSummary::check(&old[..]).into_iter();
+        old.flat_map(|it| it.groups).map(|it| it.id).collect()
+    }
+
     /// Restores each group into a new state machine.
     fn cluster_backed_up(
         &mut self,
@@ -64,6 +87,7 @@ impl Operator {
         content: Vec<u8>,
     ) {
         console.note(format_args!("the backup of the cluster has {summary:?}"));
+        let replaced = self.replace_scheduled_backup(&summary, &content);
         let archive =
             match Archive::new(
                 move || Ok(Box::new(Cursor::new(content.clone())) as Box<dyn Source>),
@@ -91,7 +115,7 @@ impl Operator {
         for &call in calls {
             match groups.get(&call.group) {
                 Some(&(_, point)) => console.record(Record::BackedUp(call, point)),
-                None if summary.missing.is_empty()
+                None if (summary.missing.is_empty() || replaced.contains(&call.group))
                     && summary.groups.iter().all(|it| it.id != call.group) =>
                 {
                     console.record(Record::LeftOut(call));

@@ -510,6 +510,27 @@ impl Operator {
         });
     }
 
+    /// Remembers a restored copy, and usually activates it.
+    pub(super) fn remember_copy(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        group: &PlacedHandle,
+        sort: Sort,
+    ) {
+        self.remember(console, group, sort);
+        if self.dice.chance(750) {
+            let copy = group.name().to_owned();
+            ask(console, at, ("activate", group.id()), |it| async move {
+                on_success(
+                    Attempt::new("activate", at, &copy),
+                    it.activate(&copy).await,
+                    |_, _, ()| {},
+                )
+            });
+        }
+    }
+
     /// Takes a backup, and restores it under another name.
     pub(crate) fn copy_placed(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64) {
         let (sort, policy) = (self.placed.known[&id].sort, self.any_policy(console));
@@ -553,7 +574,7 @@ impl Operator {
                             restored,
                             move |operator, console, group: PlacedHandle| {
                                 console.record(Record::Copied(call, group.id()));
-                                operator.remember(console, &group, sort);
+                                operator.remember_copy(console, at, &group, sort);
                                 console.totals().groups_restored += 1;
                             },
                         )

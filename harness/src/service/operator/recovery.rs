@@ -42,7 +42,7 @@ fn machine(console: &Console<'_, '_>, host: &str) -> Option<usize> {
     console.machines().find(|&it| name(it) == host)
 }
 
-pub(super) fn is_waiting(console: &Console<'_, '_>, at: usize) -> bool {
+fn is_waiting(console: &Console<'_, '_>, at: usize) -> bool {
     let state = console.handle(at, FIRST).map(|it| it.status().state);
     matches!(state, Some(State::Waiting(_)))
 }

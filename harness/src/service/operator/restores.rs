@@ -13,7 +13,6 @@ use super::groups::Group;
 use super::knowledge::Known;
 use super::placed::on_success;
 use super::procedures::Procedure;
-use super::recovery::is_waiting;
 use super::{Operator, Rollout, Task};
 use crate::service::checks::{Attempt, Record};
 use crate::service::cluster::{Console, FIRST, Handle, OfflineTask, PlacedHandle, Signal, name};
@@ -333,9 +332,7 @@ impl Operator {
         self.placed.restored.insert(copy.clone());
         self.placed.note_origin(&copy, id);
         console.note(format_args!("{} restores {original} as {copy}", name(at)));
-        // The cluster need not wait for the hosts that have not joined it yet.
-        let members = self.members.iter();
-        let joined = members.filter(|&&it| !is_waiting(console, it)).count();
+        let members = self.members.len();
         console.call(at, ("restore", id), async move {
             let restored = admin
                 .restore(&file)
@@ -349,10 +346,13 @@ impl Operator {
             };
             Signal::then(move |operator, console| {
                 operator.placed.expire_report(console.now());
-                console.record(Record::Restored(vec![(copy.clone(), replicas.min(joined))]));
+                console.record(Record::Restored(vec![(
+                    copy.clone(),
+                    replicas.min(members),
+                )]));
                 console.totals().groups_restored += 1;
                 match found {
-                    Ok(group) => operator.remember(console, &group, sort),
+                    Ok(group) => operator.remember_copy(console, at, &group, sort),
                     Err(error) => {
                         console.signal(Record::refusal(Attempt::new("find", at, &copy), error))
                     }

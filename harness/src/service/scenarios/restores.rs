@@ -338,26 +338,8 @@ pub(super) fn a_new_cluster_serves_only_after_its_restore(world: &mut World<'_>)
     assert!(is_protected(&old, back_up(world).summary()));
 }
 
-/// Restores a copy, and returns the numbers of commands and of effects with which it has continued
-/// by itself.
-fn activity_of_copy(
-    world: &mut World<'_>,
-    (file, original): (&Rc<BackupFile>, &str),
-    is_inert: bool,
-) -> (u64, usize) {
-    let (file, original, copy) = (
-        Rc::clone(file),
-        original.to_owned(),
-        format!("{COPY} {is_inert}"),
-    );
-    world.cluster.history.lock().effects.clear();
-    let name = copy.clone();
-    let restored = world.complete_on(0, |it| async move {
-        let restore = it.admin().restore(&file).group_as(&original, &name);
-        if is_inert { restore.inert() } else { restore }.run().await
-    });
-    restored.expect("all hosts run");
-    let id = find(world, 0, &copy).expect("the copy exists").id();
+/// Restarts all hosts, and returns the numbers of the commands of a group and of all effects.
+fn activity_of(world: &mut World<'_>, id: u64) -> (u64, usize) {
     world.pass(5 * SECOND);
     (0..3).for_each(|it| super::placement::restart(world, it));
     world.pass(10 * SECOND);
@@ -381,21 +363,46 @@ pub(super) fn an_inert_copy_runs_no_timers_and_no_effects(world: &mut World<'_>)
         .map_or(0, |it| it.groups[&id].1.count);
     world.operate(|operator, console| operator.delete_placed(console, 0, id, name.clone()));
     world.wait_until_healthy();
-    let (commands, effects) = activity_of_copy(world, (&file, &name), false);
+    world.cluster.history.lock().effects.clear();
+    let restored = world.complete_on(0, |it| async move {
+        it.admin().restore(&file).group_as(&name, COPY).run().await
+    });
+    restored.expect("all hosts run");
+    let id = find(world, 0, COPY).expect("the copy exists").id();
+    assert_eq!(activity_of(world, id), (saved, 0));
     assert!(
-        effects > 0 && commands > saved + effects as u64,
-        "the backup lacks effects or timers"
-    );
-    world.pass(30 * SECOND);
-    assert_eq!(activity_of_copy(world, (&file, &name), true), (saved, 0));
-    let (again, inert) = (back_up(world), format!("{COPY} true"));
-    assert!(
-        again.summary().group(&inert).is_some_and(|it| it.is_inert),
+        back_up(world)
+            .summary()
+            .group(COPY)
+            .is_some_and(|it| it.is_inert),
         "a backup forgets that a copy is inert"
     );
-    // Its timers stay due, so the cluster would not count as healed.
-    let id = find(world, 0, &inert).expect("the copy exists").id();
-    world.operate(|operator, console| operator.delete_placed(console, 0, id, inert));
+    let activated = world.complete(0, |it| async move { it.activate(COPY).await });
+    activated.expect("all hosts run");
+    world.wait_until("an activated copy runs no effect", 10 * SECOND, |world| {
+        !world.cluster.history.lock().effects.is_empty()
+    });
+    let (commands, effects) = activity_of(world, id);
+    assert!(commands > saved + effects as u64, "the copy runs no timers");
+}
+
+pub(super) fn a_scheduled_backup_keeps_the_copy_of_a_lost_group(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 1..=1);
+    world.begin_placement(3);
+    let id = create_with_data(world);
+    back_up(world);
+    let complete = world.operator.scheduled_backup.clone();
+    let lost = crate::service::checks::running_replicas(&world.cluster, Some(id))[0].0;
+    world.stop_for_long(lost);
+    let count = world.totals().cluster_backups;
+    world.operate(|operator, console| operator.back_up_on_schedule(console, (lost + 1) % 3, true));
+    world.wait_for_calls("back up cluster");
+    assert_eq!(world.totals().cluster_backups, count + 1);
+    assert!(
+        world.operator.scheduled_backup == complete,
+        "the complete backup is gone"
+    );
+    world.start(lost);
 }
 
 /// Each host tries from the first moment, so its catalog does not know the members yet. Only its

@@ -186,6 +186,7 @@ scenarios! {
     restores::a_restore_continues_after_a_recovery: Placement, IN_MEMORY;
     restores::giving_up_keeps_the_complete_groups: Placement, MEMORY;
     restores::an_inert_copy_runs_no_timers_and_no_effects: Placement, SERVICE;
+    restores::a_scheduled_backup_keeps_the_copy_of_a_lost_group: Placement, MEMORY;
     restores::a_new_cluster_serves_only_after_its_restore: Placement, MEMORY;
     restores::a_group_whose_restore_has_failed_late_opens_with_its_backup: Hosts(1), BOTH;
     restores::a_restored_group_applies_new_writes: Hosts(1), IN_MEMORY;

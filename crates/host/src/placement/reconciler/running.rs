@@ -1,6 +1,6 @@
 //! What a running replica does for the moves of its group, and what it reports about its health.
 
-use super::{Probation, Reconciler, ReconcilerContext, ReplicaStage};
+use super::{Probation, Reconciler, ReconcilerContext, ReplicaStage, write_replica_metadata};
 use crate::group::{GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{RESERVED, ReplicaId, recovery_term_of};
@@ -29,6 +29,13 @@ impl Reconciler {
         self.pass_version(id, local.groups);
         if !local.catalog.catalog().is_inert(record) && local.groups.activate(id) {
             self.activated.push(id);
+        }
+        // A recovery without the catalog takes the flag from the metadata.
+        if let Some(metadata) = self.incarnations.get_mut(&id).map(|it| &mut it.metadata) {
+            if metadata.is_inert && !record.description.is_inert() {
+                metadata.is_inert = false;
+                write_replica_metadata(&mut local.storage.batch, id, metadata);
+            }
         }
         let Some(group) = local.groups.get_mut(id) else {
             return true;

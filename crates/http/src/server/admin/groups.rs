@@ -130,6 +130,17 @@ pub(super) fn changes(admin: &Arc<Admin>) -> Vec<Route> {
             },
         ),
         admin.route(
+            (Method::POST, "/admin/groups/{name}/activate"),
+            (
+                "activateGroup",
+                "Lets an inert copy run its timers and its effects",
+            ),
+            |it, name, ()| async move {
+                it.placement.activate(&name).await?;
+                Reply::done(format!("{name:?} runs its timers and its effects"))
+            },
+        ),
+        admin.route(
             (Method::POST, "/admin/groups/{name}/policy"),
             (
                 "setPolicy",

@@ -41,7 +41,7 @@ pub(super) fn routes(admin: &Arc<Admin>) -> Vec<Route> {
         .parameter(
             ("query", "as", false),
             "string",
-            "Gives that group another name",
+            "Gives that group another name, which makes it inert",
         )
         .parameter(
             ("query", "replicas", false),
