@@ -73,6 +73,7 @@ pub(crate) enum Fault {
     FenceSplit,
     FenceRepetition,
     LatchReleasedEarly,
+    PlainWriteUnlatched,
     RefusalUnlogged,
     LocalReadUnconfirmed,
     LocalReadUnborn,

@@ -90,6 +90,22 @@ fn create(host: &Replicated<()>, kind: &str, name: &str, replicas: usize) -> Pla
 }
 
 #[test]
+fn a_plain_write_waits_for_an_earlier_transaction() {
+    let directory = TempDir::new().unwrap();
+    let host = open(alone(&directory));
+    let group = create(&host, "size", "size", 1);
+    let seen = scope(|threads| {
+        let transaction = threads.spawn(|| block_on(group.execute(HEAVY)).unwrap());
+        sleep(Duration::from_millis(50));
+        group.write_blocking("plain").unwrap();
+        transaction.join().unwrap()
+    });
+    // Either order is right, but the transaction must not overwrite what it has not seen.
+    let expected = if seen == 0 { 5 } else { 5 + HEAVY };
+    assert_eq!(block_on(group.query(())), Ok(expected));
+}
+
+#[test]
 fn a_failed_evaluation_ends_only_its_request() {
     let directory = TempDir::new().unwrap();
     let host = open(alone(&directory));

@@ -54,6 +54,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("fence-split", "a fenced write is applied after a split", Runs(DATABASE, 0)),
     ("fence-repetition", "the retry of an applied write is reported as refused", Runs(DATABASE, 0)),
     ("latch-released-early", "a transaction releases its latches before it is applied", Runs(DATABASE, 0)),
+    ("plain-write-unlatched", "a transaction is evaluated before an earlier plain write is applied", Runs(DATABASE, 0)),
     ("refusal-unlogged", "a transaction without a command returns without an entry", Runs(DATABASE, 9)),
     // No read is stale.
     ("local-read-unconfirmed", "a local read does not ask the leader", Runs(DATABASE, 0)),

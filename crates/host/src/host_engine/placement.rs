@@ -383,11 +383,11 @@ impl Engine {
         let queries = requests.iter().filter(|(_, request)| request.is_query());
         parts.meter.count_reads(id, queries.count(), groups);
         let outbox = &mut parts.outbox;
-        let transactions = parts
+        let commands = parts
             .server
             .serve(address, commands, requests, reconciler, groups, outbox);
-        if let Some(transactions) = transactions {
-            parts.transactions.add(id, transactions, reconciler, groups);
+        if let Some(commands) = commands {
+            parts.transactions.submit(id, commands, reconciler, groups);
         }
     }
 

@@ -34,7 +34,7 @@ use crate::flow::MachineWork;
 use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
-use crate::machine::{Applied, Delivery, is_transaction_request};
+use crate::machine::{Applied, Delivery};
 use crate::membership::{HostId, ROUTE, ReplicaId};
 use crate::small::{IdMap, SortedMap, grow_map};
 use crate::transport::in_parts;
@@ -204,19 +204,6 @@ fn result_of(
     }
 }
 
-/// Removes the requests of transactions from `commands`, and returns them. Returns `None` if there
-/// are none.
-fn take_transactions(commands: &mut Vec<Bytes>) -> Option<Vec<Bytes>> {
-    if !commands.iter().any(|it| is_transaction_request(it)) {
-        return None;
-    }
-    let (requests, others) = commands
-        .drain(..)
-        .partition(|it| is_transaction_request(it));
-    *commands = others;
-    Some(requests)
-}
-
 /// Returns the current term of a group if its replica on this host leads.
 fn leading_term(id: GroupId, groups: &GroupsView) -> Option<Term> {
     let leader = groups.get(id).filter(|it| it.is_leader())?;
@@ -288,16 +275,16 @@ impl Server {
         leads
     }
 
-    /// Serves a [`Relay::Calls`]. Returns the requests of transactions among the commands, if the
-    /// replica leads.
+    /// Serves a [`Relay::Calls`]. Returns its commands if the replica leads, because they have to
+    /// pass the latches of the transactions.
     ///
     /// A message without calls only asks for the leader. A replica that does not lead answers any
-    /// other message with `Dropped`. The leader proposes the commands, and starts one linearizable
+    /// other message with `Dropped`. The leader starts one linearizable
     /// read for all `requests`, which `answer` continues.
     pub(crate) fn serve(
         &mut self,
         address: CallAddress,
-        mut commands: Vec<Bytes>,
+        commands: Vec<Bytes>,
         mut requests: Vec<(RpcId, ReadRequest)>,
         reconciler: &Reconciler,
         groups: &mut Groups,
@@ -344,10 +331,6 @@ impl Server {
             }
             !is_verification
         });
-        let transactions = take_transactions(&mut commands);
-        if !commands.is_empty() {
-            group.forward(commands);
-        }
         if !requests.is_empty() {
             let (reader, read) = oneshot::channel();
             let kind = reconciler.kind_of(metadata?)?;
@@ -363,7 +346,7 @@ impl Server {
                 kind,
             });
         }
-        transactions
+        Some(commands)
     }
 
     /// Drops the long polls whose callers on `host` have given up, and spares the state machine

@@ -66,8 +66,8 @@ pub trait Transactional: Placeable {
     /// Returns each key that a request reads or writes. If they depend on the state, return
     /// [`Keys::all`].
     ///
-    /// **Nothing protects a key that is missing here, or that a plain
-    /// [`write`](crate::Placed::write) changes.** Such a key can lose updates.
+    /// **A key that is missing here can lose the updates of other transactions.** A plain
+    /// [`write`](crate::Placed::write) excludes all transactions, so it needs no keys.
     fn keys(request: &Self::Request) -> Keys;
 
     /// Returns the command for `apply`, if the request changes something, and the response. Both

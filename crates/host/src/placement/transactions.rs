@@ -8,9 +8,10 @@
 //! with its id decides, and the replicas store its result. An evaluation without a command is
 //! logged too. Otherwise a duplicate could carry out a refused request.
 //!
-//! **Invariant:** between the state that an evaluation has read and its entry, no other transaction
-//! with one of its keys is applied. The fence excludes those of other periods. Within a period, a
-//! transaction keeps its latches until an entry with its id is applied.
+//! **Invariant:** between the state that an evaluation has read and its entry, no plain write and no
+//! other transaction with one of its keys is applied. The fence excludes those of other periods.
+//! Within a period, a transaction keeps its latches until an entry with its id is applied, and the
+//! [plain writes](plain_writes) share a latch that excludes all transactions.
 //!
 //! An evaluation needs no read index. Its entry is applied only in the same period, which proves
 //! that no other leader has written.
@@ -22,6 +23,7 @@
 //! their hosts to retry.
 
 mod latches;
+mod plain_writes;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +36,7 @@ use bytes::Bytes;
 use metrics::counter;
 
 use self::latches::Latches;
+use self::plain_writes::PlainWrites;
 use super::reconciler::Reconciler;
 use super::relay::{Relay, RelayOutbox};
 use super::server::send_results;
@@ -46,7 +49,7 @@ use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
 use crate::machine::{
     Applied, Applier, Origin, Period, RequestId, TransactionRequest, WRITE_BYTES, applied_result,
-    guarded,
+    guarded, is_transaction_request, is_write,
 };
 use crate::membership::HostId;
 use crate::situations::situation;
@@ -91,6 +94,7 @@ struct Table {
     evaluate: Option<Evaluate>,
     open: BTreeMap<RequestId, Transaction>,
     latches: Latches<RequestId>,
+    plain_writes: PlainWrites,
     sources: BTreeMap<Origin, RequestSource>,
     job: Option<RunningEvaluation>,
     request_bytes: usize,
@@ -137,6 +141,17 @@ fn charge(request: &TransactionRequest) -> usize {
     WRITE_BYTES + request.content().len()
 }
 
+/// Removes the commands that meet a condition, and returns them.
+fn take_if(commands: &mut Vec<Bytes>, condition: fn(&[u8]) -> bool) -> Vec<Bytes> {
+    let mut taken = Vec::new();
+    commands.retain(|it| {
+        let is_taken = condition(it);
+        taken.extend(is_taken.then(|| it.clone()));
+        !is_taken
+    });
+    taken
+}
+
 /// Counts and logs a request that ends with `CallError::Evaluation`.
 fn report_failure(id: GroupId, reason: &str, event_log: &EventLog) {
     counter!("almadia_failed_evaluations").increment(1);
@@ -162,7 +177,7 @@ impl Transactions {
             return None;
         };
         if groups.get(id).and_then(leading_period) == Some(table.get().period)
-            && !table.get().open.is_empty()
+            && (!table.get().open.is_empty() || table.get().plain_writes.are_waiting())
         {
             return Some(table.into_mut());
         }
@@ -170,10 +185,34 @@ impl Transactions {
         None
     }
 
+    /// Takes the routed commands for a group that this host leads. Plain writes wait behind its open
+    /// transactions.
+    pub(crate) fn submit(
+        &mut self,
+        id: GroupId,
+        mut commands: Vec<Bytes>,
+        reconciler: &Reconciler,
+        groups: &mut Groups,
+    ) {
+        let requests = take_if(&mut commands, is_transaction_request);
+        if let Some(table) = self.table(id, groups) {
+            let writes = take_if(&mut commands, is_write);
+            writes.into_iter().for_each(|it| table.plain_writes.add(it));
+        }
+        if !commands.is_empty() {
+            if let Some(group) = groups.get_mut(id) {
+                group.forward(commands);
+            }
+        }
+        if !requests.is_empty() {
+            self.add(id, requests, reconciler, groups);
+        }
+    }
+
     /// Queues requests of transactions for a group that this host leads. Drops them if the disk or
     /// the queue is full, and their hosts then retry. Returns `None` if no job was started, which
     /// is not an error.
-    pub(crate) fn add(
+    fn add(
         &mut self,
         id: GroupId,
         requests: Vec<Bytes>,
@@ -235,6 +274,13 @@ impl Transactions {
     pub(crate) fn advance(&mut self, id: GroupId, groups: &mut Groups) -> Option<()> {
         let now = groups.instant;
         let table = self.table(id, groups)?;
+        table.drop_abandoned();
+        if table.plain_writes.are_waiting() && table.open.len() == table.plain_writes.later.len() {
+            // The group is scheduled, so that the engine collects the new entries.
+            for (request, keys) in table.plain_writes.take_turn(groups.touch(id)?) {
+                table.latches.request(request, keys);
+            }
+        }
         // The leader must have applied an entry of its term, and neither a split nor a transfer may
         // be stopping its writes.
         let group = groups
@@ -366,6 +412,7 @@ impl Table {
             evaluate,
             open: BTreeMap::new(),
             latches: Latches::new(),
+            plain_writes: PlainWrites::new(),
             sources: BTreeMap::new(),
             job: None,
             request_bytes: 0,
@@ -396,7 +443,11 @@ impl Table {
         }
         source.request_bytes += bytes;
         self.request_bytes += bytes;
-        self.latches.request(request.id, keys);
+        if self.plain_writes.are_waiting() {
+            self.plain_writes.later.push((request.id, keys));
+        } else {
+            self.latches.request(request.id, keys);
+        }
         new.insert(Transaction {
             request,
             after,
@@ -479,9 +530,11 @@ impl Table {
     }
 
     /// Returns a job that evaluates the next requests that have their latches. Returns `None` if
-    /// none is due, a job is running, or too many bytes of entries are not applied yet.
+    /// none is due, plain writes have their turn, a job is running, or too many bytes of entries are not applied yet.
     fn next_job(&mut self, group: &RunningGroup, now: Instant) -> Option<TypedJob<Evaluated>> {
-        self.drop_abandoned();
+        if self.plain_writes.have_latch(group) {
+            return None;
+        }
         self.note_grants(now);
         // Commands can be much larger than their requests, by which the callers are admitted.
         if self.job.is_some() || self.entry_bytes >= MAX_WRITE_BYTES {

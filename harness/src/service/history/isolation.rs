@@ -74,10 +74,11 @@ impl Facts {
         let own = self.transactions.get_mut(&number).expect("it has begun");
         own.results.insert(states.start.hash, result.clone());
         let keys = own.keys;
+        // A command that is no transaction can change any key.
         if self.is_disturbed(group, states, &|it| {
             self.transactions
                 .get(it)
-                .is_some_and(|it| it.keys & keys > 0)
+                .is_none_or(|it| it.keys & keys > 0)
         }) {
             self.violate(format!("group {group}: a transaction is applied after a change of its keys that its evaluation has not seen"));
         }

@@ -390,6 +390,11 @@ impl<F: Files> Group<F> {
             .push(id, entry);
     }
 
+    pub(crate) fn has_forwarded_writes(&self) -> bool {
+        let forwarded = self.writing.forwarded.as_ref();
+        forwarded.is_some_and(|it| !it.commands.is_empty())
+    }
+
     /// Appends the writes from other hosts while `room` lasts, and subtracts their bytes. Drops
     /// retries that are still unapplied in the log.
     fn append_forwarded(&mut self, room: &mut u64) {

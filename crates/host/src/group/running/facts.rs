@@ -21,6 +21,11 @@ impl RunningGroup {
         self.raft.node().commit_index()
     }
 
+    /// Returns whether this leader has taken writes of other hosts that are not in its log yet.
+    pub(crate) fn has_forwarded_writes(&self) -> bool {
+        self.raft.has_forwarded_writes()
+    }
+
     pub(crate) fn last_entry(&self) -> LogId {
         self.raft.node().last_log()
     }
