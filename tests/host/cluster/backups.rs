@@ -3,9 +3,11 @@
 
 use std::fs;
 use std::path::Path;
+use std::pin::pin;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
-use almadia_host::{BackupError, BackupFile, Policy, WriteError};
+use almadia_host::{BackupError, BackupFile, Policy};
 use pollster::block_on;
 use tempfile::TempDir;
 
@@ -99,42 +101,42 @@ fn only_a_group_that_takes_the_place_of_its_original_is_active() {
 #[test]
 fn a_restore_waits_for_the_joining_members_that_a_majority_needs() {
     let root = TempDir::new().unwrap();
-    let (sockets, addresses) = super::sockets(3);
+    let (sockets, addresses) = super::sockets(4);
     let settings = |at: usize| {
         let builder = super::builder(
             &root.path().join(at.to_string()),
             &sockets[at],
-            &addresses[..1],
+            &addresses[..2],
         );
         builder
             .min_free_bytes(0)
             .kind("counter", |_| Counter::default())
     };
-    let host = settings(0).open(()).unwrap();
+    let [host, _second] = [0, 1].map(|at| settings(at).open(()).unwrap());
     let (admin, placement, file) = (host.admin(), host.placement(), root.path().join("file"));
     block_on(placement.enable()).unwrap();
     block_on(placement.create::<Counter>("counter", "a", Policy::replicas(1))).unwrap();
     admin.backup().save(&file).unwrap();
     let backup = BackupFile::open(file).unwrap();
     let impatient = |seconds| admin.with_timeout(Duration::from_secs(seconds));
-    for name in &addresses[1..] {
-        assert_eq!(
-            block_on(impatient(1).add_member(name)),
-            Err(WriteError::TimedOut)
-        );
+    for name in &addresses[2..] {
+        // The change continues without its caller.
+        let added = pin!(admin.add_member(name)).poll(&mut Context::from_waker(Waker::noop()));
+        assert!(added.is_pending());
     }
+    super::wait_until(|| host.status().wanted_members.len() == 4);
     let restore = |seconds| {
         block_on(
             impatient(seconds)
                 .restore(&backup)
                 .group_as("a", "b")
-                .replicas(3)
+                .replicas(4)
                 .run(),
         )
     };
     assert!(matches!(restore(3), Err(BackupError::TimedOut)));
-    let _second = settings(1).join().open(()).unwrap();
+    let _third = settings(2).join().open(()).unwrap();
     restore(60).unwrap();
     let group = block_on(placement.group::<Counter>("b")).unwrap();
-    assert_eq!(block_on(group.status()).unwrap().replicas.len(), 2);
+    assert_eq!(block_on(group.status()).unwrap().replicas.len(), 3);
 }
