@@ -13,15 +13,17 @@
 //! 5. `failure` turns an error of the host into a response, and `refusal` counts those of the
 //!    server.
 //!
-//! `monitoring` has the routes for probes and for people, and `own` guards those of the user.
+//! `monitoring` has the routes for probes and for people, and `catch_up` the state of one probe.
+//! `own` guards the routes of the user.
 //! `settings` and `config` describe a process, `credentials` renews its tokens and its certificate,
-//! and `stopping` ends it.
+//! `own_token` creates a token for its operators, and `stopping` ends it.
 
 mod access;
 mod admin;
 mod body;
 mod budget;
 mod calls;
+mod catch_up;
 mod config;
 mod connection;
 mod credentials;
@@ -33,6 +35,7 @@ mod listener;
 mod monitoring;
 mod openapi;
 mod own;
+mod own_token;
 mod refusal;
 mod resources;
 mod router;
@@ -115,11 +118,16 @@ impl<M: Machine> Api<M> {
 
     /// Lets callers reach the placed groups of a [kind](almadia_host::HostBuilder::kind), under
     /// their names.
-    pub fn kind<S>(self, kind: impl Into<String>) -> Self
+    ///
+    /// Callers can send every command. Tenants must not send those of timers and of effects, which
+    /// only you can tell from the others. So with [`authorize`](Self::authorize), these groups
+    /// refuse all commands: use [`kind_with`](Self::kind_with) then.
+    pub fn kind<S>(mut self, kind: impl Into<String>) -> Self
     where
         S: Service + Placeable<Question: Send, Answer: Send>,
     {
-        self.kind_with::<S>(kind, |_| true)
+        self.services.add_kind::<S>(kind.into(), None);
+        self
     }
 
     /// Like [`kind`](Self::kind), but refuses each command for which `is_public` returns false. Use
@@ -132,17 +140,21 @@ impl<M: Machine> Api<M> {
     where
         S: Service + Placeable<Question: Send, Answer: Send>,
     {
-        self.services.add_kind::<S>(kind.into(), is_public);
+        self.services.add_kind::<S>(kind.into(), Some(is_public));
         self
     }
 
     /// Lets callers reach a service that is not placed, under this name. It hides a placed group
     /// with the same name.
-    pub fn service<S>(self, name: impl Into<String>, service: &ServiceHandle<S>) -> Self
+    ///
+    /// As for [`kind`](Self::kind), commands need [`service_with`](Self::service_with) if the API
+    /// has [`authorize`](Self::authorize).
+    pub fn service<S>(mut self, name: impl Into<String>, service: &ServiceHandle<S>) -> Self
     where
         S: Service + Placeable<Question: Send, Answer: Send>,
     {
-        self.service_with(name, service, |_| true)
+        self.services.add(name.into(), service.clone(), None);
+        self
     }
 
     /// Like [`service`](Self::service), but refuses each command for which `is_public` returns
@@ -156,7 +168,8 @@ impl<M: Machine> Api<M> {
     where
         S: Service + Placeable<Question: Send, Answer: Send>,
     {
-        self.services.add(name.into(), service.clone(), is_public);
+        self.services
+            .add(name.into(), service.clone(), Some(is_public));
         self
     }
 
@@ -182,6 +195,9 @@ impl<M: Machine> Api<M> {
     /// answer. It never sees the token of an operator or of a monitor. After `false`, the status is
     /// 401 without a token, and 403 with one. An error becomes the response, so `?` turns a failed
     /// query of another group into 503.
+    ///
+    /// Only groups of [`kind_with`](Self::kind_with) and [`service_with`](Self::service_with) then
+    /// accept commands.
     ///
     /// ```no_run
     /// # fn with(api: almadia_http::Api<()>) -> almadia_http::Api<()> {
@@ -210,6 +226,9 @@ impl<M: Machine> Api<M> {
     /// They need the token of a caller, unless [`authorize`](Self::authorize) decides. It takes the
     /// parameter `{name}` as the group.
     ///
+    /// A POST or a PATCH that fails after a possible effect gets
+    /// [`OutcomeUnknown`](crate::ErrorKind::OutcomeUnknown), so that no client repeats it.
+    ///
     /// A handler can return an [`Error`], and can extract `ConnectInfo<SocketAddr>`. The fallback
     /// of your router is not used. As in axum, serving panics if two routes have the same path and
     /// method.
@@ -234,6 +253,9 @@ impl<M: Machine> Api<M> {
 
     /// Adds the routes for operators, their page, and the metrics. Installs the
     /// [recorder](Metrics::global) if the process has none.
+    ///
+    /// These routes need a token at every address. Without
+    /// [`operator_tokens`](ServerConfig::operator_tokens), the server creates one.
     pub fn admin(self) -> Self {
         self.admin_with(|_| Ok(()))
     }
@@ -258,6 +280,10 @@ impl<M: Machine> Api<M> {
         let limits = Limits {
             watches: limits.watches,
             ..Process::own().fit(limits)
+        };
+        let access = match self.admin {
+            Some(_) => access.or_own_token(),
+            None => access,
         };
         let gate = Gate::new((access, self.authorize.clone()), limits, Duration::ZERO);
         self.assemble(&gate, |it| it)
@@ -328,8 +354,9 @@ impl<M: Machine> Api<M> {
     ) -> Result<F::Output, Error> {
         let listener = Listener::open(&config).await?;
         let (address, limits) = (listener.address, Process::own().fit(config.limits));
-        let credentials = Credentials::read(&config, address, self.authorize.is_some())?;
         self.services.check()?;
+        let (has_tenants, has_operators) = (self.authorize.is_some(), self.admin.is_some());
+        let credentials = Credentials::read(&config, address, has_tenants, has_operators)?;
         let usual_delay = STOP_DELAY * u32::from(!address.ip().is_loopback());
         let access = (credentials.access.clone(), self.authorize.clone());
         let gate = Gate::new(access, limits, config.stop_delay.unwrap_or(usual_delay));

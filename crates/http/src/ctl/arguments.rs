@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use clap::builder::NonEmptyStringValueParser as NotEmpty;
+use clap::builder::{BoolishValueParser, NonEmptyStringValueParser as NotEmpty};
 use clap::{Args, Parser, Subcommand};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 a check has found something wrong, 2 wrong arguments, 3 refused or failed, \
@@ -31,12 +31,16 @@ pub(super) struct Options {
         default_value = "http://127.0.0.1:8001"
     )]
     pub(super) url: Vec<String>,
-    /// The file whose first token is that of an operator
+    /// The file whose first token is that of an operator. Default for hosts on this machine:
+    /// ~/.almadia-token
     #[arg(long, global = true, env = "ALMADIA_TOKEN_FILE")]
     pub(super) token_file: Option<PathBuf>,
     /// The PEM file with the authority that has signed the certificates of the hosts
     #[arg(long, global = true, env = "ALMADIA_AUTHORITY")]
     pub(super) authority: Option<PathBuf>,
+    /// Lets the token cross the network without encryption, to URLs with http
+    #[arg(long, global = true, env = "ALMADIA_INSECURE", value_parser = BoolishValueParser::new())]
+    pub(super) insecure: bool,
     /// Prints the result, or the error, as JSON
     #[arg(long, global = true)]
     pub(super) json: bool,

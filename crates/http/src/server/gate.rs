@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::extract::{FromRequestParts, Path};
 use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -48,7 +49,7 @@ impl Gate {
         role: Role,
         request: &Parts,
     ) -> Result<Option<watch::Receiver<()>>, Error> {
-        let is_plain = role == Role::Tenant && self.authorize.is_none();
+        let is_plain = role == Role::Tenant && !self.has_tenants();
         let checked = if is_plain { Role::Caller } else { role };
         self.access.check(checked, request)?;
         // The own server of a user has no seats.
@@ -65,17 +66,27 @@ impl Gate {
         }
     }
 
+    pub(super) const fn has_tenants(&self) -> bool {
+        self.authorize.is_some()
+    }
+
     /// Describes a request of the role [`Role::Tenant`].
     pub(super) async fn attempt(
         &self,
         request: &mut Parts,
         operation: Operation,
     ) -> Result<Attempt, Error> {
+        let mut token = token_in(&request.headers);
+        // A browser that shows the page sends its token to all routes of a server.
+        if self.has_tenants() && self.access.is_operator_or_monitor(token.as_deref()) {
+            request.headers.remove(AUTHORIZATION);
+            token = None;
+        }
         Ok(Attempt {
             group: group_name(request).await?,
             operation,
             kind: None,
-            token: token_in(&request.headers),
+            token,
             is_caller: false,
             headers: match self.authorize {
                 Some(_) => request.headers.clone(),
