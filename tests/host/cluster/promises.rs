@@ -274,7 +274,7 @@ fn a_restore_keeps_the_way_back() {
     let path = |name| root.path().join(name);
     let has_horizon = |group: &Replicated<Served<Sum>>, name| {
         assert_eq!(block_on(group.call_once("key", 1)), Ok(1));
-        group.backup(path(name)).unwrap();
+        group.backup_only_this_group(path(name)).unwrap();
         std::fs::read(path(name))
             .unwrap()
             .windows(7)
@@ -295,6 +295,6 @@ fn a_restore_keeps_the_way_back() {
     ));
     let first = held(" C0CD8D3B").unwrap();
     let second = block_on(first.restore_group(2, path("backup"), Served::new(Sum(0)))).unwrap();
-    assert!(!has_horizon(&first, "copy") && !has_horizon(&second, "copy"));
+    assert!(!has_horizon(&first, "copy") && !has_horizon(&second, "second"));
     assert!(!first.status().has_ended_upgrade);
 }

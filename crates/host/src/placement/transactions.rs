@@ -93,6 +93,8 @@ struct Table {
     period: Period,
     evaluate: Option<Evaluate>,
     open: BTreeMap<RequestId, Transaction>,
+    /// The number of these that have no entry yet.
+    unlogged: usize,
     latches: Latches<RequestId>,
     plain_writes: PlainWrites,
     sources: BTreeMap<Origin, RequestSource>,
@@ -198,6 +200,7 @@ impl Transactions {
         if let Some(table) = self.table(id, groups) {
             let writes = take_if(&mut commands, is_write);
             writes.into_iter().for_each(|it| table.plain_writes.add(it));
+            self.advance(id, groups);
         }
         if !commands.is_empty() {
             if let Some(group) = groups.get_mut(id) {
@@ -275,7 +278,7 @@ impl Transactions {
         let now = groups.instant;
         let table = self.table(id, groups)?;
         table.drop_abandoned();
-        if table.plain_writes.are_waiting() && table.open.len() == table.plain_writes.later.len() {
+        if table.plain_writes.are_waiting() && table.unlogged == table.plain_writes.later.len() {
             // The group is scheduled, so that the engine collects the new entries.
             for (request, keys) in table.plain_writes.take_turn(groups.touch(id)?) {
                 table.latches.request(request, keys);
@@ -411,6 +414,7 @@ impl Table {
             period,
             evaluate,
             open: BTreeMap::new(),
+            unlogged: 0,
             latches: Latches::new(),
             plain_writes: PlainWrites::new(),
             sources: BTreeMap::new(),
@@ -443,6 +447,7 @@ impl Table {
         }
         source.request_bytes += bytes;
         self.request_bytes += bytes;
+        self.unlogged += 1;
         if self.plain_writes.are_waiting() {
             self.plain_writes.later.push((request.id, keys));
         } else {
@@ -466,6 +471,7 @@ impl Table {
             .request
             .to_entry(self.period, response, command.as_deref());
         transaction.entry_bytes = Some(entry.len());
+        self.unlogged -= 1;
         self.entry_bytes += entry.len();
         group.log_transaction(id, entry);
     }
@@ -498,6 +504,7 @@ impl Table {
     /// Frees the memory and the latches of a transaction that has ended.
     fn release(&mut self, id: RequestId, transaction: &Transaction) {
         self.entry_bytes -= transaction.entry_bytes.unwrap_or(0);
+        self.unlogged -= usize::from(transaction.entry_bytes.is_none());
         let bytes = charge(&transaction.request);
         let source = self.sources.get_mut(&id.origin);
         source.expect("`add` has noted it").request_bytes -= bytes;

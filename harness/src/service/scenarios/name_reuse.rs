@@ -2,7 +2,7 @@
 
 use almadia_host::{PlacementError, Policy};
 
-use super::placement::create_with_data;
+use super::placement::{create_with_data, create_with_replicas};
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{PlacedHandle, SECOND, Time, name};
 use crate::service::operator::CATALOG;
@@ -123,7 +123,7 @@ pub(super) fn a_name_is_free_when_the_host_of_its_group_has_left(world: &mut Wor
     world.prepare_placement(3, 3, 1..=1);
     world.begin_placement(3);
     world.heal();
-    let id = create_with_data(world);
+    let id = create_with_replicas(world, 1);
     let lost = running_replicas(&world.cluster, Some(id))[0].0;
     let at = (lost + 1) % 3;
     world.stop_for_long(lost);

@@ -39,7 +39,12 @@ pub(super) fn begin_with_group(world: &mut World<'_>, hosts: usize) -> u64 {
 }
 
 pub(super) fn create_with_data(world: &mut World<'_>) -> u64 {
-    world.create_placed(0);
+    create_with_replicas(world, 3)
+}
+
+pub(super) fn create_with_replicas(world: &mut World<'_>, replicas: usize) -> u64 {
+    let (sort, policy) = (world.cluster.config.first, Policy::replicas(replicas));
+    world.operate(|_, console| Operator::create_placed(console, 0, sort, policy));
     world.wait_for_calls("create");
     let id = *world
         .operator

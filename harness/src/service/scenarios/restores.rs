@@ -389,7 +389,7 @@ pub(super) fn an_inert_copy_runs_no_timers_and_no_effects(world: &mut World<'_>)
 pub(super) fn a_scheduled_backup_keeps_the_copy_of_a_lost_group(world: &mut World<'_>) {
     world.prepare_placement(3, 3, 1..=1);
     world.begin_placement(3);
-    let id = create_with_data(world);
+    let id = super::placement::create_with_replicas(world, 1);
     back_up(world);
     let complete = world.operator.scheduled_backup.clone();
     let lost = crate::service::checks::running_replicas(&world.cluster, Some(id))[0].0;

@@ -4,9 +4,10 @@
 //! of their arrival:
 //!
 //! ```text
-//! transactions --> applied --> waiting writes are appended --> applied --> later transactions
+//! transactions are logged --> waiting writes are logged --> all are applied --> later transactions
 //! ```
 //!
+//! The writes need not wait for a commit, because the log keeps them behind the transactions.
 //! A group without an open transaction has no such latch, and appends its writes at once.
 
 use std::mem;
@@ -29,7 +30,7 @@ enum Progress {
 
 pub(super) struct PlainWrites {
     progress: Progress,
-    /// The writes that wait for earlier transactions.
+    /// The writes that wait for the entries of earlier transactions.
     waiting: Vec<Bytes>,
     waiting_bytes: usize,
     /// The transactions that have arrived after the first of these writes. They have not asked for
