@@ -114,8 +114,8 @@ impl<'a> ClusterBackup<'a> {
     ///
     /// # Errors
     ///
-    /// If a group is unavailable or being restored, if a host runs an older release, or if `out`
-    /// fails. The stream is then incomplete. Also if the call blocks the runtime of
+    /// If a group is unavailable or being restored, or if `out` fails. The stream is then
+    /// incomplete. Also if the call blocks the runtime of
     /// [`connect_with`](crate::HostBuilder::connect_with).
     pub fn write_to(self, out: impl Write) -> Result<BackupSummary, BackupError> {
         self.client.host.check_blocking_call()?;

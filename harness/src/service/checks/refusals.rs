@@ -66,7 +66,7 @@ impl Attempt {
                 (0..view.cluster.machines.len()).any(|at| has_broken(view, at))
             }
             (PlacementError::Backup(_), "restore") => causes.may_fail(view) || is_upgraded,
-            (PlacementError::Group(..), "restore") => is_upgraded || config.lacks_features(),
+            (PlacementError::Group(..), "restore") => is_upgraded,
             (PlacementError::Group(..), "activate") => {
                 view.handle(self.at, FIRST)
                     .is_none_or(|it| !it.status().has_ended_upgrade)
@@ -94,9 +94,6 @@ impl Attempt {
                         .id(view)
                         .is_none_or(|it| !placed.policies_of(it, &self.group).is_empty())
                     || placed.recent_calls(self.kind, &self.group) > 1
-            }
-            (PlacementError::NeedsUpgrade, "enable" | "balancing" | "recover") => {
-                causes.may_need_upgrade(view)
             }
             (
                 PlacementError::Replicas { wanted, .. },

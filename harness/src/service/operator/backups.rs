@@ -38,8 +38,7 @@ impl Operator {
         at: usize,
         is_partial: bool,
     ) {
-        let may_begin = self.has_current_release(console)
-            && console.callers(("back up cluster", 0)).count() < 2;
+        let may_begin = console.callers(("back up cluster", 0)).count() < 2;
         let Some(host) = console.handle(at, FIRST).cloned().filter(|_| may_begin) else {
             return;
         };

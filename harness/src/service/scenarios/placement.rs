@@ -13,6 +13,7 @@ use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, SMALL_LOG_BYTES, name};
 use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::faults::Fault;
+use crate::service::operator::Operator;
 use crate::service::world::World;
 
 /// Begins with a paused planner, and with one group on the machines 1 to 3. Only machine 0 votes in
