@@ -8,6 +8,7 @@
 //! * `saving` is the procedure. It uses the requests of `recovery`. `consistent_cut` finds the
 //!   position of each group at one moment.
 //! * `format` is the stream, and `archive` finds single groups in it.
+//! * `protection` decides which files a backup may replace.
 //! * `restore` prepares the directory of the first host of a new cluster.
 
 pub(crate) mod archive;

@@ -77,7 +77,7 @@ pub(crate) use self::fence::{Guard, Period, applied_result, fenced_output};
 pub(crate) use self::group_file::GroupFile;
 pub(crate) use self::group_list::GroupListChanges;
 pub(crate) use self::items::{Contents, Hashes, Items};
-pub(crate) use self::label::{BackupHead, Label, with_label};
+pub(crate) use self::label::{BackupHead, with_label};
 pub use self::losses::Losses;
 pub(crate) use self::losses::{LossSummary, ReplacementReasons};
 pub(crate) use self::opening::{Backup, Create, Opening, PlacedSource, StateSource};
@@ -94,6 +94,7 @@ pub(crate) use self::service::{EncodingFlaw, HasKey, Mismatch, NeedsVersion, Spo
 pub(crate) use self::shared::{
     AnyReplica, ComparedCopy, SharedReplica, StateSummary, guarded, while_opening,
 };
+pub(crate) use self::state::BackupLabel;
 pub(crate) use self::state::Owner;
 pub(crate) use self::streaming::{SnapshotPacer, pause_after};
 

@@ -13,7 +13,7 @@ use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::files::directory::read_at;
 use crate::log::GroupId;
-use crate::machine::{Backup, Label, Machine, Replica, guarded, while_opening, with_label};
+use crate::machine::{Backup, BackupLabel, Machine, Replica, guarded, while_opening, with_label};
 use crate::service::{Served, Service};
 use crate::status::notice::LostValue;
 
@@ -164,7 +164,7 @@ impl BackupFile {
     pub fn extract(&self, id: u64, path: impl AsRef<Path>) -> Result<(), BackupError> {
         // Only the summary has these facts, and the extracted file has no summary.
         let group = self.summary().groups.iter().find(|it| it.id == id);
-        let label = Label {
+        let label = BackupLabel {
             name: group.and_then(|it| it.name.clone()),
             is_inert: group.is_some_and(|it| it.is_inert),
         };

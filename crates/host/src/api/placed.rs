@@ -18,7 +18,7 @@ use super::stopwatch::measure_read;
 use super::writing::{GuardedCommand, OnOverload, WritePath};
 use crate::error::{CallError, WriteError};
 use crate::log::GroupId;
-use crate::machine::{Guard, Label, Machine, Output, with_label};
+use crate::machine::{BackupLabel, Guard, Machine, Output, with_label};
 use crate::placement::report::GroupReport;
 use crate::placement::{
     GroupOrder, Order, Placeable, PlacementError, PlacementRequest, ReadRequest, decode_answer,
@@ -552,7 +552,7 @@ struct StateDownload<'a, M> {
     next: u64,
     chunk: Bytes,
     is_last: bool,
-    label: Label,
+    label: BackupLabel,
     /// The last result of `fetch_chunk` in `read`.
     outcome: PlacementResult<bool>,
 }
@@ -568,7 +568,7 @@ impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
         });
         Ok(Self {
             group,
-            label: Label {
+            label: BackupLabel {
                 name: Some(group.name().to_owned()),
                 is_inert: group.client.within_timeout(is_inert).await?,
             },

@@ -8,21 +8,13 @@
 use std::io::{self, Cursor, Read};
 
 use super::replica::ReplicaBackup;
-use super::state::{Owner, ReplicatedState};
-
-/// What a restore has to know about a placed group. Earlier releases write no name.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Label {
-    pub(crate) name: Option<String>,
-    /// Whether the group must run no timers and no effects.
-    pub(crate) is_inert: bool,
-}
+use super::state::{BackupLabel, Owner, ReplicatedState};
 
 /// The facts at the beginning of a backup. One without a snapshot has none.
 #[derive(Default)]
 pub(crate) struct BackupHead {
     pub(crate) owner: Option<Owner>,
-    pub(crate) label: Label,
+    pub(crate) label: BackupLabel,
 }
 
 /// Reads the beginning of a backup, up to the data of the state machine. Returns the data of the
@@ -68,10 +60,10 @@ impl BackupHead {
 
 /// Returns the content of a backup with this label. A backup without a snapshot has no place for
 /// one.
-pub(crate) fn with_label<R: Read>(backup: R, label: Label) -> io::Result<impl Read + use<R>> {
+pub(crate) fn with_label<R: Read>(backup: R, label: BackupLabel) -> io::Result<impl Read + use<R>> {
     let (has_snapshot, mut backup) = has_snapshot(backup)?;
     let mut head = Vec::new();
-    if has_snapshot && label != Label::default() {
+    if has_snapshot && label != BackupLabel::default() {
         let (mut state, rest) = read_head(&mut backup)?;
         state.label = label;
         head = state.to_bytes();

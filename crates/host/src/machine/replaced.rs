@@ -126,7 +126,7 @@ impl Replaced {
                 &name,
                 &mut super::with_label(
                     backup_of(log, snapshots, id, last)?,
-                    super::Label {
+                    super::state::BackupLabel {
                         name: None,
                         is_inert: self.is_inert,
                     },

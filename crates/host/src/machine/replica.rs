@@ -736,7 +736,7 @@ impl<M: Machine> Replica<M> {
     ) -> Result<(), ReplicaError> {
         state.owner = self.owner;
         // Only a backup has a label. For a running group, the catalog has these facts.
-        state.label = super::Label::default();
+        state.label = super::state::BackupLabel::default();
         let loaded = load(&mut self.machine, from, &state.position());
         loaded.map_err(|error| {
             if is_unknown(&error) {

@@ -21,7 +21,6 @@ use serde::{Deserialize, Serialize};
 
 use super::group_file::{FilePrefix, ListedState};
 use super::group_list::{GroupList, NO_IDS};
-use super::label::Label;
 use super::results::Requests;
 use crate::error::replica::ReplicaError;
 use crate::log::GroupId;
@@ -49,6 +48,14 @@ pub(crate) struct Owner {
     pub(crate) group: GroupId,
 }
 
+/// What a restore has to know about a placed group. Earlier releases write no name.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct BackupLabel {
+    pub(crate) name: Option<String>,
+    /// Whether the group must run no timers and no effects.
+    pub(crate) is_inert: bool,
+}
+
 /// The data that the host replicates together with the state machine. It is the same on all hosts.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicatedState {
@@ -64,7 +71,7 @@ pub(crate) struct ReplicatedState {
     pub(crate) roles: Option<Arc<Roles>>,
     pub(crate) directed: Option<Arc<Directed>>,
     /// Only a backup has this [label](super::label).
-    pub(super) label: Label,
+    pub(super) label: BackupLabel,
 }
 
 /// The fields that the first release of the format lacks.
@@ -392,7 +399,7 @@ impl ReplicatedState {
             return Err(ReplicaError::UnknownSnapshot);
         }
         self.members = Arc::new(members);
-        self.label = Label {
+        self.label = BackupLabel {
             name: extras.name,
             is_inert: extras.is_inert,
         };
