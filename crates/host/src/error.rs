@@ -248,8 +248,11 @@ pub enum WriteError {
         "not applied: the cluster has not ended its upgrade. Start all members with this release and without `compatible_with`, and try again"
     )]
     NeedsUpgrade,
-    /// The replica on this host is [paused](crate::State::Paused).
-    #[error("not applied: this replica is paused, and its status shows why. Use another host")]
+    /// The replica on this host is [paused](crate::State::Paused), or
+    /// [differs](crate::Problem::MemberDiffers) from its leader without a majority on its side.
+    #[error(
+        "not applied: this replica is paused or differs from its leader, and its status shows why. Use another host"
+    )]
     Paused,
     /// The replica on this host was [paused](crate::State::Paused) before it had the result.
     #[error(
@@ -319,7 +322,7 @@ pub enum CallError {
     /// The host could not write the command, or has not received its result.
     #[error(transparent)]
     Write(#[from] WriteError),
-    /// The command cannot be encoded, or does not come back completely when it is decoded.
+    /// The command cannot be encoded, or does not come back complete and equal when it is decoded.
     #[error("not applied: the command cannot be encoded and decoded again: {0}")]
     Command(String),
     /// The idempotency key is empty, or has more than 1,024 bytes.
@@ -327,20 +330,30 @@ pub enum CallError {
     Key,
     /// The command [needs](crate::Service::needs_version) this version, but the group has a lower
     /// one.
-    #[error("not applied: the command needs version {0}. Upgrade all members, and try again")]
+    #[error(
+        "not applied: the command needs version {0}. The group reaches it when all members run a program with this version, and its status names those that do not"
+    )]
     NeedsVersion(u32),
     /// The command was applied, but its reply cannot be encoded or decoded, or was not kept for its
     /// key.
     #[error("the command was applied, but there is no reply: {0}")]
     Reply(String),
-    /// An earlier [strict call](crate::Replicated::call_once_strict) had the same key and another
-    /// command.
-    #[error("not applied: an earlier call had this key and another command. Use a new key")]
+    /// An earlier call with the same key has been applied, and had another command. This call has
+    /// no effect. But the earlier one may have been an attempt of it, whose command has changed
+    /// since, for example in a timestamp.
+    #[error(
+        "an earlier call with this key was applied, and had another command. Read the state to find out what it did, and send exactly the same command in each retry"
+    )]
     OtherCommand,
+    /// The group has no room for a new idempotency key, because it must keep the earlier ones.
+    #[error(
+        "not applied: the group has no room for a new key. Try again when earlier keys have expired, or raise `max_key_bytes`"
+    )]
+    TooManyKeys,
     /// A call with an idempotency key has come so late that the group may have forgotten another
     /// attempt with this key. This attempt has no effect.
     #[error(
-        "an earlier call may have been applied: the group may have forgotten its key. Read the state to find out, or raise `keep_keys` and `max_key_bytes`"
+        "an earlier call may have been applied: the group may have forgotten its key. Read the state to find out, or raise `keep_keys`"
     )]
     KeyForgotten,
     /// The leader has failed to [evaluate](crate::Transactional::evaluate) a transaction, for this
@@ -358,9 +371,9 @@ impl CallError {
             Self::Command(_)
             | Self::Key
             | Self::NeedsVersion(_)
-            | Self::OtherCommand
+            | Self::TooManyKeys
             | Self::Evaluation(_) => false,
-            Self::Reply(_) | Self::KeyForgotten => true,
+            Self::Reply(_) | Self::OtherCommand | Self::KeyForgotten => true,
         }
     }
 }
@@ -382,7 +395,9 @@ enum Cause {
         "this host lacks the latest writes, because its disk is full. Free some space, or read on another host"
     )]
     DiskFull,
-    #[error("this replica is paused, and its status shows why. Read on another host")]
+    #[error(
+        "this replica is paused or differs from its leader, and its status shows why. Read on another host"
+    )]
     Paused,
     #[error("the time limit has passed")]
     TimedOut,

@@ -193,7 +193,7 @@ pub(super) fn replicas_that_all_differ_continue(world: &mut World<'_>) {
     );
 }
 
-/// By default, a state machine only reports. Its replicas are silent while the group is idle, and
+/// By default, a state machine stops too. Its replicas are silent while the group is idle, and
 /// one command has to be enough.
 pub(super) fn idle_state_machine_reports_divergence(world: &mut World<'_>) {
     world.create_group();
@@ -222,10 +222,9 @@ pub(super) fn idle_state_machine_reports_divergence(world: &mut World<'_>) {
         .cluster
         .handle(victim, group)
         .map(|it| it.status().state);
-    assert_eq!(
-        state,
-        Some(State::Running),
-        "a state machine stops by default"
+    assert!(
+        matches!(state, Some(State::Paused(_))),
+        "a diverged state machine continues by default"
     );
     for at in 0..3 {
         let is_reported = reports(world, at, |it| matches!(it, Problem::Diverged { .. }));

@@ -62,7 +62,7 @@ pub(super) fn idle_watches_send_nothing_and_stay(world: &mut World<'_>) {
     let [with_one, with_many] = [0, 8].map(|count| {
         groups.extend((0..count).map(|_| create_with_data(world)));
         world.wait_until_healthy();
-        world.pass(5 * SECOND);
+        world.wait_for_comparisons();
         bytes_in(world, 5)
     });
     assert!(
