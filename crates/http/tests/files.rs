@@ -134,7 +134,9 @@ async fn a_backup_replaces_only_a_regular_file() {
         command.args(["--url", &format!("http://{}", single.address), "backup"]);
         command.arg(path).output().unwrap().status.success()
     });
-    check_targets(pipes, |path| single.host.backup(path).is_ok());
+    check_targets(pipes, |path| {
+        single.host.backup_only_this_group(path).is_ok()
+    });
     check_targets(pipes, |path| {
         single.host.cluster_backup().save(path).is_ok()
     });
