@@ -74,7 +74,7 @@ use tokio::sync::oneshot::{self, Receiver, Sender};
 
 pub use self::backup::NewBackup;
 pub use self::backup_file::{BackupFile, check_backup};
-pub use self::builder::HostBuilder;
+pub use self::builder::{HostBuilder, ListenAddress};
 pub use self::cluster_backup::ClusterBackup;
 pub use self::cluster_restore::ClusterRestore;
 pub use self::config::Config;
@@ -115,9 +115,8 @@ pub struct Host {
     releases: Mutex<Releases>,
     /// Whether the first group has a state machine of the user.
     has_first_state: bool,
-    thread: Mutex<Option<JoinHandle<()>>>,
-    /// Only a host whose streams run on the runtime of the user has one.
     connector: Option<Connector>,
+    thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// The handle for the work of an operator. [`Replicated::admin`] returns it, and it keeps the host

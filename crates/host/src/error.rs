@@ -25,7 +25,7 @@ pub const MAX_WRITE_BYTES: usize = 16 << 20;
 pub(crate) const MAX_KEY_BYTES: usize = 1024;
 
 /// The error message of a host that stops because its directory is an old copy.
-pub(crate) const OUTDATED: &str = "this directory is an old copy, or a recovery has excluded it. Start the \
+pub(crate) const OUTDATED: &str = "this directory is an old copy or the copy of a running host, or a recovery has excluded it. Start the \
     host with an empty directory, and keep the old one";
 
 /// Why a host cannot start, or why it cannot open a group.
@@ -45,9 +45,22 @@ pub enum OpenError {
     #[error("directory {} is in use. Stop the other process, or use another directory", .0.display())]
     InUse(PathBuf),
     /// The directory is an old copy, for example from a backup of the disk. It lacks votes or
-    /// entries on which the other hosts rely. So the other hosts refuse connections from this host.
+    /// entries on which the other hosts rely. Or it is the copy of a host that still runs. So the
+    /// other hosts refuse connections from this host.
     #[error("directory {}: {OUTDATED}", .0.display())]
     Outdated(PathBuf),
+    /// The directory belongs to a member with another name, so it may be a copy. The host has
+    /// contacted no other one.
+    #[error(
+        "the cluster knows this directory under the name {known:?}, but the host was started as {configured:?}. Use the old name. For a new host, or to rename a member, start with an empty directory"
+    )]
+    #[non_exhaustive]
+    OtherName {
+        /// The name of the member to which the directory belongs.
+        known: String,
+        /// The name in the settings.
+        configured: String,
+    },
     /// The files of the log cannot be opened or written.
     #[error(transparent)]
     Log(#[from] LogError),
@@ -67,7 +80,7 @@ pub enum OpenError {
     /// The host was first started without a list of hosts, so it formed a cluster with only itself.
     /// Now its settings list other hosts. With this directory, it cannot form a cluster with them.
     #[error(
-        "directory {} belongs to a cluster with only this host. To form a cluster with others, use an empty directory, and keep the old one",
+        "directory {} belongs to a cluster with only this host. To keep its data, start it with `join = true` and without `cluster`, and call `add_member` for each new host. To form a new cluster with the listed hosts, use an empty directory, and keep the old one",
         .0.display()
     )]
     Alone(PathBuf),
@@ -75,6 +88,14 @@ pub enum OpenError {
     /// address. So the other hosts could not identify it.
     #[error("the host listens on all addresses of its machine. Set `name` or `advertise`")]
     NoName,
+    /// The [name](crate::HostBuilder::name) is empty, perhaps because a variable is not set.
+    #[error("`name` is empty. Give the host a name, or remove the setting")]
+    EmptyName,
+    /// This address in `advertise` or `cluster` is empty or a wildcard.
+    #[error(
+        "no host can connect to {0:?}. In `advertise` and `cluster`, write the name or the IP address at which the other hosts reach a machine"
+    )]
+    UnusableAddress(String),
     /// The election timeout is out of range, or `replace_after` is shorter than the election
     /// timeout.
     #[error(
@@ -275,6 +296,18 @@ pub enum WriteError {
         "not applied: a placed group needs more hosts than would remain. Add a member first, or lower the policy"
     )]
     TooFewHosts,
+    /// The cluster cannot grow, because a member lists no other host and lacks
+    /// [`join`](crate::HostBuilder::join). After the loss of its directory, it would form a second
+    /// cluster. This is usually the host that has begun alone.
+    #[error(
+        "not applied: a member would form a second cluster if it lost its directory, because it lists no other host. Add `join = true` to its settings, restart it, and try again"
+    )]
+    MayFormCluster,
+    /// The cluster cannot grow, because this host has no address that it could give a new one.
+    #[error(
+        "not applied: this host does not know at which address other hosts can reach it. Set `advertise`, or a `listen` that is no wildcard, restart it, and try again"
+    )]
+    NoAddress,
     /// The placed group was deleted.
     #[error("the group was deleted. A new group with its name needs a new handle")]
     GroupDeleted,
@@ -302,6 +335,8 @@ impl WriteError {
             | Self::Paused
             | Self::NotCompared
             | Self::TooFewHosts
+            | Self::MayFormCluster
+            | Self::NoAddress
             | Self::Fenced
             | Self::DiskFull => false,
             Self::DiskHasFilled

@@ -221,6 +221,7 @@ impl Engine {
     /// Opens the first group if this host already belongs to a cluster. Otherwise begins to look
     /// for one.
     fn begin(&mut self) -> Result<(), OpenError> {
+        self.transport.review_own_settings(&self.settings);
         if !self.storage.metadata.identity.has_started {
             let cluster = ClusterId(self.random.id());
             let only_joins = self.settings.only_joins;
@@ -245,6 +246,7 @@ impl Engine {
     fn use_stored_cluster(&mut self) -> Option<Plan> {
         let plan = self.storage.metadata.identity.plan.clone()?;
         self.transport.cluster = Some(plan.cluster);
+        self.transport.review_own_settings(&self.settings);
         self.reporter.published.hosts.lock().cluster = Some(plan.cluster.0);
         Some(plan)
     }
@@ -265,6 +267,13 @@ impl Engine {
             Some(Err(mut reason)) => {
                 if self.settings.listening.is_none() && self.settings.advertised.is_none() {
                     reason += ". No host can reach this one until you set `listen`";
+                }
+                // The own name of a machine often has a loopback address.
+                if let (Some(name), Some(socket)) =
+                    (&self.settings.listening_name, self.settings.listening)
+                {
+                    reason +=
+                        &format!(". The name {name} in `listen` has bound this host to {socket}");
                 }
                 self.reporter.publish_waiting(reason);
             }

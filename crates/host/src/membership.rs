@@ -31,7 +31,7 @@ pub(crate) mod steps;
 
 pub(crate) use self::features::Features;
 pub(crate) use self::fence::{FenceStatus, HostFence};
-pub(crate) use self::identity::{ClusterId, Greeting, Identity, Member, Plan};
+pub(crate) use self::identity::{ClusterId, Greeting, Identity, Member, Plan, is_unusable};
 pub(crate) use self::ids::{HostId, ROUTE, ReplicaId, known_host};
 pub(crate) use self::key::{CallTarget, FIRST_GROUP, ReplicaKey};
 pub(crate) use self::liveness::{ALIVE_TICKS, Liveness, PartialPartitions};
@@ -42,5 +42,5 @@ pub(crate) use self::placed::{
 pub(crate) use self::probation::Probation;
 pub(crate) use self::reset::{ClusterInventory, Reset, next_recovery_term, recovery_term_of};
 pub(crate) use self::roles::{ClusterChange, Exchange, NO_ROLES, RoleChange, Roles, Wanted};
-pub(crate) use self::starts::{Start, Starts, Verdict};
+pub(crate) use self::starts::{Attempt, Start, Starts, Verdict};
 pub(crate) use self::steps::{Goal, LeaderView, Step, naming};

@@ -20,7 +20,7 @@
 //! 2. [`Transport::actions`] passes the bytes to the link. Without one, it first dials the peer and
 //!    sends a `Hello` (`dialing`, `connections`, `names`).
 //! 3. On the peer, [`Transport::handle`] buffers the bytes. `Transport::answer` admits the link or
-//!    refuses it (`admission`, `fencing`, `peer_settings`).
+//!    refuses it (`succession`, `admission`, `fencing`, `peer_settings`).
 //! 4. `Transport::receive_frames` decodes the frame, and [`Transport::next_event`] returns it to
 //!    the engine.
 //! 5. The peer acknowledges bytes periodically, and the sender replaces a link on which this stops.
@@ -51,6 +51,7 @@ mod receipts;
 mod receiving;
 mod sending;
 mod streams;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -74,6 +75,7 @@ use self::peer_settings::KnownSettings;
 use self::receiving::{Appended, Receiving};
 use self::sending::{FileChunk, Sending};
 use self::streams::Produced;
+use self::succession::Probe;
 use self::traffic::Measurements;
 use self::wire::Purpose;
 use crate::event_log::EventLog;
@@ -82,7 +84,7 @@ use crate::jobs::TypedJob;
 use crate::log::GroupId;
 use crate::membership::{
     ClusterId, Features, Greeting, HostFence, HostId, Identity, Member, Members, ReplicaId, Start,
-    Starts, known_host,
+    Starts, is_unusable, known_host,
 };
 use crate::settings::Settings;
 use crate::small::SortedMap;
@@ -91,7 +93,7 @@ use crate::storage::HostDirectory;
 use crate::tuning::{FOREIGN_HOST_TIME, MAX_CHUNK_BYTES, PROBLEM_TIME, RELOAD_INTERVAL};
 
 pub(crate) use self::discovery::Discovery;
-pub(crate) use self::net::{ConnectionId, Link, NetAction, NetEvent};
+pub(crate) use self::net::{ConnectionId, Link, NetAction, NetEvent, PeerCertificate};
 pub(crate) use self::receiving::{Accepts, Announcement};
 pub(crate) use self::sending::{SendError, Transferred};
 pub(crate) use self::streams::StreamHead;
@@ -110,6 +112,8 @@ pub(crate) enum TransportEvent {
     OthersChanged,
     /// The directory of this host is an old copy, or a recovery has excluded it.
     Outdated,
+    /// A peer has admitted this start for the first time.
+    Admitted,
     /// Entries or commands for this host were lost.
     Unreachable(HostId),
     /// Entries and commands reach this host again.
@@ -150,6 +154,7 @@ fn job(work: impl FnOnce() -> Option<TransferJobResult> + Send + 'static) -> Tra
 /// The use of a link, which decides where its events go.
 enum Role {
     Greeting(String),
+    Probing(Probe),
     Channel(HostId, ChannelKind),
     Sending(HostId),
     Asking(HostId, RequestStream),
@@ -195,9 +200,12 @@ pub(crate) struct Transport {
     peer_settings: KnownSettings,
     fence: Option<HostFence>,
     start: Start,
-    /// The address at which other hosts reach this host. If the host reaches itself at a listed
-    /// address, it is that one.
-    address: Option<String>,
+    /// The address in the settings, and whether the user has chosen it with `advertise`.
+    configured_address: Option<String>,
+    is_advertised: bool,
+    /// The address at which this host has last reached itself. One stream can be misrouted, so this
+    /// is forgotten when another host answers there.
+    reached_address: Option<String>,
     /// The addresses of the hosts that have connected to this one. `None` unless this host has to
     /// join a cluster, and its settings name no other host.
     callers: Option<BTreeSet<String>>,
@@ -242,6 +250,7 @@ impl Transport {
                 name: settings.name.clone(),
                 listed: settings.cluster.iter().cloned().collect(),
                 has_leader: None,
+                start: Some(directory.start),
             },
             cluster: None,
             starts: directory.starts(),
@@ -250,7 +259,9 @@ impl Transport {
             peer_settings: KnownSettings::new(settings),
             fence: directory.fence(),
             start: directory.start,
-            address: settings.address(),
+            configured_address: settings.address(),
+            is_advertised: settings.advertised.is_some(),
+            reached_address: None,
             callers: takes_calls.then(BTreeSet::new),
             foreign_hosts: SortedMap::new(),
             path_tests: SortedMap::new(),
@@ -286,16 +297,28 @@ impl Transport {
         for (id, member) in members.known.iter().filter(|&(&id, _)| id != me) {
             if let Some(id) = id.non_zero() {
                 let peer = self.peers.entry(id).or_default();
-                peer.address.get_or_insert_with(|| member.address.clone());
-                peer.announced.get_or_insert_with(|| member.address.clone());
+                // Data of 0.1.4 can contain a wildcard, which would lead to this machine.
+                if !is_unusable(&member.address) {
+                    peer.address.get_or_insert_with(|| member.address.clone());
+                    peer.announced.get_or_insert_with(|| member.address.clone());
+                }
             }
         }
+    }
+
+    /// Returns the address that this host announces.
+    fn own_address(&self) -> Option<&String> {
+        let reached = self
+            .reached_address
+            .as_ref()
+            .filter(|_| !self.is_advertised);
+        reached.or(self.configured_address.as_ref())
     }
 
     /// Returns the address at which a host was reached last, if that is known.
     pub(crate) fn address(&self, of: HostId) -> Option<&String> {
         if of == self.identity().replica {
-            return self.address.as_ref();
+            return self.own_address();
         }
         self.peers.get(&of)?.address.as_ref()
     }
@@ -460,6 +483,8 @@ impl Transport {
                 inbound.tick(link, is_at_limit, &mut self.connections);
             } else if let Role::Asking(_, exchange) | Role::Asked(exchange) = role {
                 exchange.tick(link, &mut self.connections);
+            } else if let Role::Probing(probe) = role {
+                probe.tick(link, &mut self.connections);
             }
         }
         self.sending.tick(elapsed, &mut self.connections);
@@ -487,7 +512,7 @@ impl Transport {
                 return Some(report);
             }
             match self.connections.events.pop_front()? {
-                LinkEvent::Called(link, hello) => self.called(link, &hello),
+                LinkEvent::Called(link, hello) => self.called(link, hello),
                 LinkEvent::Answered(link, address, answer) => self.answered(link, address, *answer),
                 LinkEvent::Received(link) => self.received(link, accepts),
                 LinkEvent::Sent(link) => self.sent(link),
@@ -513,7 +538,7 @@ impl Transport {
             Some(Role::Sending(_)) => self.sending.received(link, connections),
             Some(Role::Receiving) => self.receiving.received(link, accepts, connections),
             Some(Role::Asking(..) | Role::Asked(_)) => self.receive_exchange(link),
-            Some(Role::Greeting(_)) | None => {}
+            Some(Role::Greeting(_) | Role::Probing(_)) | None => {}
         }
     }
 
@@ -530,7 +555,8 @@ impl Transport {
             Some(Role::Asking(_, exchange) | Role::Asked(exchange)) => {
                 exchange.progress(self.connections.now)
             }
-            Some(Role::Greeting(_) | Role::Inbound(_) | Role::Receiving) | None => {}
+            Some(Role::Greeting(_) | Role::Probing(_) | Role::Inbound(_) | Role::Receiving)
+            | None => {}
         }
     }
 
@@ -555,6 +581,7 @@ impl Transport {
                 self.sending.ended(link, &mut self.connections);
             }
             Some(Role::Receiving) => self.receiving.ended(link, now),
+            Some(Role::Probing(probe)) => self.probe_failed(&probe),
             // A spare link has had its reply, and was only kept for a further request.
             Some(Role::Asking(_, exchange)) if exchange.is_spare => {}
             Some(Role::Asking(..)) => self.events.push_back(TransportEvent::Replied(link, None)),

@@ -29,6 +29,7 @@ impl Engine {
             match report {
                 TransportEvent::Frame(from, frame) => self.receive(from, frame),
                 TransportEvent::Greeted(address, greeting) => {
+                    transport.review_own_settings(&self.settings);
                     let neighbors = &mut self.neighbors;
                     let now = groups.now();
                     match &mut self.bootstrap {
@@ -53,6 +54,10 @@ impl Engine {
                     planted!(OldCopy => continue);
                     planted!(OutdatedForgotten => (), else write_outdated(storage.report(Written::Nothing)));
                     self.life_cycle.fail_all(&State::Outdated, groups);
+                }
+                TransportEvent::Admitted => {
+                    storage.metadata.first_attempt = None;
+                    storage.store_metadata(Written::Nothing);
                 }
                 TransportEvent::Unreachable(host) => groups.unreachable(host),
                 TransportEvent::Reachable(host) => {

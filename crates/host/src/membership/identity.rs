@@ -1,11 +1,13 @@
 //! The ids of clusters and replicas, and what a host tells other hosts about itself.
 
+use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::ConfState;
 use serde::{Deserialize, Serialize};
 
 use super::ids::HostId;
+use super::starts::Start;
 
 /// The id of a cluster: a random number below 2^53.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -20,6 +22,14 @@ pub struct Member {
     pub name: String,
     /// The address of the host when it joined the cluster. The host may have another address now.
     pub address: String,
+}
+
+/// Returns whether no other host can use an address, because it is empty or a wildcard.
+pub(crate) fn is_unusable(address: &str) -> bool {
+    address.trim().is_empty()
+        || address
+            .parse::<SocketAddr>()
+            .is_ok_and(|it| it.ip().is_unspecified())
 }
 
 /// The plan for a new cluster: its id and its first members.
@@ -85,4 +95,7 @@ pub struct Greeting {
     /// sender have not started yet.
     #[serde(default)]
     pub has_leader: Option<bool>,
+    /// The start of the sender, which distinguishes it from a copy of its directory. 0.1.4 sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<Start>,
 }

@@ -18,8 +18,9 @@ impl Transport {
             version: VERSION,
             from: self.identity().replica,
             cluster: self.cluster,
-            name: self.greeting.name.clone(),
-            address: self.address.clone(),
+            // By default, the name of a host is its address in the list.
+            name: (self.greeting.name.clone()).or_else(|| self.reached_address.clone()),
+            address: self.own_address().cloned(),
             purpose,
             start: self.start,
             features: self.own_features,
@@ -51,7 +52,7 @@ impl Transport {
         let peer = self.peers.get(&to).into_iter();
         let known = peer.flat_map(|it| it.address.iter().chain(&it.announced));
         let listed = self.greeting.listed.iter();
-        let listed = listed.filter(|&it| Some(it) != self.address.as_ref());
+        let listed = listed.filter(|&it| Some(it) != self.own_address());
         let mut seen = BTreeSet::new();
         let addresses = known.chain(listed).filter(|&it| seen.insert(it));
         let cluster = self.cluster.unwrap_or(ClusterId(0));
@@ -95,6 +96,9 @@ impl Transport {
     /// the link begins its work, and the address is remembered. If another host answers or refuses,
     /// the link tries its next address.
     pub(super) fn answered(&mut self, link: Link, address: String, answer: HelloAnswer) {
+        if matches!(self.roles.get(&link), Some(Role::Probing(_))) {
+            return self.probe_answered(link, &answer);
+        }
         match answer {
             HelloAnswer::WelcomeWith(_) => {}
             HelloAnswer::Greeting(greeting)
@@ -102,7 +106,9 @@ impl Transport {
             {
                 // This host has reached itself, and so learns its own address.
                 if greeting.identity.replica == self.identity().replica {
-                    self.address = Some(address.clone());
+                    self.reached_address = Some(address.clone());
+                } else {
+                    self.reached_address.take_if(|it| *it == address);
                 }
                 self.events
                     .push_back(TransportEvent::Greeted(address, Box::new(greeting)));
@@ -144,12 +150,21 @@ impl Transport {
                 self.send_request(link);
                 peer
             }
-            Some(Role::Greeting(_) | Role::Inbound(_) | Role::Receiving | Role::Asked(_))
+            Some(
+                Role::Greeting(_)
+                | Role::Probing(_)
+                | Role::Inbound(_)
+                | Role::Receiving
+                | Role::Asked(_),
+            )
             | None => {
                 return self.connections.close(link);
             }
         };
         self.connections.set_peer(link, peer);
+        if !self.peers.values().any(|it| it.has_admitted) {
+            self.events.push_back(TransportEvent::Admitted);
+        }
         let peer = self.peers.entry(peer).or_default();
         peer.address = Some(address);
         // The welcome shows that the peer does not know this directory as an old copy.

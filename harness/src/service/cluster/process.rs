@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use almadia_host::host_engine::{self, AnyFiles, Engine, Features, Mailbox, Replica, Settings};
-use almadia_host::{Divergence, Host, OpenError, ReplicaError, Replicated, State};
+use almadia_host::{Divergence, Host, OpenError, ReplicaError, Replicated};
 
 use super::console::{Application, Signal};
 use super::disk::Unreliable;
@@ -86,7 +86,7 @@ impl Cluster<'_> {
             self.machines.len()
         };
         let mut builder = Host::builder(name(at))
-            .name(name(at))
+            .name(name(machine.copy_of.unwrap_or(at)))
             .advertise(self.address(at))
             .cluster((0..listed).map(|it| self.address(it)))
             .replace_after(Duration::from_secs(2))
@@ -377,15 +377,9 @@ impl Cluster<'_> {
     /// false if this is not possible.
     pub(crate) fn shut_down(&mut self, at: usize, until: Time) -> bool {
         let machine = &mut self.machines[at];
-        // An old copy could be restarted until it looks new. But one that has failed reaches no
-        // host that could reject it.
-        let has_failed =
-            |it: &Running| matches!(it.application.first.status().state, State::Failed(_));
-        let running = machine
+        let Some(application) = machine
             .running
             .as_mut()
-            .filter(|it| !machine.is_old_copy || has_failed(it));
-        let Some(application) = running
             .map(|it| &mut it.application)
             .filter(|it| !it.is_leaving)
         else {
@@ -442,6 +436,15 @@ impl Cluster<'_> {
         self.note(format_args!("{} loses its directory", name(at)));
         self.end_process(at, false);
         let directory = self.next_number();
+        // The first host of a grown cluster comes back with the settings that it has had.
+        let is_member = |it: &Running| {
+            it.application
+                .first
+                .status()
+                .members
+                .contains_key(&name(at))
+        };
+        let keeps_settings = self.config.listed == 1 && self.running().any(|it| is_member(it.1));
         let machine = &mut self.machines[at];
         (machine.disk, machine.directory) = (SimDisk::default(), directory);
         (
@@ -449,8 +452,8 @@ impl Cluster<'_> {
             machine.is_old_copy,
             machine.has_recovered,
         ) = (false, false, false);
-        machine.has_damaged_file = false;
-        machine.may_form &= !self.config.has_formed;
+        (machine.has_damaged_file, machine.copy_of) = (false, None);
+        machine.may_form &= keeps_settings || !self.config.has_formed;
         // A restored cluster gives the ids to other groups.
         machine.injector.effects().clear();
         self.signals.push_back(Signal::Record(Record::Wiped));
@@ -460,5 +463,6 @@ impl Cluster<'_> {
     pub(crate) fn retire(&mut self, at: usize) {
         self.wipe(at);
         self.machines[at].starts_at = None;
+        self.machines[at].may_form &= !self.config.has_formed;
     }
 }

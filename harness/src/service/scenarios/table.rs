@@ -13,6 +13,10 @@ scenarios! {
     clocks::a_time_that_is_ahead_is_reported: Services(Upgrade::None), SERVICE;
     compatibility::the_operator_ends_an_upgrade: Hosts(3), ALL;
     compatibility::an_upgrade_can_end_with_the_formats_of_the_last_release: Hosts(3), MEMORY;
+    copies::a_started_copy_leaves_the_original_running: Hosts(3), MEMORY;
+    copies::a_copy_waits_while_the_original_is_heard: Hosts(3), MEMORY;
+    copies::a_copy_under_another_name_contacts_no_host: Hosts(3), MEMORY;
+    copies::an_old_copy_stays_old_after_many_starts: Hosts(3), MEMORY;
     damage::snapshots_of_sleeping_groups_are_replaced: Placement, IN_MEMORY;
     damage::damaged_log_files_are_replaced: Placement, ALL;
     damage::damage_of_a_closed_group_is_reported: Hosts(3), MEMORY;
@@ -238,6 +242,8 @@ scenarios! {
     splits::a_parent_does_not_wait_forever_for_its_command: Placement, ALL;
     splits::a_parent_does_not_wait_forever_for_its_snapshot: Placement, ALL;
     starts::wrong_settings_form_no_cluster: Hosts(3), BOTH;
+    starts::the_first_host_loses_its_disk: Hosts(1), MEMORY;
+    starts::a_member_that_could_form_a_cluster_is_a_problem: Hosts(3), MEMORY;
     starts::a_single_host_grows: Hosts(1), BOTH;
     starts::hosts_with_a_state_found_a_cluster: Hosts(3), BOTH;
     starts::another_cluster_is_reported: Hosts(3), BOTH;
