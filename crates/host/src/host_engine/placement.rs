@@ -143,6 +143,7 @@ impl Engine {
         match request {
             PlacementRequest::Enable(caller) => self.request_placement(caller),
             PlacementRequest::Read(reader) => {
+                catalog.note_joining(groups);
                 if let Some(group) = groups.touch(CATALOG) {
                     let needs_majority = true;
                     group.read(needs_majority, reader);
@@ -168,7 +169,7 @@ impl Engine {
             PlacementRequest::Retire(id, asked, caller) => {
                 (parts.retirements).begin(id, asked, caller, catalog, hosts, &self.storage)
             }
-            PlacementRequest::IsInert(backup, caller) => collector.read_inert_flag(backup, caller),
+            PlacementRequest::ReadHead(backup, caller) => collector.read_head(backup, caller),
             PlacementRequest::Cancel(id) => parts.router.cancel(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
@@ -347,11 +348,11 @@ impl Engine {
         let queries = requests.iter().filter(|(_, request)| request.is_query());
         parts.meter.count_reads(id, queries.count(), groups);
         let outbox = &mut parts.outbox;
-        let transactions = parts
+        let commands = parts
             .server
             .serve(address, commands, requests, reconciler, groups, outbox);
-        if let Some(transactions) = transactions {
-            parts.transactions.add(id, transactions, reconciler, groups);
+        if let Some(commands) = commands {
+            parts.transactions.submit(id, commands, reconciler, groups);
         }
     }
 
@@ -492,6 +493,7 @@ impl Engine {
             parts.server.tick(groups, &mut parts.outbox);
             parts.transactions.tick(groups, &mut parts.outbox);
             parts.retirements.tick(groups);
+            catalog.note_joining(groups);
             parts
                 .collector
                 .tick(&parts.reconciler, groups, &mut parts.outbox);

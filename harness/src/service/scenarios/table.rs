@@ -121,6 +121,9 @@ scenarios! {
     members::a_removal_that_a_later_entry_takes_back_is_cancelled: Hosts(3), DISK;
     name_reuse::a_new_leader_of_the_catalog_frees_a_name: Placement, MEMORY;
     name_reuse::a_silent_host_delays_a_name_only_briefly: Placement, MEMORY;
+    name_reuse::a_name_stays_taken_while_its_group_is_cut_off: Placement, MEMORY;
+    name_reuse::an_operator_can_force_the_reuse_of_a_name: Placement, MEMORY;
+    name_reuse::a_name_is_free_when_the_host_of_its_group_has_left: Placement, MEMORY;
     network_paths::a_host_with_a_blocked_port_is_replaced: Placement, ALL;
     network_paths::a_host_that_loses_large_packets_is_replaced: Placement, ALL;
     network_paths::a_stalled_snapshot_tests_its_path: Placement, BOTH;
@@ -186,6 +189,7 @@ scenarios! {
     restores::a_restore_continues_after_a_recovery: Placement, IN_MEMORY;
     restores::giving_up_keeps_the_complete_groups: Placement, MEMORY;
     restores::an_inert_copy_runs_no_timers_and_no_effects: Placement, SERVICE;
+    restores::a_scheduled_backup_keeps_the_copy_of_a_lost_group: Placement, MEMORY;
     restores::a_new_cluster_serves_only_after_its_restore: Placement, MEMORY;
     restores::a_group_whose_restore_has_failed_late_opens_with_its_backup: Hosts(1), BOTH;
     restores::a_restored_group_applies_new_writes: Hosts(1), IN_MEMORY;
