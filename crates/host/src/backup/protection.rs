@@ -52,7 +52,7 @@ pub(crate) fn protection_from_group(
 ) -> io::Result<Option<String>> {
     Ok(match OldContent::read(old).map_err(io::Error::other)? {
         OldContent::Nothing => None,
-        OldContent::Group(old) if old == owner => None,
+        OldContent::Group(old) if old.is_some() && old == owner => None,
         OldContent::Group(old) => Some(match old.zip(owner) {
             Some((old, new)) if old.cluster == new.cluster => {
                 format!("the backup of another group, with the id {}", old.group)

@@ -114,9 +114,11 @@ impl ClusterView {
                 }
                 hosts.map(|it| CatalogChange::Create(description, it, Some(token)))
             }
-            Order::RestoreSaved(description, host, token) => self
-                .restoring_hosts(&description, None)?
-                .map(|it| CatalogChange::Restore(description, it, host, token)),
+            Order::RestoreSaved(description, host, token) => {
+                self.check_not_overdue(&description.name)?;
+                self.restoring_hosts(&description, None)?
+                    .map(|it| CatalogChange::Restore(description, it, host, token))
+            }
             Order::Decided(change) => Some(change),
             Order::Adopt(description, id, founders, voters) => {
                 self.decide_adoption(description, id, founders, voters)?
@@ -200,6 +202,16 @@ impl ClusterView {
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
             return Err(PlacementError::Name);
         }
+        self.check_not_overdue(name)?;
+        match self.find(name) {
+            Ok(_) => Err(PlacementError::Exists(name.to_owned())),
+            Err(PlacementError::NoSuchGroup(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Fails if silent hosts may still serve a deleted group with this name.
+    fn check_not_overdue(&self, name: &str) -> Result<(), PlacementError> {
         let retirement = self.catalog.retirement_of_deleted(name);
         if let Some(overdue) = retirement.filter(|it| it.is_overdue) {
             let members = overdue.hosts.iter().filter(|&&it| self.is_member(it));
@@ -210,11 +222,7 @@ impl ClusterView {
                 return Err(PlacementError::MayStillServe { name, hosts });
             }
         }
-        match self.find(name) {
-            Ok(_) => Err(PlacementError::Exists(name.to_owned())),
-            Err(PlacementError::NoSuchGroup(_)) => Ok(()),
-            Err(error) => Err(error),
-        }
+        Ok(())
     }
 
     /// Fails unless the `usable` number of hosts can store the replicas of a policy, and some host

@@ -54,6 +54,12 @@ impl Description {
         self.origin.is_some_and(|it| it.is_inert)
     }
 
+    /// Returns whether both come from the same group of one backup, even if one was activated since.
+    pub(super) fn has_origin_of(&self, other: &Self) -> bool {
+        let source = |it: &Self| it.origin.map(|it| (it.backup, it.group));
+        source(self) == source(other)
+    }
+
     /// Lets the group run its timers and its effects.
     pub(super) fn activate(&mut self) {
         let origin = self.origin.filter(|it| *it != RestoreOrigin::INERT);

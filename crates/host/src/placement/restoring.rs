@@ -92,9 +92,7 @@ impl ClusterView {
                     "is being restored from the backup of one group. Wait for that, or delete it",
                 ),
                 (None, Some(_)) if skips => Ok(NameUse::Skipped),
-                (None, Some((_, it)))
-                    if continues && it.description.origin == description.origin =>
-                {
+                (None, Some((_, it))) if continues && it.description.has_origin_of(description) => {
                     Ok(NameUse::Own)
                 }
                 (None, _) => {
@@ -187,7 +185,7 @@ impl ClusterView {
     fn own_group(&self, description: &Description) -> Option<(GroupId, &Record)> {
         self.catalog
             .named(&description.name)
-            .filter(|(_, record)| record.description.origin == description.origin)
+            .filter(|(_, record)| record.description.has_origin_of(description))
     }
 
     /// Returns the groups from this backup that have lost their majority since they were complete.

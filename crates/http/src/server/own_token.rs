@@ -35,7 +35,7 @@ fn create(file: &Path) -> io::Result<()> {
     // A temporary file has the mode 0600 from its beginning.
     let mut new = NamedTempFile::new_in(file.parent().unwrap_or(file))?;
     writeln!(new, "{}", BASE64_URL_SAFE_NO_PAD.encode(secret))?;
-    new.as_file().sync_all()?;
+    almadia_host::log::File::sync(new.as_file())?;
     match new.persist_noclobber(file) {
         Err(it) if it.error.kind() != io::ErrorKind::AlreadyExists => Err(it.error),
         Ok(_) | Err(_) => Ok(()),
