@@ -293,10 +293,6 @@ impl LogCommand {
     ///
     /// `oldest` is the number of the oldest unfinished request of this host. This can be the change
     /// itself, so `oldest` is at most `id.number`.
-    #[expect(
-        clippy::missing_panics_doc,
-        reason = "text can always be written as JSON"
-    )]
     #[must_use]
     pub(crate) fn change_names(id: RequestId, oldest: u64, change: &NamesChange) -> Bytes {
         let json = serde_json::to_vec(change).expect("it is text");
