@@ -147,8 +147,8 @@ impl Host {
             bounds: Mutex::default(),
             releases: Mutex::default(),
             has_first_state: first != TypeId::of::<()>(),
-            connector: None,
             thread: Mutex::default(),
+            connector: None,
         };
         (host, mailbox)
     }
@@ -156,6 +156,16 @@ impl Host {
     /// Stores the thread of the runtime, which `drop` joins.
     fn set_thread(&self, thread: JoinHandle<()>) {
         *self.thread.lock() = Some(thread);
+    }
+
+    /// Fails if the caller blocks the runtime that carries the streams. The other hosts would look
+    /// unavailable for as long as it waits for them.
+    fn check_blocking_call(&self) -> std::io::Result<()> {
+        let has_peers = self.published.hosts.lock().members.wanted.len() > 1;
+        match self.connector.as_ref().filter(|_| has_peers) {
+            Some(connector) => connector.check_caller().map_err(std::io::Error::other),
+            None => Ok(()),
+        }
     }
 
     /// Queues a request in the mailbox of the engine, without waiting for it.

@@ -45,6 +45,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("recovery-unawaited", "a late member forwards calls to a lost leader after the recovery has returned", Scenario("a_recovery_waits_for_a_late_member")),
     ("deletion-unawaited", "a group answers after its deletion has returned", Runs(PLACEMENT, 0)),
     ("name-freed-early", "a deleted group answers after another caller has taken its name", Runs(PLACEMENT, 0)),
+    ("silent-quorum-ignored", "a name is used again while hosts that are cut off serve the deleted group", Scenario("a_name_stays_taken_while_its_group_is_cut_off")),
     ("recovered-serves-early", "a late member forwards calls to a lost leader after the recovered group has served one", Scenario("a_recovered_group_waits_for_a_late_member")),
     ("deleted-reopens", "a paused host opens a deleted group again", Scenario("a_deleted_group_does_not_open_after_a_rollback")),
     ("restore-serves-early", "callers get a restored group with a single copy", Scenario("a_restored_group_is_found_only_when_it_is_durable")),
@@ -53,6 +54,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("fence-split", "a fenced write is applied after a split", Runs(DATABASE, 0)),
     ("fence-repetition", "the retry of an applied write is reported as refused", Runs(DATABASE, 0)),
     ("latch-released-early", "a transaction releases its latches before it is applied", Runs(DATABASE, 0)),
+    ("plain-write-unlatched", "a transaction is evaluated before an earlier plain write is applied", Runs(DATABASE, 0)),
     ("refusal-unlogged", "a transaction without a command returns without an entry", Runs(DATABASE, 9)),
     // No read is stale.
     ("local-read-unconfirmed", "a local read does not ask the leader", Runs(DATABASE, 0)),
@@ -114,6 +116,8 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     // A backup is a consistent cut.
     ("cut-unpaused", "writes continue while a backup chooses its consistent cut", Scenario("a_backup_with_a_late_host_shows_one_moment")),
     ("backup-leader-changed", "a backup trusts a leader that was elected during its pause", Test("a_cut_needs_a_steady_leader_with_a_majority")),
+    ("partial-replaces", "a partial backup replaces the last copy of a group", Scenario("a_scheduled_backup_keeps_the_copy_of_a_lost_group")),
+    ("copy-active", "a copy repeats the effects of its original", Scenario("an_inert_copy_runs_no_timers_and_no_effects")),
     // A member leaves only when no group needs it.
     ("snapshot-replicas", "a snapshot has the first replicas, and not the present ones", Runs(GROUPS, 0)),
     ("removal-unconfirmed", "a host reports its own removal before the others know it", Test("a_host_reports_its_own_removal_only_after_the_confirmation")),

@@ -18,7 +18,7 @@ use super::stopwatch::measure_read;
 use super::writing::{GuardedCommand, OnOverload, WritePath};
 use crate::error::{CallError, WriteError};
 use crate::log::GroupId;
-use crate::machine::{Guard, Machine, Output, with_inert_flag};
+use crate::machine::{BackupLabel, Guard, Machine, Output, with_label};
 use crate::placement::report::GroupReport;
 use crate::placement::{
     GroupOrder, Order, Placeable, PlacementError, PlacementRequest, ReadRequest, decode_answer,
@@ -377,12 +377,16 @@ impl<M: Machine + Placeable> Placed<M> {
     /// # Errors
     ///
     /// If the group is deleted, this host stops, the leader cannot take a snapshot, or the file
-    /// cannot be written. An existing file with this name then stays unchanged.
+    /// cannot be written. Also if it has other content than a backup of this group in this cluster,
+    /// or if the call blocks the runtime of [`connect_with`](crate::HostBuilder::connect_with). An
+    /// existing file with this name then stays unchanged.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), PlacementError> {
+        let checked = self.client.host.check_blocking_call();
+        checked.map_err(|it| PlacementError::Backup(it.to_string()))?;
         loop {
             let mut download = block_on(StateDownload::begin(self))?;
-            let is_inert = download.is_inert;
-            let written = with_inert_flag(&mut download, is_inert)
+            let label = download.label.clone();
+            let written = with_label(&mut download, label)
                 .and_then(|mut it| backup::write(&mut it, path.as_ref()));
             // An error of the download takes precedence. False means that the leader has lost its
             // copy, so the loop starts again.
@@ -408,7 +412,7 @@ impl<M: Machine + Placeable> Placed<M> {
                 content.extend_from_slice(&download.chunk);
                 if download.is_last {
                     let mut all = Vec::new();
-                    let read = with_inert_flag(&content[..], download.is_inert)
+                    let read = with_label(&content[..], download.label)
                         .and_then(|mut it| it.read_to_end(&mut all));
                     return read
                         .map(|_| all)
@@ -541,7 +545,7 @@ struct StateDownload<'a, M> {
     next: u64,
     chunk: Bytes,
     is_last: bool,
-    is_inert: bool,
+    label: BackupLabel,
     /// The last result of `fetch_chunk` in `read`.
     outcome: PlacementResult<bool>,
 }
@@ -557,7 +561,10 @@ impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
         });
         Ok(Self {
             group,
-            is_inert: group.client.within_timeout(is_inert).await?,
+            label: BackupLabel {
+                name: Some(group.name().to_owned()),
+                is_inert: group.client.within_timeout(is_inert).await?,
+            },
             copy: group.client.ask(PlacementRequest::Number).await?,
             next: 0,
             chunk: Bytes::new(),

@@ -16,11 +16,11 @@ use super::placed::Placed;
 use super::replicated::Replicated;
 use super::timeout::within;
 use crate::log::GroupId;
-use crate::machine::{AnyReplica, Backup, Machine};
-use crate::membership::{CATALOG, HostId, ReplicaId};
+use crate::machine::{AnyReplica, Backup, BackupHead, Machine};
+use crate::membership::{CATALOG, FIRST_GROUP, HostId, ReplicaId};
 use crate::placement::{
-    Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
-    PlacementRequest, Policy, Record, RestoreOrigin, WatchContext,
+    CatalogChange, Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError,
+    PlacementReport, PlacementRequest, Policy, Record, RestoreOrigin, WatchContext,
 };
 use crate::recovery::recover_group;
 use crate::status::Status;
@@ -387,8 +387,9 @@ impl Placement {
     /// it. The name stays taken until then, even if this call times out: on all hosts, the calls
     /// wait that create or delete a group with this name, and so does [`group`](Self::group).
     ///
-    /// **Hosts that are cut off or far behind can still acknowledge calls to the old group**, if
-    /// they have a majority of its replicas. Stop them before you use the name again.
+    /// Hosts that are cut off can still serve the old group, if they have a majority of its
+    /// replicas. The call succeeds anyway, but a new group with this name gets
+    /// [`PlacementError::MayStillServe`] until they have stopped it, or have left the cluster.
     ///
     /// # Errors
     ///
@@ -410,6 +411,35 @@ impl Placement {
             }
         };
         self.client.within_timeout(delete).await
+    }
+
+    /// Frees the name of a deleted group that hosts [may still
+    /// serve](PlacementError::MayStillServe). Does nothing for any other name.
+    ///
+    /// **If these hosts run, they acknowledge writes that a new group with this name lacks.** Switch
+    /// them off first. When they return, keep their clients away until they are ready.
+    ///
+    /// # Errors
+    ///
+    /// If placement is not enabled, or this host stops.
+    pub async fn force_unsafe_reuse(&self, name: &str) -> Result<(), PlacementError> {
+        let free = async {
+            self.client.sync_catalog().await?;
+            self.await_deletion(name).await?;
+            let own = name.to_owned();
+            let end = self.client.inspect(move |context| {
+                let retirement = context.view.catalog.retirement_of_deleted(&own);
+                let after = retirement.filter(|it| it.is_overdue)?.began_after;
+                Some(Order::Decided(CatalogChange::Retired(own.clone(), after)))
+            });
+            if let Some(order) = end.await? {
+                // The catalog refuses the command only if the retirement has ended meanwhile.
+                let request = |caller| PlacementRequest::Order(order, caller);
+                self.client.try_submit(request).await?;
+            }
+            Ok(())
+        };
+        self.client.within_timeout(free).await
     }
 
     /// Commits the deletion of the group that has this name now. Returns its id, and the hosts that
@@ -540,8 +570,10 @@ impl Placement {
     /// Creates a group from a backup of a [placed](Placed::backup) or [another](Replicated::backup)
     /// group. This host gets the first replica. The call needs a majority of the hosts for its
     /// replicas, and returns when those have the data. Until then, other callers get
-    /// [`PlacementError::Restoring`], and the group runs no timers and no effects. The copy of an
-    /// inert group is inert.
+    /// [`PlacementError::Restoring`], and the group runs no timers and no effects.
+    ///
+    /// A group that gets another name than it had stays inert until you [`activate`](Self::activate)
+    /// it. So does the copy of an inert group, and that of a group which still exists.
     ///
     /// # Errors
     ///
@@ -580,13 +612,7 @@ impl Placement {
     ) -> Result<Placed<M>, PlacementError> {
         let mut description = self.describe::<M>(kind, name, policy)?;
         let restore = async {
-            let content = backup();
-            if self
-                .client
-                .ask(|caller| PlacementRequest::IsInert(content, caller))
-                .await?
-            {
-                // The copy of an inert group must run no timers and no effects either.
+            if self.must_be_inert(backup(), name).await? {
                 description.origin = Some(RestoreOrigin::INERT);
             }
             self.client.wait_for_version(&description).await?;
@@ -594,6 +620,49 @@ impl Placement {
         };
         let id = self.client.within_timeout(restore).await?;
         Ok(Placed::new(&self.client, id, name))
+    }
+
+    /// Returns whether a group with this name and this backup could repeat the timers and the
+    /// effects of another one.
+    async fn must_be_inert(&self, backup: Backup, name: &str) -> PlacementResult<bool> {
+        let head = self
+            .client
+            .ask(|caller| PlacementRequest::ReadHead(backup, caller));
+        let BackupHead { owner, label } = head.await?;
+        if label.is_inert || label.name.is_some_and(|it| it != name) {
+            return Ok(true);
+        }
+        // The backup need not have a name.
+        let published = &self.client.host.published;
+        let cluster = published.hosts.lock().cluster;
+        let Some(id) = owner
+            .filter(|it| Some(it.cluster) == cluster)
+            .map(|it| it.group)
+        else {
+            return Ok(false);
+        };
+        self.client.sync_catalog().await?;
+        let is_on_all_hosts = id == FIRST_GROUP || published.groups.lock().contains(&id);
+        let is_placed = self
+            .client
+            .inspect(move |context| context.view.catalog.get(id).is_some());
+        Ok(is_on_all_hosts || is_placed.await?)
+    }
+
+    /// Lets an [inert](crate::Restore::inert) group run its timers and its effects from now on.
+    /// **This includes those that the original has run since the backup.** Does nothing for another
+    /// group.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such group, or if the upgrade of the cluster is not finalized.
+    pub async fn activate(&self, name: &str) -> Result<(), PlacementError> {
+        let activate = async {
+            self.client.sync_formats().await?;
+            let order = Order::Group(name.to_owned(), None, GroupOrder::Activate);
+            self.client.submit(order).await.map(drop)
+        };
+        self.client.within_timeout(activate).await
     }
 
     /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the

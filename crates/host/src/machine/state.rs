@@ -48,6 +48,14 @@ pub(crate) struct Owner {
     pub(crate) group: GroupId,
 }
 
+/// What a restore has to know about a placed group. Earlier releases write no name.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct BackupLabel {
+    pub(crate) name: Option<String>,
+    /// Whether the group must run no timers and no effects.
+    pub(crate) is_inert: bool,
+}
+
 /// The data that the host replicates together with the state machine. It is the same on all hosts.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicatedState {
@@ -62,8 +70,8 @@ pub(crate) struct ReplicatedState {
     pub(crate) owner: Option<Owner>,
     pub(crate) roles: Option<Arc<Roles>>,
     pub(crate) directed: Option<Arc<Directed>>,
-    /// Only a backup has this [flag](super::inert).
-    pub(super) is_inert: bool,
+    /// Only a backup has this [label](super::label).
+    pub(super) label: BackupLabel,
 }
 
 /// The fields that the first release of the format lacks.
@@ -83,6 +91,8 @@ struct Extras {
     file: Option<FilePrefix>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_inert: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
 }
 
 impl ReplicatedState {
@@ -330,7 +340,8 @@ impl ReplicatedState {
             adopted: ids.adopted.clone(),
             roles: self.roles.clone(),
             directed: self.directed.clone(),
-            is_inert: self.is_inert,
+            is_inert: self.label.is_inert,
+            name: self.label.name.clone(),
             file,
         };
         if extras != Extras::default() {
@@ -388,7 +399,10 @@ impl ReplicatedState {
             return Err(ReplicaError::UnknownSnapshot);
         }
         self.members = Arc::new(members);
-        self.is_inert = extras.is_inert;
+        self.label = BackupLabel {
+            name: extras.name,
+            is_inert: extras.is_inert,
+        };
         self.owner = extras.owner;
         self.roles = extras.roles;
         self.directed = extras.directed;

@@ -258,6 +258,10 @@ pub(crate) enum CatalogChange {
     AmendAndRetire(Amendment),
     /// Ends the retirement of this name that began after this index.
     Retired(String, u64),
+    /// Like `DeleteAndRetire`, but the retirement lasts for as long as the group may have a quorum.
+    DeleteAndOutlast(GroupId, u64),
+    /// These hosts have not confirmed the retirement of this name that began after this index.
+    Overdue(String, u64, Vec<HostId>),
 }
 
 impl CatalogChange {
@@ -280,7 +284,9 @@ impl CatalogChange {
             | Self::Balance(_)
             | Self::DeleteAndRetire(..)
             | Self::AmendAndRetire(_)
-            | Self::Retired(..) => false,
+            | Self::Retired(..)
+            | Self::DeleteAndOutlast(..)
+            | Self::Overdue(..) => false,
         }
     }
 }
@@ -322,6 +328,8 @@ pub(crate) enum GroupChange {
     Delete,
     /// The recovery with this term has ended before the adoption of the group.
     Recovered(u64),
+    /// An inert group runs its timers and its effects from now on.
+    Activate,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -487,7 +495,15 @@ impl Catalog {
             }
             CatalogChange::Amend(amendment) => self.amend(amendment),
             CatalogChange::AmendAndRetire(amendment) => self.amend_and_retire(amendment),
-            CatalogChange::DeleteAndRetire(id, epoch) => return self.delete_and_retire(id, epoch),
+            CatalogChange::DeleteAndRetire(id, epoch) => {
+                return self.delete_and_retire(id, epoch, false);
+            }
+            CatalogChange::DeleteAndOutlast(id, epoch) => {
+                return self.delete_and_retire(id, epoch, true);
+            }
+            CatalogChange::Overdue(name, after, silent) => {
+                self.prolong_retirement(name, after, &silent)?
+            }
             CatalogChange::Retired(name, began_after) => self.end_retirement(name, began_after)?,
             CatalogChange::Reserve(names) => self.reserve(names)?,
             CatalogChange::Abandon => return Some(self.abandon()),
@@ -687,6 +703,7 @@ impl Catalog {
                 record.found_on(&[replica.host()])?;
             }
             GroupChange::Recovered(term) => record.note_recovery(term)?,
+            GroupChange::Activate => record.description.activate(),
             GroupChange::Delete => {
                 // Only the log of a parent shows whether its child has begun.
                 if record.child.is_some() {

@@ -109,6 +109,7 @@ impl CatalogCopy {
         Self {
             view: ClusterView {
                 records_retirements: storage.metadata.formats.has(Features::RETIREMENTS),
+                has_safe_defaults: storage.metadata.formats.has(Features::SAFE_DEFAULTS),
                 ..ClusterView::default()
             },
             versions: BTreeMap::new(),
@@ -207,6 +208,7 @@ impl CatalogCopy {
     /// stored formats that the cluster has begun to use.
     pub(crate) const fn use_formats(&mut self, formats: Features) {
         self.view.records_retirements = formats.has(Features::RETIREMENTS);
+        self.view.has_safe_defaults = formats.has(Features::SAFE_DEFAULTS);
     }
 
     /// Writes the current index of the catalog to the WAL, so that this host never acts on an older
@@ -367,9 +369,9 @@ impl CatalogCopy {
         );
     }
 
-    /// Proposes the end of the retirement of a name that began after this index.
-    pub(super) fn end_retirement(&mut self, name: String, began_after: u64) {
-        self.add(CatalogChange::Retired(name, began_after), None, None);
+    /// Proposes a command that ends or prolongs a retirement.
+    pub(super) fn propose_retirement(&mut self, change: CatalogChange) {
+        self.add(change, None, None);
     }
 
     /// Turns the call of a user into a command, and proposes it. If the call has to wait, the
@@ -409,6 +411,14 @@ impl CatalogCopy {
         );
     }
 
+    /// Notes the members that are still joining. Call this at each tick, and before each read of the
+    /// catalog, with which a decision about a restore begins.
+    pub(crate) fn note_joining(&mut self, groups: &GroupsView) {
+        let listed = BTreeSet::from_iter(self.view.catalog.members().values());
+        let joining = groups.wanted().staying().filter(|it| !listed.contains(it));
+        self.view.joining = joining.cloned().collect();
+    }
+
     /// Passes the waiting commands to the catalog. Ends them if this host no longer takes part in
     /// it.
     pub(crate) fn send(&mut self, groups: &mut Groups) {
@@ -431,7 +441,6 @@ impl CatalogCopy {
         let replica = groups.get(CATALOG);
         let context = WatchContext {
             view: &self.view,
-            wanted: groups.wanted(),
             versions: &self.versions,
             is_enabled: self.is_enabled(),
             has_leader: replica.is_some_and(|it| it.leader().is_some()),

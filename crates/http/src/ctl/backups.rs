@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use almadia_host::log::File as _;
 use almadia_host::{
     BackupError, BackupFile, BackupSummary, GroupBackup, NewBackup, inspect_directory,
 };
@@ -16,7 +17,7 @@ use tokio::task::spawn_blocking;
 
 use super::arguments::{Policy, Restore};
 use super::session::{Call, Reply, Session};
-use super::streams::{is_pipe, is_standard_output, make_private, standard_output};
+use super::streams::{is_pipe, is_standard_output, standard_output};
 use super::terminal::{ask, remark};
 use crate::client::connection::{broken, escape};
 use crate::error::{Error, ErrorKind};
@@ -66,14 +67,11 @@ fn open_stream(path: &Path) -> io::Result<Option<File>> {
         .transpose()
 }
 
-/// Only a complete backup replaces a file, and only an earlier backup.
-fn check_target(path: &Path, is_partial: bool) -> Result<(), &'static str> {
+/// Not even `--overwrite` replaces a file that is no backup, because scripts pass it.
+fn check_target(path: &Path) -> Result<(), &'static str> {
     let is_backup = || BackupFile::recognizes(path).unwrap_or(false);
     match path.metadata() {
         Ok(found) if found.len() == 0 => Ok(()),
-        Ok(_) if is_partial => {
-            Err("it may have groups that a partial backup lacks. Name a new file")
-        }
         Ok(_) if !is_backup() => Err("it exists, and is no backup. Name another file"),
         Ok(_) | Err(_) => Ok(()),
     }
@@ -95,7 +93,7 @@ pub(super) async fn save(
             .and_then(|()| io::copy(&mut file, &mut stream))
             .map_err(unwritable)?;
         if stream.metadata().is_ok_and(|it| it.is_file()) {
-            stream.sync_all().map_err(unwritable)?;
+            stream.sync().map_err(unwritable)?;
         }
         return Ok(describe(session, "", &summary));
     }
@@ -125,10 +123,7 @@ async fn replace(
     overwrites: bool,
 ) -> Result<Reply, Error> {
     let mut new = NewBackup::create(path).map_err(Error::invalid)?;
-    check_target(path, is_partial).map_err(|it| failure(path, it))?;
-    if !path.exists() {
-        make_private(new.file());
-    }
+    check_target(path).map_err(|it| failure(path, it))?;
     let summary = download(session, (new.file(), path), is_partial).await?;
     match (!overwrites).then(|| summary.may_replace(path)) {
         Some(Err(BackupError::Protected(reason))) => {
@@ -222,7 +217,9 @@ pub(super) async fn restore(session: &Session, given: Restore) -> Result<Reply, 
             "Only placed groups are restored. If other groups have data, start a new cluster with `PROGRAM SETTINGS --restore FILE`.",
         );
     }
-    if !given.inert {
+    if given.new_name.is_some() && given.new_name != given.group {
+        remark("The copy runs no timers and no effects until `almadiactl group activate`.");
+    } else if !given.inert {
         remark(
             "Restored groups run their timers and their pending effects, even those that have run since the backup. A copy for inspection needs --inert.",
         );

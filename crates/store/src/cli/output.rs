@@ -9,7 +9,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use almadia_host::log::sync_name;
+use almadia_host::log::{File as _, persist};
 use tempfile::NamedTempFile;
 
 use crate::Failure;
@@ -82,7 +82,7 @@ pub(super) async fn replace<T>(
             old => Some(old?),
         };
         let target = chain(path).last().unwrap_or_default();
-        let mut incomplete = temporary(&target, old.is_some())?;
+        let mut incomplete = temporary(&target)?;
         let result = write(incomplete.as_file_mut()).await?;
         complete(incomplete, &target, old)?;
         Ok(result)
@@ -95,12 +95,11 @@ pub(super) async fn replace<T>(
         })
 }
 
-fn temporary(target: &Path, exists: bool) -> io::Result<NamedTempFile> {
+fn temporary(target: &Path) -> io::Result<NamedTempFile> {
     let folder = target.parent().unwrap_or(target);
     fs::metadata(folder)?;
-    // The umask applies to a new file. An old one may be secret, so its successor begins as a
-    // private file.
-    let mode = Permissions::from_mode(if exists { 0o600 } else { 0o660 });
+    // The successor of an old file gets its mode when it is complete.
+    let mode = Permissions::from_mode(0o600);
     let mut builder = tempfile::Builder::new();
     let created = builder
         .suffix(".incomplete")
@@ -112,7 +111,7 @@ fn temporary(target: &Path, exists: bool) -> io::Result<NamedTempFile> {
 
 fn complete(mut incomplete: NamedTempFile, target: &Path, old: Option<Metadata>) -> io::Result<()> {
     incomplete.rewind()?;
-    incomplete.as_file().sync_all()?;
+    incomplete.as_file().sync()?;
     if let Some(old) = old {
         if old.nlink() > 1
             || fchown(incomplete.as_file(), Some(old.uid()), Some(old.gid())).is_err()
@@ -121,14 +120,13 @@ fn complete(mut incomplete: NamedTempFile, target: &Path, old: Option<Metadata>)
         }
         incomplete.as_file().set_permissions(old.permissions())?;
     }
-    incomplete.persist(target)?;
-    sync_name(target)
+    persist(incomplete, target)
 }
 
 /// Copies the content into a file whose other names or whose owner a new file would lose.
 fn overwrite(path: &Path, mut content: NamedTempFile) -> io::Result<()> {
     let mut file = File::create(path)?;
-    let Err(error) = io::copy(&mut content, &mut file).and_then(|_| file.sync_all()) else {
+    let Err(error) = io::copy(&mut content, &mut file).and_then(|_| file.sync()) else {
         return Ok(());
     };
     let (_, kept) = content.keep()?;
@@ -156,6 +154,7 @@ mod tests {
         let read = |path| fs::read_to_string(path).unwrap();
         symlink("file", &link).unwrap();
         write(&link, "new").await.unwrap();
+        assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o600);
         fs::set_permissions(&file, Permissions::from_mode(0o640)).unwrap();
         write(&link, "replaced").await.unwrap();
         assert_eq!(

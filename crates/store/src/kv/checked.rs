@@ -17,11 +17,12 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use almadia_host::log;
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 use thiserror::Error;
@@ -117,9 +118,11 @@ fn sum_of(page: &[u8]) -> u32 {
     crc32fast::hash(page).max(1)
 }
 
+/// Opens a file, or creates one that only its owner can read.
 fn open(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options
+        .mode(0o600)
         .read(true)
         .write(true)
         .create(true)
@@ -247,7 +250,10 @@ impl Files {
             (bytes(&sums.pages), std::mem::take(&mut sums.changed))
         };
         let is_new = valid.is_none();
-        let file = valid.map_or_else(|| File::create(path), Ok)?;
+        let file = valid.map_or_else(|| open(path), Ok)?;
+        if is_new {
+            file.set_len(0)?;
+        }
         for (at, block) in list
             .chunks(PAGE_BYTES)
             .enumerate()
@@ -260,7 +266,7 @@ impl Files {
             &[&MAGIC[..], &bytes(&[before, after, sum_of(&list)])].concat(),
             0,
         )?;
-        file.sync_data()?;
+        log::File::sync(&file)?;
         Ok(file)
     }
 }
@@ -316,7 +322,7 @@ impl StorageBackend for CheckedFile {
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        Ok(self.0.data.sync_data()?)
+        Ok(log::File::sync(&self.0.data)?)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {

@@ -13,6 +13,7 @@ use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, SMALL_LOG_BYTES, name};
 use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::faults::Fault;
+use crate::service::operator::Operator;
 use crate::service::world::World;
 
 /// Begins with a paused planner, and with one group on the machines 1 to 3. Only machine 0 votes in
@@ -39,7 +40,12 @@ pub(super) fn begin_with_group(world: &mut World<'_>, hosts: usize) -> u64 {
 }
 
 pub(super) fn create_with_data(world: &mut World<'_>) -> u64 {
-    world.create_placed(0);
+    create_with_replicas(world, 3)
+}
+
+pub(super) fn create_with_replicas(world: &mut World<'_>, replicas: usize) -> u64 {
+    let (sort, policy) = (world.cluster.config.first, Policy::replicas(replicas));
+    world.operate(|_, console| Operator::create_placed(console, 0, sort, policy));
     world.wait_for_calls("create");
     let id = *world
         .operator
