@@ -42,5 +42,5 @@ pub(crate) use self::placed::{
 pub(crate) use self::probation::Probation;
 pub(crate) use self::reset::{ClusterInventory, Reset, next_recovery_term, recovery_term_of};
 pub(crate) use self::roles::{ClusterChange, Exchange, NO_ROLES, RoleChange, Roles, Wanted};
-pub(crate) use self::starts::{Attempt, Start, Starts, Verdict};
+pub(crate) use self::starts::{Start, StartAttempt, Starts, Verdict};
 pub(crate) use self::steps::{Goal, LeaderView, Step, naming};

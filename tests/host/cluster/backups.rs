@@ -24,7 +24,8 @@ fn a_backup_replaces_only_one_with_no_other_groups() {
     host.admin().backup().save(&whole).unwrap();
     let whole = BackupFile::open(whole).unwrap();
     // Each way to write a file, with the ways whose files it may replace.
-    let ways: [(&dyn Fn(&Path) -> bool, &[usize]); 6] = [
+    type Save<'a> = &'a dyn Fn(&Path) -> bool;
+    let ways: [(Save<'_>, &[usize]); 6] = [
         (&|it| host.admin().backup().save(it).is_ok(), &[0, 1, 2, 3]),
         (&|it| host.backup_only_this_group(it).is_ok(), &[1]),
         (&|it| group.backup(it).is_ok(), &[2, 3]),

@@ -299,7 +299,7 @@ fn a_service_is_split_backed_up_and_restored() {
         matches!(block_on(low.query(1)), Err(PlacementError::Machine(it)) if it.contains("no such word"))
     );
     assert_eq!(
-        block_on(high.call_once("n", Edit::Add("o".to_owned()))),
+        block_on(high.call_once("n", Edit::Add("n".to_owned()))),
         Ok(2)
     );
 

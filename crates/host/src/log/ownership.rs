@@ -34,10 +34,11 @@ pub(super) fn check(files: &impl Files, names: &[String]) -> Result<(), LogError
             END_FILE if is_new => End::open(files).map(|it| it.durable_range.is_some()),
             _ => continue,
         };
-        let is_own = is_own.or_else(|error| match error.kind() {
-            // A link without a target counts as not found.
-            io::ErrorKind::IsADirectory | io::ErrorKind::NotFound => Ok(false),
-            _ => Err(error),
+        // A link without a target counts as not found.
+        let is_no_file = [io::ErrorKind::IsADirectory, io::ErrorKind::NotFound];
+        let is_own = is_own.or_else(|error| match is_no_file.contains(&error.kind()) {
+            true => Ok(false),
+            false => Err(error),
         });
         if !is_own.map_err(io_error_of(name))? {
             return Err(LogError::Foreign { file: name.clone() });

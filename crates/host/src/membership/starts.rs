@@ -38,12 +38,12 @@ pub struct Start {
     /// The first start since a peer has last admitted the directory, which can be this one. 0.1.4
     /// neither sends nor stores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub first_attempt: Option<Attempt>,
+    pub first_attempt: Option<StartAttempt>,
 }
 
 /// The numbers of a start that may not have reached any peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attempt {
+pub struct StartAttempt {
     pub(crate) count: u32,
     pub(crate) random: u64,
     pub(crate) last_write: u64,
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn further_starts_do_not_make_a_copy_new() {
         let after = |(count, random, last_write), start| Start {
-            first_attempt: Some(Attempt {
+            first_attempt: Some(StartAttempt {
                 count,
                 random,
                 last_write,

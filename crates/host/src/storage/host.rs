@@ -11,7 +11,7 @@ use crate::clock::Tick;
 use crate::error::OpenError;
 use crate::files::{AnyFiles, Files};
 use crate::log::{Batch, GroupId, GroupLog, Log, LogError, has_log};
-use crate::membership::{Attempt, Features, HostFence, HostId, Identity, Start, Starts};
+use crate::membership::{Features, HostFence, HostId, Identity, Start, StartAttempt, Starts};
 use crate::settings::Settings;
 use crate::small::SortedMap;
 use crate::snapshots::{Snapshots, foreign_name};
@@ -101,7 +101,7 @@ pub(crate) struct HostMetadata {
     pub(crate) lease_millis: Option<u64>,
     /// See [`Start::first_attempt`]. `None` once a peer has admitted the last start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) first_attempt: Option<Attempt>,
+    pub(crate) first_attempt: Option<StartAttempt>,
     /// The name of this host, while it cannot change because the cluster has other members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fixed_name: Option<String>,
@@ -194,7 +194,7 @@ impl HostDirectory {
         metadata.lease_millis = metadata.lease_millis.max(settings.lease_millis());
         // This is read before anything is written.
         let (count, last_write) = (metadata.starts, log.group(HOST).last_write());
-        let attempt = Attempt {
+        let attempt = StartAttempt {
             count,
             random: random.id(),
             last_write,

@@ -58,30 +58,9 @@ pub(super) fn routes(
             .clamp(MIN_KEY_TIME, (2 * gate.limits.timeout).max(MIN_KEY_TIME)),
     });
     let post = |path| (Method::POST, path, Role::Tenant);
-    let ([call, query], listen) = ([(); 2].map(|()| Arc::clone(&calls)), Arc::clone(&watch));
+    let (query, listen) = (Arc::clone(&calls), Arc::clone(&watch));
     let mut routes = vec![
-        Route::new(
-            post("/groups/{name}/call"),
-            ("call", "Applies a command, and returns its reply"),
-            move |request, body| Arc::clone(&call).call(request, body),
-        )
-        .takes(JSON, schemas.of(Part::Command))
-        .returns_json(schemas.of(Part::Reply))
-        .parameter(
-            ("header", KEY, false),
-            "string",
-            "Only the first command with this key is applied",
-        )
-        .parameter(
-            ("header", AGE, false),
-            "integer",
-            "In a repetition: the time since the first attempt",
-        )
-        .parameter(
-            ("header", RELEASED, false),
-            "string",
-            "Earlier keys whose only attempt was answered, separated by spaces. The group can forget them",
-        ).parameter(("header", TIMEOUT, false), "integer", "The time for which the caller waits. An overloaded host does not send a command that would miss it"),
+        command(Arc::clone(&calls), schemas),
         Route::new(
             post("/groups/{name}/query"),
             ("query", "Returns the answer to a question"),
@@ -122,6 +101,38 @@ pub(super) fn routes(
     ];
     routes.extend((!calls.services.creatable.is_empty()).then(|| creation(calls)));
     routes
+}
+
+fn command(calls: Arc<Calls>, schemas: &Schemas) -> Route {
+    Route::new(
+        (Method::POST, "/groups/{name}/call", Role::Tenant),
+        ("call", "Applies a command, and returns its reply"),
+        move |request, body| Arc::clone(&calls).call(request, body),
+    )
+    .takes(JSON, schemas.of(Part::Command))
+    .returns_json(schemas.of(Part::Reply))
+    .parameter(
+        ("header", KEY, false),
+        "string",
+        "Only the first command with this key is applied",
+    )
+    .parameter(
+        ("header", AGE, false),
+        "integer",
+        "In a repetition: the time since the first attempt",
+    )
+    .parameter(
+        ("header", RELEASED, false),
+        "string",
+        "Earlier keys whose only attempt was answered, separated by spaces. \
+         The group can forget them",
+    )
+    .parameter(
+        ("header", TIMEOUT, false),
+        "integer",
+        "The time for which the caller waits. \
+         An overloaded host does not send a command that would miss it",
+    )
 }
 
 fn creation(calls: Arc<Calls>) -> Route {

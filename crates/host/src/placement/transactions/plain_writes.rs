@@ -49,7 +49,7 @@ impl PlainWrites {
         }
     }
 
-    pub(super) const fn are_waiting(&self) -> bool {
+    pub(super) fn are_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 

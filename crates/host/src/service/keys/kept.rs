@@ -21,7 +21,7 @@ const REPLY_BYTES: u64 = 80;
 const MAX_RELEASED: usize = 65536;
 
 /// The time at which a key expires, and its id.
-type Place = (u64, KeyId);
+type KeyPlace = (u64, KeyId);
 
 #[derive(Clone, Copy, Debug)]
 struct FirstCall {
@@ -43,10 +43,10 @@ const PIECE_BYTES: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub(super) struct KeptKeys {
     until: HashMap<KeyId, u64>,
-    calls: BTreeMap<Place, FirstCall>,
-    results: BTreeMap<Place, Box<[u8]>>,
+    calls: BTreeMap<KeyPlace, FirstCall>,
+    results: BTreeMap<KeyPlace, Box<[u8]>>,
     result_bytes: u64,
-    released: BTreeSet<Place>,
+    released: BTreeSet<KeyPlace>,
 }
 
 impl KeptKeys {
@@ -102,7 +102,7 @@ impl KeptKeys {
         (!self.calls.is_empty()).then_some(StoredKeys(pieces))
     }
 
-    fn place(&self, id: KeyId) -> Option<Place> {
+    fn place(&self, id: KeyId) -> Option<KeyPlace> {
         Some((*self.until.get(&id)?, id))
     }
 
@@ -171,7 +171,7 @@ impl KeptKeys {
     }
 
     /// Each result has at least one byte, so an empty one stands for none.
-    fn insert(&mut self, place: Place, call: FirstCall, result: &[u8]) {
+    fn insert(&mut self, place: KeyPlace, call: FirstCall, result: &[u8]) {
         self.until.insert(place.1, place.0);
         self.calls.insert(place, call);
         if !result.is_empty() {
@@ -186,14 +186,14 @@ impl KeptKeys {
         oldest.map(|it| self.remove(it)).is_some()
     }
 
-    fn remove(&mut self, place: Place) {
+    fn remove(&mut self, place: KeyPlace) {
         self.until.remove(&place.1);
         self.calls.remove(&place);
         self.released.remove(&place);
         self.remove_result(place);
     }
 
-    fn remove_result(&mut self, place: Place) {
+    fn remove_result(&mut self, place: KeyPlace) {
         let result = self.results.remove(&place);
         self.result_bytes -= result.map_or(0, |it| REPLY_BYTES + it.len() as u64);
     }

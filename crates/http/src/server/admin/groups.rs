@@ -95,6 +95,13 @@ pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
 }
 
 pub(super) fn changes(admin: &Arc<Admin>) -> Vec<Route> {
+    let mut routes = life_cycle(admin);
+    routes.extend(placement(admin));
+    routes
+}
+
+/// The routes that begin or end the work of a group.
+fn life_cycle(admin: &Arc<Admin>) -> Vec<Route> {
     vec![
         admin.route(
             (Method::PUT, "/admin/groups/{name}"),
@@ -140,6 +147,12 @@ pub(super) fn changes(admin: &Arc<Admin>) -> Vec<Route> {
                 Reply::done(format!("{name:?} runs its timers and its effects"))
             },
         ),
+    ]
+}
+
+/// The routes that change where a group runs.
+fn placement(admin: &Arc<Admin>) -> Vec<Route> {
+    vec![
         admin.route(
             (Method::POST, "/admin/groups/{name}/policy"),
             (
