@@ -230,7 +230,7 @@ fn answer(host: &Replicated<()>, request: Request) -> Result<Value, Failure> {
             let (backup, name, file) = (
                 BackupFile::open(&path)?,
                 account.to_string(),
-                path.with_extension("one"),
+                path.with_extension(account.to_string()),
             );
             let saved = backup.summary().group(&name);
             let id = saved.ok_or("the backup lacks this group")?.id;

@@ -209,7 +209,9 @@ impl Groups {
         group.review_tick_coalescing(load.is_many(load.awake) && self.scheduler.may_sleep(id));
         start_tasks_of_tick(group, &mut self.jobs);
         // A replica that cannot lead, or is leaving, regularly reminds its leader of this.
-        let declines = self.view.now % DECLINE_TICKS == 0 && group.raft.declines_leadership();
+        // A suspect one has just handed over, and its successor could otherwise hand back first.
+        let is_due = self.view.now % DECLINE_TICKS == 0 || group.is_suspect();
+        let declines = is_due && group.raft.declines_leadership();
         if declines {
             if let Some(leader) = group.other_leader() {
                 transport.send_to_replica(leader, Frame::Ineligible(id));

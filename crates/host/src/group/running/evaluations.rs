@@ -159,7 +159,7 @@ impl RunningGroup {
     }
 
     /// Returns whether this replica should not lead, because its storage engine may be broken.
-    pub(super) fn is_suspect(&self) -> bool {
+    pub(in crate::group) fn is_suspect(&self) -> bool {
         let (health, now) = (self.evaluations.as_deref(), self.raft.current_tick());
         health.is_some_and(|it| it.current_suspicion(now).is_some())
     }

@@ -297,10 +297,18 @@ impl RunningGroup {
         let is_comparable = |it: &Checks| {
             it.divergence != Divergence::Ignore && it.has_one_version(self.raft.current_tick())
         };
+        // A replica that is behind could not compare, and the entry would start its catch-up again.
+        let node = self.raft.node();
+        let members = node.membership().members();
+        let is_behind = |id| {
+            let stored = node.progress(id).map(|it| it.match_index());
+            id != node.id() && !stored.is_some_and(|it| self.raft.has_caught_up(it))
+        };
         self.is_leader()
             && !self.is_paused()
             && !self.raft.is_disk_full()
-            && self.raft.node().membership().members().len() > 1
+            && members.len() > 1
+            && !members.into_iter().any(is_behind)
             && self.service().is_some_and(is_comparable)
     }
 
