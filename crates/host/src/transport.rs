@@ -75,7 +75,7 @@ use self::peer_settings::KnownSettings;
 use self::receiving::{Appended, Receiving};
 use self::sending::{FileChunk, Sending};
 use self::streams::Produced;
-use self::succession::Probe;
+use self::succession::StartProbe;
 use self::traffic::Measurements;
 use self::wire::Purpose;
 use crate::event_log::EventLog;
@@ -154,7 +154,7 @@ fn job(work: impl FnOnce() -> Option<TransferJobResult> + Send + 'static) -> Tra
 /// The use of a link, which decides where its events go.
 enum Role {
     Greeting(String),
-    Probing(Probe),
+    Probing(StartProbe),
     Channel(HostId, ChannelKind),
     Sending(HostId),
     Asking(HostId, RequestStream),

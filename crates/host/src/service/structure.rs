@@ -46,7 +46,7 @@ pub(super) struct Difference {
     pub(super) field: String,
     /// The first place.
     pub(super) path: String,
-    labels: Vec<Label>,
+    labels: Vec<PathLabel>,
     pub(super) count: u64,
     /// Whether all these values are [blank](Value::is_blank), and whether all are `None`.
     pub(super) is_blank: bool,
@@ -68,13 +68,13 @@ impl Difference {
         );
         let around = self.labels.len().saturating_sub(ends_with_field.into());
         for label in &mut self.labels[..around] {
-            if matches!(label, Label::Name(name) if !names.contains(&**name)) {
-                *label = Label::Key;
+            if matches!(label, PathLabel::Name(name) if !names.contains(&**name)) {
+                *label = PathLabel::Key;
             }
         }
         let field = self.labels.iter().rev().find_map(|it| match it {
-            Label::Name(name) => Some(name.clone()),
-            Label::Key | Label::Index(_) => None,
+            PathLabel::Name(name) => Some(name.clone()),
+            PathLabel::Key | PathLabel::Index(_) => None,
         });
         (self.field, self.path) = (field.unwrap_or_default(), describe_path(&self.labels));
     }
@@ -82,7 +82,7 @@ impl Difference {
 
 /// A step of a path, as messages show it.
 #[derive(Debug)]
-enum Label {
+enum PathLabel {
     Name(String),
     /// A key of a map.
     Key,
@@ -90,14 +90,14 @@ enum Label {
 }
 
 /// Returns a path as a text such as `users[3].sessions[*].name`.
-fn describe_path(labels: &[Label]) -> String {
+fn describe_path(labels: &[PathLabel]) -> String {
     let mut text = String::new();
     for label in labels {
         let _infallible = match label {
-            Label::Name(name) if text.is_empty() => write!(text, "{name}"),
-            Label::Name(name) => write!(text, ".{name}"),
-            Label::Key => write!(text, "[*]"),
-            Label::Index(at) => write!(text, "[{at}]"),
+            PathLabel::Name(name) if text.is_empty() => write!(text, "{name}"),
+            PathLabel::Name(name) => write!(text, ".{name}"),
+            PathLabel::Key => write!(text, "[*]"),
+            PathLabel::Index(at) => write!(text, "[{at}]"),
         };
     }
     text
@@ -506,8 +506,8 @@ impl<'a> DifferenceWalk<'a> {
             return None;
         }
         let labels = self.path.iter().map(|step| match *step {
-            PathStep::Key(key) => short_name(key).map_or(Label::Key, Label::Name),
-            PathStep::Index(at) => Label::Index(at),
+            PathStep::Key(key) => short_name(key).map_or(PathLabel::Key, PathLabel::Name),
+            PathStep::Index(at) => PathLabel::Index(at),
         });
         known.labels = labels.collect();
         known.path = describe_path(&known.labels);

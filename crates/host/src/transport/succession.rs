@@ -18,14 +18,14 @@ use crate::membership::{Features, Greeting, Start};
 use crate::tuning::{PING_INTERVAL, SUCCESSION_TIMEOUT};
 
 /// A request for the greeting of the earlier start of a caller.
-pub(super) struct Probe {
+pub(super) struct StartProbe {
     caller: Link,
     hello: Box<Hello>,
     began: Duration,
 }
 
 /// What a probe has shown about its caller.
-enum Finding {
+enum ProbeResult {
     /// No other process of this host answers.
     Alone,
     /// The earlier start still runs.
@@ -34,7 +34,7 @@ enum Finding {
     Unclear,
 }
 
-impl Probe {
+impl StartProbe {
     /// Gives up in time for the handshake of the caller.
     pub(super) fn tick(&self, link: Link, connections: &mut Connections) {
         if connections.now - self.began >= connections.extended(SUCCESSION_TIMEOUT) {
@@ -62,7 +62,7 @@ impl Transport {
         // An anonymous request has no effect on its receiver, and causes no probe there.
         let link = self.connections.dial(&Hello::anonymous(), addresses);
         let began = self.connections.now;
-        let probe = Probe {
+        let probe = StartProbe {
             caller,
             hello,
             began,
@@ -72,7 +72,7 @@ impl Transport {
 
     /// Handles the answer to a probe. If another host has answered, tries the next address.
     pub(super) fn probe_answered(&mut self, link: Link, answer: &HelloAnswer) {
-        let Some(Role::Probing(Probe { hello, .. })) = self.roles.get(&link) else {
+        let Some(Role::Probing(StartProbe { hello, .. })) = self.roles.get(&link) else {
             return;
         };
         let finding = match answer {
@@ -91,22 +91,22 @@ impl Transport {
     }
 
     /// Compares a caller with the process of the same host that has sent this greeting.
-    fn judge(&self, hello: &Hello, greeting: &Greeting) -> Finding {
+    fn judge(&self, hello: &Hello, greeting: &Greeting) -> ProbeResult {
         match greeting.start {
             Some(start) if start == hello.start => self.judge_by_links(hello),
-            Some(start) if self.starts.is_last(hello.from, start) => Finding::Copy,
-            Some(start) if self.starts.is_outdated(hello.from, start) => Finding::Alone,
+            Some(start) if self.starts.is_last(hello.from, start) => ProbeResult::Copy,
+            Some(start) if self.starts.is_outdated(hello.from, start) => ProbeResult::Alone,
             // Neither is recorded. The one at the known address passes its own probe.
-            Some(_) => Finding::Unclear,
+            Some(_) => ProbeResult::Unclear,
             // 0.1.4 names no start, so it can be the caller only if that has this release too.
-            None if hello.features.has(Features::SAFE_DEFAULTS) => Finding::Copy,
-            None => Finding::Alone,
+            None if hello.features.has(Features::SAFE_DEFAULTS) => ProbeResult::Copy,
+            None => ProbeResult::Alone,
         }
     }
 
     /// Decides about a caller whose earlier start has not answered. If that start still sends bytes,
     /// it may only be unable to accept connections, or its name may lead to the caller.
-    fn judge_by_links(&self, hello: &Hello) -> Finding {
+    fn judge_by_links(&self, hello: &Hello) -> ProbeResult {
         let limit = self.connections.extended(PING_INTERVAL * 3 / 2);
         let is_heard = self.roles.values().any(|role| {
             matches!(role, Role::Inbound(it) if it.from == hello.from
@@ -114,13 +114,13 @@ impl Transport {
                 && self.connections.now - it.received < limit)
         });
         match is_heard && self.starts.has_other(hello.from, hello.start) {
-            true => Finding::Unclear,
-            false => Finding::Alone,
+            true => ProbeResult::Unclear,
+            false => ProbeResult::Alone,
         }
     }
 
     /// Ends a probe without an answer.
-    pub(super) fn probe_failed(&mut self, probe: &Probe) {
+    pub(super) fn probe_failed(&mut self, probe: &StartProbe) {
         self.conclude(probe, self.judge_by_links(&probe.hello));
     }
 
@@ -130,13 +130,13 @@ impl Transport {
         self.greeting.start = Some(Start::default());
     }
 
-    fn conclude(&mut self, Probe { caller, hello, .. }: &Probe, finding: Finding) {
+    fn conclude(&mut self, StartProbe { caller, hello, .. }: &StartProbe, finding: ProbeResult) {
         match finding {
             // The caller may have given up, and its process may have ended.
-            Finding::Alone if self.connections.buffer(*caller).is_none() => {}
-            Finding::Alone => self.admit(*caller, hello),
-            Finding::Copy => self.turn_away(*caller, hello, &HelloAnswer::Outdated),
-            Finding::Unclear => self.connections.close(*caller),
+            ProbeResult::Alone if self.connections.buffer(*caller).is_none() => {}
+            ProbeResult::Alone => self.admit(*caller, hello),
+            ProbeResult::Copy => self.turn_away(*caller, hello, &HelloAnswer::Outdated),
+            ProbeResult::Unclear => self.connections.close(*caller),
         }
     }
 }
