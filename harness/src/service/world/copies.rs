@@ -52,7 +52,7 @@ pub(super) fn start_any_copy(world: &mut World<'_>) {
     let spare = machines
         .iter()
         .position(|it| it.starts_at.is_none() && it.running.is_none());
-    // Nobody could refuse the copy of a single host.
+    // A cluster of one host has no peer that would refuse its copy.
     let original = world
         .any_member()
         .filter(|_| world.operator.members.len() > 1);
