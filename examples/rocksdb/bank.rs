@@ -11,7 +11,7 @@ use crate::range::{Change, Range, attempt};
 /// Only this account can be overdrawn. So the balances of each branch add up to 0.
 pub const CASH: &str = "cash";
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Transfer {
     pub branch: String,
     pub from: String,

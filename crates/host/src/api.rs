@@ -97,7 +97,7 @@ use crate::membership::CATALOG;
 use crate::placement::Kinds;
 use crate::runtime::connector::Connector;
 use crate::runtime::mailbox::{Address, Mailbox};
-use crate::service::{Bounds, Releases};
+use crate::service::Bounds;
 use crate::status::published::Published;
 
 /// The number of calls of [`Placement::create`] that run at the same time on one host.
@@ -112,7 +112,6 @@ pub struct Host {
     /// Limits the concurrent calls that create placed groups.
     creations: Semaphore,
     bounds: Mutex<Bounds>,
-    releases: Mutex<Releases>,
     /// Whether the first group has a state machine of the user.
     has_first_state: bool,
     connector: Option<Connector>,
@@ -145,7 +144,6 @@ impl Host {
             kinds: engine.kinds(),
             creations: Semaphore::new(MAX_CREATIONS),
             bounds: Mutex::default(),
-            releases: Mutex::default(),
             has_first_state: first != TypeId::of::<()>(),
             thread: Mutex::default(),
             connector: None,

@@ -75,7 +75,7 @@ pub(crate) use self::coordinator::{Coordinator, CoordinatorDone};
 pub(crate) use self::copy::CatalogCopy;
 pub use self::error::PlacementError;
 pub(crate) use self::inbox::{EffectSource, Inbox};
-pub(crate) use self::kinds::{Kinds, decode_answer, encode_limited};
+pub(crate) use self::kinds::{Kinds, decode_answer, encode_query};
 pub use self::leaderships::{LeadershipEvent, LeadershipEvents};
 pub(crate) use self::leaderships::{Leaderships, Listener};
 pub(crate) use self::local_reads::LocalRead;
@@ -108,13 +108,14 @@ use crate::service::{Served, Service};
 ///
 /// Implement this in addition to [`Service`], [`StateMachine`](crate::StateMachine) or
 /// [`DiskStateMachine`](crate::DiskStateMachine). Queries and answers have the [format and the
-/// limits](Service#types) of the commands of a service.
+/// limits](Service#types) of the commands of a service. One that is not equal after its encoding
+/// gives an error.
 pub trait Placeable {
     /// The argument of [`Placed::query`](crate::Placed::query). Usually, this is an enum.
     #[doc(alias = "query")]
-    type Question: Serialize + DeserializeOwned;
+    type Question: Serialize + DeserializeOwned + PartialEq;
     /// The result of [`Placed::query`](crate::Placed::query).
-    type Answer: Serialize + DeserializeOwned;
+    type Answer: Serialize + DeserializeOwned + PartialEq;
 
     /// Answers a query on the host of the leader. It should be short, because it shares a thread
     /// with the commands of several groups.

@@ -133,6 +133,8 @@ pub(crate) enum Fault {
     BackupLeaderChanged,
     PartialReplaces,
     CopyActive,
+    ReleasedKeyRepeated,
+    ChecksumIgnored,
     SnapshotReplicas,
     RemovalUnconfirmed,
     RemovedEarly,

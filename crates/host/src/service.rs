@@ -27,7 +27,6 @@ pub(crate) mod format;
 mod keys;
 pub(crate) mod own_types;
 pub(crate) mod reading;
-mod releases;
 mod served;
 pub(crate) mod sets;
 mod snapshot;
@@ -46,12 +45,12 @@ pub(crate) use self::consistency::{
     LeaderProgress, LocalStatus, StateComparison,
 };
 pub use self::effects::{EffectId, Effects, Work};
-pub(crate) use self::envelope::encode_completion;
 pub use self::envelope::{
-    Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED, REPEATED, TOO_MANY_KEYS, decode_reply,
-    encode_call,
+    FORGOTTEN, Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED, REPEATED, REPLY,
+    TOO_MANY_KEYS, decode_reply, encode_call,
 };
-pub(crate) use self::releases::Releases;
+pub(crate) use self::envelope::{MAX_RELEASES, encode_completion};
+pub(crate) use self::equality::check_encoding;
 pub use self::served::Served;
 
 /// A replicated service with typed commands. The host encodes commands, replies and snapshots with

@@ -283,6 +283,8 @@ pub(crate) const COMPARISON_DELAY_TICKS: u64 = 10 * ELECTION_TICKS;
 /// The pause after such a comparison takes this many times as long as the trial. Each of three hosts
 /// begins comparisons, and one can cost each replica four trials. So they take at most 2% of a core.
 pub(crate) const COMPARISON_PAUSE_FACTOR: f64 = 600.0;
+/// After a host has read data to verify, it begins no comparison for this many times as long.
+pub(crate) const CHECKSUM_PAUSE_FACTOR: f64 = 50.0;
 
 /// After this number of ticks, the next job begins even if the last one has not ended.
 pub(crate) const LOST_TRIAL_TICKS: u64 = 600 * ELECTION_TICKS;

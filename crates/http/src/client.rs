@@ -30,7 +30,7 @@ use self::releases::Releases;
 pub use self::watch::RemoteWatch;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::TIMEOUT;
-use crate::protocol::{AGE, HOST_ID, KEY, LEADER, MESSAGE_PACK, RELEASED, to_message_pack};
+use crate::protocol::{AGE, HOST_ID, KEY, LEADER, MESSAGE_PACK, RELEASED, to_equal_message_pack};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -314,19 +314,9 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     rmp_serde::from_slice(bytes).map_err(failed)
 }
 
-/// Encodes a command, unless the server would decode another one. A command that differs from
-/// itself, as with a NaN, cannot be compared.
-fn encode_command<C: Serialize + DeserializeOwned + PartialEq>(
-    command: &C,
-) -> Result<Bytes, Error> {
-    let bytes = to_message_pack(command, ErrorKind::Invalid)?;
-    if decode::<C>(&bytes).is_ok_and(|it| it != *command) && C::eq(command, command) {
-        return Err(Error::new(
-            ErrorKind::Invalid,
-            "the command is not equal after its encoding. Look for `skip`, `untagged` and `default`",
-        ));
-    }
-    Ok(bytes.into())
+/// Encodes a command or a question, unless the server would decode another one.
+fn encode<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Result<Bytes, Error> {
+    to_equal_message_pack(value, ErrorKind::Invalid).map(Bytes::from)
 }
 
 impl<S> RemoteGroup<S> {
@@ -349,7 +339,9 @@ impl<S: Service> RemoteGroup<S> {
     pub async fn call(&self, command: S::Command) -> Result<S::Reply, Error> {
         let key = format!("{:032x}", rand::random::<u128>());
         let was_repeated = AtomicBool::new(false);
-        let reply = self.call_with_key(&key, command, &was_repeated).await?;
+        let released = self.client.0.releases.lock().take(&self.path);
+        let call = self.call_with_key(&key, command, Some(&released), &was_repeated);
+        let reply = call.await?;
         if !was_repeated.into_inner() {
             self.client.0.releases.lock().add(&self.path, key);
         }
@@ -365,20 +357,20 @@ impl<S: Service> RemoteGroup<S> {
     ///
     /// The same errors as [`call`](Self::call).
     pub async fn call_once(&self, key: &str, command: S::Command) -> Result<S::Reply, Error> {
-        self.call_with_key(key, command, &AtomicBool::new(false))
+        self.call_with_key(key, command, None, &AtomicBool::new(false))
             .await
     }
 
     /// Repeats a command under this key, and notes whether it did so after an attempt that may
-    /// still arrive.
+    /// still arrive. With `released`, the caller may release this key too.
     async fn call_with_key(
         &self,
         key: &str,
         command: S::Command,
+        released: Option<&str>,
         was_repeated: &AtomicBool,
     ) -> Result<S::Reply, Error> {
-        let (body, first) = (encode_command(&command)?, Instant::now());
-        let released = self.client.0.releases.lock().take(&self.path);
+        let (body, first) = (encode(&command)?, Instant::now());
         let reply = self.client.persist(&self.path, |at, is_retry| {
             was_repeated.fetch_or(is_retry, Relaxed);
             let Shared {
@@ -391,14 +383,22 @@ impl<S: Service> RemoteGroup<S> {
                 .request("call", &body)
                 .header(KEY, key)
                 .header(TIMEOUT, u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-            if let Some(keys) = &released {
+            let released = released.filter(|_| !is_retry);
+            if let Some(keys) = released {
                 request = request.header(RELEASED, keys);
             }
             if is_retry {
                 request = request.header(AGE, first.elapsed().as_millis() + 1);
             }
             async move {
-                let response = self.client.0.connector.send(at, request).await?;
+                let response = self.client.0.connector.send(at, request).await;
+                // The group could not tell whether this key was released. A retry says that it was not.
+                let response = response.map_err(|error| match error.kind() {
+                    ErrorKind::KeyForgotten if released.is_some() => {
+                        Error::unavailable(error).maybe_applied(true)
+                    }
+                    _ => error,
+                })?;
                 let leader = response.headers().get(LEADER);
                 if let Some(leader) = leader.and_then(|it| id_in(it.as_bytes())) {
                     self.client.follow(at, &self.path, leader);
@@ -418,7 +418,7 @@ impl<S: Placeable> RemoteGroup<S> {
     ///
     /// If there is no such group, if the query is refused, or if no host answers in time.
     pub async fn query(&self, question: S::Question) -> Result<S::Answer, Error> {
-        let body = to_message_pack(&question, ErrorKind::Invalid)?.into();
+        let body = encode(&question)?;
         let answer = self.client.persist(&self.path, |at, _| {
             let request = self.request("query", &body);
             async move { read_all(self.client.0.connector.send(at, request).await?).await }
@@ -428,10 +428,7 @@ impl<S: Placeable> RemoteGroup<S> {
 
     /// Returns a watch for the answer to a query.
     pub fn watch(&self, question: S::Question) -> RemoteWatch<S> {
-        RemoteWatch::new(
-            self.clone(),
-            to_message_pack(&question, ErrorKind::Invalid).map(Bytes::from),
-        )
+        RemoteWatch::new(self.clone(), encode(&question))
     }
 }
 

@@ -27,3 +27,19 @@ pub(crate) fn to_message_pack(value: &impl Serialize, kind: ErrorKind) -> Result
     let failed = |error| Error::new(kind, format_args!("a value cannot be encoded: {error}"));
     rmp_serde::to_vec_named(value).map_err(failed)
 }
+
+/// Like [`to_message_pack`], unless the receiver would decode another value. One that differs from
+/// itself, as with a NaN, cannot be compared.
+#[cfg(any(feature = "server", feature = "client"))]
+pub(crate) fn to_equal_message_pack<T: Serialize + serde::de::DeserializeOwned + PartialEq>(
+    value: &T,
+    kind: ErrorKind,
+) -> Result<Vec<u8>, Error> {
+    let bytes = to_message_pack(value, kind)?;
+    if rmp_serde::from_slice::<T>(&bytes).is_ok_and(|it| it != *value) && T::eq(value, value) {
+        let text =
+            "a value is not equal after its encoding. Look for `skip`, `untagged` and `default`";
+        return Err(Error::new(kind, text));
+    }
+    Ok(bytes)
+}

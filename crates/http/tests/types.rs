@@ -31,7 +31,7 @@ enum Command {
     Skip(#[serde(skip)] u8, u8),
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
 struct Problem(Vec<u8>, HashSet<u8>);
 
 impl Service for Notes {

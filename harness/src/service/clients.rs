@@ -218,7 +218,10 @@ impl Clients {
         let key = |name, time, max_bytes| Key {
             format: match name % 3 {
                 0 => KeyFormat::Uncompared,
-                1 if has_ended_upgrade => KeyFormat::Kept { released: vec![] },
+                1 if has_ended_upgrade => KeyFormat::Kept {
+                    released: vec![],
+                    is_releasable: name % 2 == 0,
+                },
                 _ => KeyFormat::Compared,
             },
             ..key(name, time, max_bytes)

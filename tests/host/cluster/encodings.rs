@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use almadia_host::{CallError, Context, Problem, Served, Service, ServiceHandle};
+use almadia_host::{
+    CallError, Context, Placeable, Policy, Problem, Served, Service, ServiceHandle,
+};
 use almadia_host_tests::TIMEOUT;
 use pollster::block_on;
 use serde::{Deserialize, Serialize};
@@ -209,5 +211,60 @@ fn a_command_that_its_encoding_changes_is_refused() {
     for number in [0.0, f64::NAN] {
         let command = Command::Judge(vec![Verdict::Granted], number);
         assert!(host.call_blocking(command).is_ok());
+    }
+}
+
+/// Would take each denial for a grant.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Judge;
+
+impl Service for Judge {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): (), _: &Context) {}
+}
+
+impl Placeable for Judge {
+    type Question = (Verdict, bool);
+    type Answer = Verdict;
+
+    fn answer(&self, (_, denies): (Verdict, bool)) -> Verdict {
+        if denies {
+            Verdict::Denied
+        } else {
+            Verdict::Granted
+        }
+    }
+}
+
+#[test]
+fn a_question_or_an_answer_that_changes_in_its_encoding_is_an_error() {
+    let directory = TempDir::new().unwrap();
+    let host = alone(&directory).kind("judge", |_| Served::new(Judge));
+    let host = host.serve(Judge).unwrap();
+    let placement = host.placement();
+    block_on(placement.enable()).unwrap();
+    let placed = placement.create::<Served<Judge>>("judge", "judge", Policy::replicas(1));
+    let placed = block_on(placed).unwrap();
+    assert_eq!(
+        placed.query_blocking((Verdict::Granted, false)),
+        Ok(Verdict::Granted)
+    );
+    for (question, what) in [
+        ((Verdict::Denied, false), "question"),
+        ((Verdict::Granted, true), "answer"),
+    ] {
+        let results = [
+            placed.query_blocking(question.clone()),
+            placed.watch(question.clone()).next_blocking(),
+            host.watch(question).next_blocking(),
+        ];
+        for error in results.map(|it| it.unwrap_err().to_string()) {
+            assert!(
+                error.contains(what) && error.contains("untagged"),
+                "{error}"
+            );
+        }
     }
 }

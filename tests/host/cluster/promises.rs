@@ -241,8 +241,7 @@ fn a_retry_behind_a_burst_is_not_applied_again() {
         block_on(host.call_once("later", 0)),
         Err(CallError::TooManyKeys)
     );
-    host.release_key("own");
-    assert!(block_on(host.call_once("later", 0)).is_ok());
+    assert!(block_on(host.call_releasable("later", 0, &["own"])).is_ok());
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn report(report: &Report) {
 
 /// The last number of each writer. Writers count from 1, so any other step is a lost write or a
 /// duplicate.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Counts {
     pub(super) last: BTreeMap<String, u64>,
     pub(super) wrong_steps: Vec<String>,

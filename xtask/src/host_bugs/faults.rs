@@ -37,6 +37,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("routed-result", "the result of a routed write counts for a write of an old handle", Runs(PLACEMENT, 0)),
     ("restored-results", "a restored group takes new writes for those in its backup", Scenario("a_restored_group_applies_new_writes")),
     ("service-bound-ignored", "a call is applied although its idempotency key may have been dropped", Runs(SERVICES, 0)),
+    ("released-key-repeated", "a late copy of a call is applied after the release of its key", Scenario("a_late_copy_of_a_released_call_is_refused")),
     // An acknowledged write stays.
     ("chosen-destroyed", "a late catalog destroys the copy that a recovery has chosen", Runs(PLACED_RECOVERY, 0)),
     ("given-up-kept", "replicas that a recovery has given up stay in their group", Runs(PLACEMENT, 0)),
@@ -147,6 +148,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-old-starts", "an old program starts after the version has risen", Scenario("old_program_is_refused")),
     ("service-key-forgotten", "the idempotency key of a call is not kept", Runs(SERVICES, 0)),
     ("service-one-dissenter", "one other replica counts as a majority", Scenario("one_of_two_witnesses_stops_no_replica")),
+    ("checksum-ignored", "a replica continues although its data to verify differs", Scenario("a_replica_with_other_data_stops_by_default")),
     ("service-digest-ignored", "different digests count as equal", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-reads", "a diverged replica can be read", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-starts", "a diverged replica starts again", Scenario("a_replica_with_other_replies_stops")),

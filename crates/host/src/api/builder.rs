@@ -221,9 +221,10 @@ impl HostBuilder {
     /// Sets what this host does if the results of its replicas differ from those of other hosts.
     /// Use the same value on all hosts. Default: [`Divergence::Stop`].
     ///
-    /// The hosts also compare the states of a [`Service`](crate::Service) in the background. Those
-    /// of other state machines are compared only by `verify`, as bytes. Equal states need not have
-    /// equal bytes, so such a difference stops a replica only if you call this method with `Stop`.
+    /// The hosts also compare the states of a [`Service`](crate::Service) in the background, and
+    /// the [data to verify](crate::DiskStateMachine::data_to_verify). Other states are compared only
+    /// by `verify`, as the bytes of their snapshots. Equal states need not have equal snapshots, so
+    /// such a difference stops a replica only if you call this method with `Stop`.
     ///
     /// The replies of a service are compared as decoded values. The results of other state machines
     /// must have equal bytes. Each group keeps up to 32 MiB of replies or hashes for up to 30
@@ -266,7 +267,7 @@ impl HostBuilder {
     /// up to half of the memory. A key whose reply was dropped still prevents a second application.
     /// A group that is full of keys refuses new ones with
     /// [`TooManyKeys`](crate::CallError::TooManyKeys), until others expire or are
-    /// [released](Replicated::release_key).
+    /// [released](Replicated::call_releasable).
     pub fn max_key_bytes(mut self, bytes: u64) -> Self {
         self.settings.key_limits.max_bytes = bytes.max(4 << 10);
         self

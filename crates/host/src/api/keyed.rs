@@ -18,7 +18,23 @@ use crate::error::WriteError;
 use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
 use crate::service::REFUSED;
-use crate::service::{Key, KeyFormat, Service, decode_reply, encode_call};
+use crate::service::{Key, KeyFormat, KeyId, MAX_RELEASES, Service, decode_reply, encode_call};
+
+/// What a caller knows about the attempts with its key.
+pub(super) enum Attempt {
+    First,
+    /// A first attempt whose key may be released later. It releases these earlier keys.
+    Releasable(Vec<KeyId>),
+    /// The first attempt was made at this time.
+    Retry(Instant),
+}
+
+impl Attempt {
+    pub(super) fn releasing(keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
+        let ids = keys.into_iter().map(|it| KeyId::of(it.as_ref()));
+        Self::Releasable(ids.take(MAX_RELEASES).collect())
+    }
+}
 
 impl Host {
     /// Returns whether calls with idempotency keys carry a bound: a time by which replicas detect
@@ -43,35 +59,44 @@ impl Host {
     }
 
     /// Builds an idempotency key with the limits of this host, in the latest format that the
-    /// cluster has enabled. It takes the waiting releases for this group.
-    fn key(&self, group: GroupId, name: &[u8]) -> Key {
+    /// cluster has enabled.
+    fn key(&self, name: &[u8], attempt: Attempt) -> Key {
         let (keep_milliseconds, max_bytes) = self.key_limits();
-        let released = self.releases.lock().take(group.0);
+        let (released, is_releasable) = match attempt {
+            Attempt::Releasable(released) => (released, true),
+            Attempt::First | Attempt::Retry(_) => (Vec::new(), false),
+        };
         Key {
             name: Bytes::copy_from_slice(name),
             keep_milliseconds,
             max_bytes,
             format: match self.published.keeps_keys.load(Relaxed) {
-                true => KeyFormat::Kept { released },
+                true => KeyFormat::Kept {
+                    released,
+                    is_releasable,
+                },
                 false => KeyFormat::Compared,
             },
         }
     }
 
     /// Sends a call with an idempotency key through `write`, and returns its reply. Retries if only
-    /// an outdated bound has caused a refusal. `earlier` is the time of the first attempt if the
-    /// caller is retrying.
+    /// an outdated bound has caused a refusal.
     pub(super) async fn call_with_key<S: Service, F: Future<Output = Result<Bytes, WriteError>>>(
         &self,
         group: GroupId,
         timeout: Option<Duration>,
         command: S::Command,
         name: &[u8],
-        earlier: Option<Instant>,
+        attempt: Attempt,
         write: impl Fn(Bytes) -> F,
     ) -> Result<S::Reply, CallError> {
+        let earlier = match attempt {
+            Attempt::Retry(first) => Some(first),
+            Attempt::First | Attempt::Releasable(_) => None,
+        };
         let first = earlier.unwrap_or_else(Instant::now);
-        let key = self.key(group, name);
+        let key = self.key(name, attempt);
         let call = encode_call::<S>(&command, Some(&key))?;
         // A command can need far more memory than its encoding.
         drop(command);

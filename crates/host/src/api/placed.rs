@@ -13,6 +13,7 @@ use bytes::{Buf, Bytes};
 
 use super::backup;
 use super::client::{Client, PlacementResult};
+use super::keyed::Attempt;
 use super::service::check_key_span;
 use super::stopwatch::measure_read;
 use super::writing::{GuardedCommand, OnOverload, WritePath};
@@ -22,7 +23,7 @@ use crate::machine::{BackupLabel, Guard, Machine, Output, with_label};
 use crate::placement::report::GroupReport;
 use crate::placement::{
     GroupOrder, Order, Placeable, PlacementError, PlacementRequest, ReadRequest, decode_answer,
-    encode_limited,
+    encode_query,
 };
 use crate::runtime::block_on;
 use crate::service::{Served, Service, decode_reply, encode_call};
@@ -221,7 +222,7 @@ impl<M: Machine + Placeable> Placed<M> {
         question: M::Question,
     ) -> PlacementResult<M::Answer> {
         // Only the encoding, whose size is limited, stays in memory while the call waits.
-        let encoded = encode_limited(&question).map_err(PlacementError::Machine)?;
+        let encoded = encode_query::<M>(&question).map_err(PlacementError::Machine)?;
         drop(question);
         let answer = measure_read(pin!(self.ask_as_user(kind(encoded)))).await;
         decode_answer::<M>(&answer?).map_err(PlacementError::Machine)
@@ -457,7 +458,8 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, key.as_ref(), None).await
+        self.call_with_key(command, key.as_ref(), Attempt::First)
+            .await
     }
 
     /// Like [`Replicated::call_again`](crate::Replicated::call_again).
@@ -487,28 +489,34 @@ impl<S: Service + Placeable> Placed<Served<S>> {
             }
         })?;
         check_key_span((&span[..]).try_get_u64_le().unwrap_or(0), first.elapsed())?;
-        self.call_with_key(command, key.as_ref(), Some(first)).await
+        self.call_with_key(command, key.as_ref(), Attempt::Retry(first))
+            .await
     }
 
-    /// Like [`Replicated::release_key`](crate::Replicated::release_key).
-    pub fn release_key(&self, key: impl AsRef<[u8]>) {
-        self.client
-            .host
-            .releases
-            .lock()
-            .add(self.id.0, key.as_ref());
+    /// Like [`Replicated::call_releasable`](crate::Replicated::call_releasable).
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`call`](Self::call), and [`CallError::KeyForgotten`].
+    pub async fn call_releasable(
+        &self,
+        key: impl AsRef<[u8]>,
+        command: S::Command,
+        released: &[impl AsRef<[u8]>],
+    ) -> Result<S::Reply, CallError> {
+        self.call_with_key(command, key.as_ref(), Attempt::releasing(released))
+            .await
     }
 
-    /// Sends a call with an idempotency key to this group. For a retry, `earlier` is the time of
-    /// the first attempt.
+    /// Sends a call with an idempotency key to this group.
     async fn call_with_key(
         &self,
         command: S::Command,
         key: &[u8],
-        earlier: Option<Instant>,
+        attempt: Attempt,
     ) -> Result<S::Reply, CallError> {
         let Client { host, timeout } = &self.client;
-        host.call_with_key::<S, _>(self.id, *timeout, command, key, earlier, |call| {
+        host.call_with_key::<S, _>(self.id, *timeout, command, key, attempt, |call| {
             self.write_bytes(call, None)
         })
         .await

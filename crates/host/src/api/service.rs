@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Host;
 use super::builder::HostBuilder;
+use super::keyed::Attempt;
 use super::replicated::Replicated;
 use super::writing::OnOverload;
 use crate::error::{CallError, OpenError, WriteError};
@@ -97,7 +98,8 @@ impl<S: Service> ServiceHandle<S> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, key.as_ref(), None).await
+        self.call_with_key(command, key.as_ref(), Attempt::First)
+            .await
     }
 
     /// Retries a [`call_once`](Self::call_once) that was first made at the time `first`, unless the
@@ -127,20 +129,30 @@ impl<S: Service> ServiceHandle<S> {
             }
         })?;
         check_key_span(span, first.elapsed())?;
-        self.call_with_key(command, key.as_ref(), Some(first)).await
+        self.call_with_key(command, key.as_ref(), Attempt::Retry(first))
+            .await
     }
 
-    /// Lets the group forget the key of a [`call_once`](Self::call_once) before its time. So keys
-    /// need little memory, however many calls there are.
+    /// Like [`call_once`](Self::call_once), with a key that a later call can release. The group
+    /// then forgets this key before its time, so keys need little memory however many calls there
+    /// are. This call releases the first 64 keys of `released`.
     ///
-    /// Release a key only if its sole attempt has been answered, and no one will use it again. After
-    /// several attempts, another one can still arrive, and would be applied again. This call sends
-    /// nothing: the next call with a key on this host carries the release.
-    pub fn release_key(&self, key: impl AsRef<[u8]>) {
-        self.host
-            .releases
-            .lock()
-            .add(self.group_id().0, key.as_ref());
+    /// Release only the keys of this method, and only if you have made no further attempt. Retry
+    /// with [`call_again`](Self::call_again).
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`call_once`](Self::call_once). [`CallError::KeyForgotten`] also if the
+    /// group has forgotten a released key that is younger than this call. A proxy may have repeated
+    /// the call, so this key could be that one. `call_again` then continues safely.
+    pub async fn call_releasable(
+        &self,
+        key: impl AsRef<[u8]>,
+        command: S::Command,
+        released: &[impl AsRef<[u8]>],
+    ) -> Result<S::Reply, CallError> {
+        self.call_with_key(command, key.as_ref(), Attempt::releasing(released))
+            .await
     }
 
     /// Like [`call`](Self::call), but blocks the thread. Use this in programs without `async`.
@@ -161,17 +173,16 @@ impl<S: Service> ServiceHandle<S> {
         Ok(self.write_bytes(encode_call::<S>(&command, None)?, OnOverload::Wait))
     }
 
-    /// Sends a call with an idempotency key to this group. For a retry, `earlier` is the time of
-    /// the first attempt.
+    /// Sends a call with an idempotency key to this group.
     async fn call_with_key(
         &self,
         command: S::Command,
         key: &[u8],
-        earlier: Option<Instant>,
+        attempt: Attempt,
     ) -> Result<S::Reply, CallError> {
         let group = self.group_id();
         self.host
-            .call_with_key::<S, _>(group, self.timeout, command, key, earlier, |call| {
+            .call_with_key::<S, _>(group, self.timeout, command, key, attempt, |call| {
                 self.write_bytes(call, OnOverload::Wait)
             })
             .await

@@ -10,7 +10,7 @@ use super::replicated::Replicated;
 use crate::error::ReadError;
 use crate::machine::{Machine, guarded};
 use crate::placement::kinds::answer_of;
-use crate::placement::{Placeable, PlacementError, ReadRequest, decode_answer, encode_limited};
+use crate::placement::{Placeable, PlacementError, ReadRequest, decode_answer, encode_query};
 use crate::runtime::block_on;
 use crate::service::digest_of;
 
@@ -63,7 +63,7 @@ impl<M: Machine + Placeable> Watch<M> {
     fn new(group: WatchedGroup<M>, question: &M::Question) -> Self {
         Self {
             group,
-            query: encode_limited(question),
+            query: encode_query::<M>(question),
             seen: None,
         }
     }

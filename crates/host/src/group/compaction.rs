@@ -32,6 +32,7 @@ use std::time::Duration;
 
 use almadia::{Body, LogId, LogIndex, Message, SnapshotStatus};
 
+pub(super) use self::comparisons::ChecksumJobs;
 use self::comparisons::Comparisons;
 use self::histories::Histories;
 use self::large::LargeStates;
@@ -241,7 +242,7 @@ impl Compaction {
         self.tick_large(groups, storage, transport);
         self.tick_histories(groups);
         self.tick_trials(groups);
-        self.comparisons.tick(groups);
+        self.comparisons.tick(groups, self.settings.tick());
         self.tick_repairs(groups, storage, transport);
         // Cleaning a log with kept files less often slows down the writers.
         storage.throttles_cleaning = !self.retaining.is_empty()

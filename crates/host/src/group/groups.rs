@@ -34,7 +34,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use almadia::{AppendEntries, Entries, EntriesRequest, LogId, StorageError, Term};
 
@@ -47,6 +47,7 @@ use self::scheduler::TickScheduler;
 use self::usage::Usage;
 use crate::clock::Tick;
 
+use super::compaction::ChecksumJobs;
 use super::running::{Activity, RunningGroup, WakeReason};
 
 use crate::jobs::Jobs;
@@ -74,7 +75,7 @@ pub(crate) enum GroupDone {
     Checked(ReplicaKey, CheckResult),
     /// The state at this index was read for a comparison, or could not be read.
     State(ReplicaKey, u64, Option<Items>),
-    Checksum(ReplicaKey, u64, Checksum),
+    Checksum(ReplicaKey, u64, Checksum, Duration),
     Fetched(ReplicaKey, EntriesRequest, Result<Entries, StorageError>),
 }
 
@@ -115,9 +116,10 @@ pub(crate) struct Groups {
     pub(crate) has_new_problem: bool,
     /// Whether entries have waited for a working state machine at this tick.
     pub(crate) has_late_machine: bool,
-    /// The services that have applied commands since their last encoding, and those whose states
+    /// The groups that have applied commands since their last trial, and the services whose states
     /// lack something new.
     pub(super) untried: VecDeque<GroupId>,
+    pub(super) checksum_jobs: ChecksumJobs,
     pub(super) with_losses: Vec<GroupId>,
     /// The number of entries that all groups have applied since the last tick.
     pub(super) applied_entries: u64,
@@ -169,6 +171,7 @@ impl Groups {
             has_new_problem: false,
             has_late_machine: false,
             untried: VecDeque::new(),
+            checksum_jobs: ChecksumJobs::default(),
             with_losses: Vec::new(),
             applied_entries: 0,
             usage: Usage::default(),

@@ -78,8 +78,8 @@ pub(super) struct SaveMarks {
     /// has failed.
     pub(super) is_untried: bool,
     pub(super) is_unsavable: bool,
-    /// Whether a service has applied commands since the last comparison of its states, and whether
-    /// the next one is planned.
+    /// Whether commands were applied since the last comparison of the states, and whether the next
+    /// one is planned.
     pub(super) is_uncompared: bool,
     pub(super) awaits_comparison: bool,
 }

@@ -21,13 +21,13 @@ pub use crate::machine::{
 };
 pub use crate::membership::features::Features;
 pub use crate::placement::kinds::Kinds;
-pub use crate::placement::kinds::{answer_of, decode_answer, encode_limited};
+pub use crate::placement::kinds::{answer_of, decode_answer, encode_query};
 pub use crate::placement::request::PlacedReplica;
 pub use crate::recovery::offline::{RecoveredGroup, recover};
 pub use crate::runtime::mailbox::Mailbox;
 pub use crate::service::{
-    Bounds, Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED, REPEATED, TOO_MANY_KEYS,
-    decode_reply, encode_call,
+    Bounds, FORGOTTEN, Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED, REPEATED, REPLY,
+    TOO_MANY_KEYS, decode_reply, encode_call,
 };
 pub use crate::settings::{Divergence, Limits, Settings};
 pub use crate::situations::{situation, with_situations};

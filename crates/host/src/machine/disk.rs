@@ -83,9 +83,13 @@ pub trait DiskStateMachine: Send + Sync + 'static {
     ///
     /// Implement this if the snapshots of equal replicas can differ, or to check your files. The
     /// result of `verify` then has the [checksum](crate::Verification::checksums) or the
-    /// [failure](crate::Verification::failures) of each replica. Only that result shows a
-    /// difference: [`on_divergence`](crate::HostBuilder::on_divergence) does not apply. A replica
-    /// that returns `None` is not compared with one that returns data.
+    /// [failure](crate::Verification::failures) of each replica. A replica that returns `None` is
+    /// not compared with one that returns data.
+    ///
+    /// The hosts also compare this data in the background, with about 2% of a core. A replica that
+    /// differs from a majority [stops](crate::HostBuilder::on_divergence). So equal states must give
+    /// the same bytes in all programs that run together. To change the bytes, return `None` in one
+    /// release between them.
     ///
     /// As with [`snapshot`](Self::snapshot), another thread uses the reader, and later commands
     /// must not change its data. Do all slow work in the reader. A read that takes five election

@@ -65,10 +65,19 @@ pub(crate) struct TaskOutput {
     pub(crate) copy: Option<ComparedCopy>,
     /// Whether the state machine has chosen this copy in place of its snapshot.
     pub(crate) is_chosen: bool,
+    /// Whether the state machine has such data at all.
+    pub(crate) has_chosen_data: bool,
     /// Only a service has one.
     pub(crate) schedule: Option<Box<ServiceSchedule>>,
     /// The command or the snapshot that the program does not know.
     pub(crate) unknown: Option<String>,
+}
+
+impl TaskOutput {
+    /// Returns whether the task has applied commands whose results are compared.
+    pub(crate) fn has_results(&self) -> bool {
+        self.results.as_ref().is_some_and(|it| !it.list.is_empty())
+    }
 }
 
 /// The operations on a replica that do not depend on the type of its state machine.
@@ -149,6 +158,8 @@ struct ReplicaSlot<M> {
     id: ReplicaId,
     /// Only a service has one.
     history: Option<Box<History>>,
+    /// Whether the state machine chooses its data to verify. It is asked after its first commands.
+    has_chosen_data: Option<bool>,
 }
 
 impl<M: Machine> ReplicaSlot<M> {
@@ -192,9 +203,19 @@ impl<M: Machine> ReplicaSlot<M> {
             return Ok(None);
         }
         let mut findings = Box::<TaskOutput>::default();
+        let mut has_chosen_data = self.has_chosen_data;
         self.change(|replica| {
             if has_results {
                 findings.results = replica.results.as_mut().map(Items::take);
+            }
+            if M::HAS_DISK && findings.has_results() {
+                let ask = || {
+                    !matches!(
+                        guarded(|| Ok(replica.machine().chosen_data()?.is_some())),
+                        Ok(false)
+                    )
+                };
+                findings.has_chosen_data = *has_chosen_data.get_or_insert_with(ask);
             }
             // The last entry has requested a comparison of the states. The state machine can choose
             // other data than its snapshot for it.
@@ -209,6 +230,7 @@ impl<M: Machine> ReplicaSlot<M> {
             findings.schedule = is_service.then(|| replica.machine().agenda().into());
             Ok(())
         })?;
+        self.has_chosen_data = has_chosen_data;
         Ok(Some(findings))
     }
 
@@ -346,6 +368,7 @@ impl<M: Machine> SharedReplica<M> {
                 panic: None,
                 id: ReplicaId::NONE,
                 history: None,
+                has_chosen_data: None,
             }),
             is_sealed: AtomicBool::new(false),
             changed: Notify::new(),

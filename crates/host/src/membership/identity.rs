@@ -99,3 +99,16 @@ pub struct Greeting {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<Start>,
 }
+
+impl Greeting {
+    /// Creates the greeting of a host without a name, whose Raft nodes have not started yet.
+    pub fn new(identity: Identity, listed: impl IntoIterator<Item = String>) -> Self {
+        Self {
+            identity,
+            name: None,
+            listed: listed.into_iter().collect(),
+            has_leader: None,
+            start: None,
+        }
+    }
+}

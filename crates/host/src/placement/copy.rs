@@ -414,8 +414,10 @@ impl CatalogCopy {
     /// Notes the members that are still joining. Call this at each tick, and before each read of the
     /// catalog, with which a decision about a restore begins.
     pub(crate) fn note_joining(&mut self, groups: &GroupsView) {
-        let listed = BTreeSet::from_iter(self.view.catalog.members().values());
-        let joining = groups.wanted().staying().filter(|it| !listed.contains(it));
+        let listed = self.view.catalog.members();
+        // Both lists are short, and nothing is allocated unless a member is joining.
+        let is_joining = |name: &&String| !listed.values().any(|it| it == *name);
+        let joining = groups.wanted().staying().filter(is_joining);
         self.view.joining = joining.cloned().collect();
     }
 

@@ -12,7 +12,7 @@ use super::transactional::Evaluate;
 use super::{GroupInfo, Placeable, PlacementError, Remove};
 use crate::error::MAX_WRITE_BYTES;
 use crate::machine::{AnyReplica, Create, Machine, Replaced, SharedReplica, guarded};
-use crate::service::{format, reading, sets};
+use crate::service::{check_encoding, format, reading, sets};
 use crate::small::SortedMap;
 
 /// A replica without a state machine, and the work that opens one for it.
@@ -47,15 +47,18 @@ impl fmt::Debug for Kinds {
     }
 }
 
-/// Encodes a query or an answer.
+/// Encodes a query.
 ///
 /// # Errors
 ///
-/// If it is too large, or cannot be encoded.
-pub fn encode_limited(value: &impl serde::Serialize) -> Result<Bytes, String> {
+/// If it is too large, cannot be encoded, or changes in its encoding.
+pub fn encode_query<M: Placeable>(question: &M::Question) -> Result<Bytes, String> {
     let mut bytes = Vec::new();
-    format::encode(value, &mut bytes)?;
-    limited(bytes)
+    format::encode(question, &mut bytes)?;
+    let bytes = limited(bytes)?;
+    check_encoding(question, &bytes)
+        .map_err(|it| format!("the question changes in its encoding: {it}"))?;
+    Ok(bytes)
 }
 
 fn limited(bytes: Vec<u8>) -> Result<Bytes, String> {
@@ -71,10 +74,13 @@ fn limited(bytes: Vec<u8>) -> Result<Bytes, String> {
 ///
 /// # Errors
 ///
-/// If the program does not know the whole query, or cannot encode the answer.
+/// If the program does not know the whole query, or cannot encode the answer unchanged.
 pub fn answer_of<M: Placeable>(machine: &M, query: &[u8]) -> Result<Bytes, String> {
     let answer = machine.answer(reading::query(query)?);
-    limited(sets::encode_sorted(&answer)?)
+    let bytes = limited(sets::encode_sorted(&answer)?)?;
+    check_encoding(&answer, &bytes)
+        .map_err(|it| format!("the answer changes in its encoding: {it}"))?;
+    Ok(bytes)
 }
 
 /// Decodes an answer.

@@ -16,7 +16,7 @@ use super::Placeable;
 use crate::error::{CallError, MAX_WRITE_BYTES};
 use crate::flow::WHOLE_GROUP;
 use crate::machine::OnDisk;
-use crate::service::{format, reading};
+use crate::service::{check_encoding, format, reading};
 
 const ALL_KEYS: u32 = u32::MAX;
 const FAILURE: u8 = 0;
@@ -56,11 +56,12 @@ const MAX_FAILURE_CHARS: usize = 4096;
 /// ```
 pub trait Transactional: Placeable {
     /// The argument of [`execute`](crate::Placed::execute).
-    type Request: Serialize + DeserializeOwned;
+    type Request: Serialize + DeserializeOwned + PartialEq;
     /// The result of [`execute`](crate::Placed::execute). Use it also for the refusals of your
     /// business rules.
     ///
-    /// A response that is not equal after its encoding fails the request before it has an effect.
+    /// A request or a response that is not equal after its encoding fails the call before it has an
+    /// effect.
     type Response: Serialize + DeserializeOwned + PartialEq;
 
     /// Returns each key that a request reads or writes. If they depend on the state, return
@@ -249,7 +250,9 @@ fn encode_evaluation<M: Transactional>(
 /// code of the user.
 pub(crate) fn encode_request<M: Transactional>(request: &M::Request) -> Result<Bytes, String> {
     let mut bytes = M::keys(request).encode();
+    let start = bytes.len();
     format::encode(request, &mut bytes)?;
+    check_encoding(request, &bytes[start..])?;
     Ok(bytes.into())
 }
 
@@ -283,7 +286,7 @@ fn the_released_bytes_stay() {
 
 #[cfg(test)]
 #[test]
-fn a_response_that_would_change_fails_its_request() {
+fn a_request_or_a_response_that_would_change_fails_its_call() {
     #[derive(PartialEq, Serialize, serde::Deserialize)]
     #[serde(untagged)]
     enum Payment {
@@ -296,12 +299,12 @@ fn a_response_that_would_change_fails_its_request() {
         fn answer(&self, (): ()) {}
     }
     impl Transactional for Payment {
-        type Request = bool;
+        type Request = (bool, Self);
         type Response = Self;
-        fn keys(_: &bool) -> Keys {
+        fn keys(_: &(bool, Self)) -> Keys {
             Keys::all()
         }
-        fn evaluate(&self, is_made: bool) -> io::Result<(Option<Bytes>, Self)> {
+        fn evaluate(&self, (is_made, _): (bool, Self)) -> io::Result<(Option<Bytes>, Self)> {
             Ok((
                 None,
                 if is_made {
@@ -313,8 +316,9 @@ fn a_response_that_would_change_fails_its_request() {
         }
     }
     for is_made in [true, false] {
-        let request = encode_request::<Payment>(&is_made).unwrap();
+        let request = encode_request::<Payment>(&(is_made, Payment::Made(1))).unwrap();
         let evaluation = evaluate::<Payment>(&Payment::Made(0), &request, true);
         assert_eq!(is_failure(&evaluation.unwrap().unwrap().response), !is_made);
     }
+    assert!(encode_request::<Payment>(&(true, Payment::Refused(1))).is_err());
 }

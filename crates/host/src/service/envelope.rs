@@ -3,9 +3,9 @@
 //! A command begins with its kind (1 byte), the version of the program that has written it, and the
 //! version that it needs (4 bytes each). A call with an idempotency key continues with the two
 //! limits of the keys (8 bytes each), the size of the key (4 bytes), and the key. A
-//! [`KEPT_CALL`] then has the number of released keys (1 byte), and their ids. A result begins
-//! with its kind (1 byte). A reply that has changed in its encoding is followed by the reason and
-//! by [`CHANGED`], which earlier releases ignore.
+//! [`KEPT_CALL`] then has the number of released keys (1 byte, with the bit [`RELEASABLE`]), and
+//! their ids. A result begins with its kind (1 byte). A reply that has changed in its encoding is
+//! followed by the reason and by [`CHANGED`], which earlier releases ignore.
 
 use std::cell::Cell;
 
@@ -32,7 +32,8 @@ const BOUNDED: u8 = 6;
 /// Like [`COMPARED_CALL`], but its key is never dropped early.
 const KEPT_CALL: u8 = 8;
 
-pub(super) const REPLY: u8 = 1;
+/// The encoded reply follows.
+pub const REPLY: u8 = 1;
 /// The command needs the version that follows, in 4 bytes.
 pub const REFUSED: u8 = 2;
 /// The reply cannot be encoded, for the reason that follows.
@@ -46,7 +47,7 @@ pub const NOTHING: &[u8] = &[5];
 pub const OTHER_COMMAND: &[u8] = &[REPEATED, 6];
 /// The key is unknown, and may have been dropped. The current [`KeyTime`] follows, and the lowest
 /// bound that would do, in 8 bytes.
-const FORGOTTEN: u8 = 7;
+pub const FORGOTTEN: u8 = 7;
 /// The result of a call whose key is new, and does not fit into the memory.
 pub const TOO_MANY_KEYS: &[u8] = &[8];
 /// No value begins with this byte.
@@ -99,11 +100,15 @@ pub enum KeyFormat {
     Kept {
         /// At most `MAX_RELEASES` keys that no caller will use again.
         released: Vec<KeyId>,
+        /// Whether the caller may release this key, if it knows of no other attempt.
+        is_releasable: bool,
     },
 }
 
 /// The number of released keys that one call carries at most.
 pub(crate) const MAX_RELEASES: usize = 64;
+/// Marks a call whose key may be released. It shares a byte with the number of released keys.
+const RELEASABLE: u8 = 0x80;
 
 /// The hash that stands for an idempotency key. It is stored, so its algorithm must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -220,9 +225,12 @@ impl<'a> Envelope<'a> {
                     KEYED_CALL => KeyFormat::Uncompared,
                     COMPARED_CALL => KeyFormat::Compared,
                     _ => {
-                        let ids = (0..bytes.try_get_u8().ok()?).map(|_| KeyId::read(&mut bytes));
-                        let released = ids.collect::<Option<_>>()?;
-                        KeyFormat::Kept { released }
+                        let count = bytes.try_get_u8().ok()?;
+                        let ids = (0..count & !RELEASABLE).map(|_| KeyId::read(&mut bytes));
+                        KeyFormat::Kept {
+                            released: ids.collect::<Option<_>>()?,
+                            is_releasable: count & RELEASABLE != 0,
+                        }
                     }
                 };
                 CommandKind::Call(Some(Box::new(Key {
@@ -274,8 +282,12 @@ pub fn encode_call<S: Service>(
         out.put_u64_le(key.max_bytes);
         out.put_u32_le(key.name.len() as u32);
         out.put_slice(&key.name);
-        if let KeyFormat::Kept { released } = &key.format {
-            out.put_u8(released.len() as u8);
+        if let KeyFormat::Kept {
+            released,
+            is_releasable,
+        } = &key.format
+        {
+            out.put_u8(released.len() as u8 | if *is_releasable { RELEASABLE } else { 0 });
             released.iter().for_each(|it| it.write(out));
         }
     })
@@ -375,16 +387,8 @@ impl Encoder {
     /// error. Appends nothing if the reply cannot be decoded, or only differs from itself, as with
     /// a NaN.
     fn check_reply<R: Serialize + DeserializeOwned + PartialEq>(&mut self, reply: &R) {
-        let bytes = &self.encoded[1..];
-        let has_changed = format::decode::<R>(bytes).is_ok_and(|decoded| decoded != *reply);
-        if !has_changed {
-            return;
-        }
-        let steps = StepCounter::default();
-        let decoded = DecodedValue::of(bytes, &steps).ok();
-        let mismatch = decoded.and_then(|decoded| equality::mismatch(reply, &decoded));
-        if let Some(mismatch) = mismatch.filter(|it| !it.has_nan) {
-            self.encoded.extend(mismatch.text.bytes().chain([CHANGED]));
+        if let Err(reason) = equality::check_encoding(reply, &self.encoded[1..]) {
+            self.encoded.extend(reason.bytes().chain([CHANGED]));
         }
     }
 
@@ -512,6 +516,7 @@ fn the_released_bytes_stay() {
         call(Some(key(KeyFormat::Compared))),
         call(Some(key(KeyFormat::Kept {
             released: vec![KeyId::of(b"old")],
+            is_releasable: false,
         }))),
         TOO_MANY_KEYS.into(),
         encode_timer::<Sink>(&4).unwrap(),
@@ -520,6 +525,10 @@ fn the_released_bytes_stay() {
         encode_refusal(2),
         NOTHING.into(),
         OTHER_COMMAND.into(),
+        call(Some(key(KeyFormat::Kept {
+            released: vec![],
+            is_releasable: true,
+        }))),
     ];
     samples::pin_kinds("envelope", &all, include_str!("envelope.rs"));
 }

@@ -116,6 +116,23 @@ pub(super) fn mismatch<T: Serialize + DeserializeOwned + PartialEq>(
     })
 }
 
+/// Returns how a value has changed in its encoding, as an error. Accepts bytes that cannot be
+/// decoded, which their reader will report, and a value that differs from itself, as with a NaN.
+pub(crate) fn check_encoding<T: Serialize + DeserializeOwned + PartialEq>(
+    value: &T,
+    bytes: &[u8],
+) -> Result<(), String> {
+    if !decode::<T>(bytes).is_ok_and(|decoded| decoded != *value) {
+        return Ok(());
+    }
+    let steps = StepCounter::default();
+    let decoded = DecodedValue::of(bytes, &steps).ok();
+    let found = decoded.and_then(|decoded| mismatch(value, &decoded));
+    found
+        .filter(|it| !it.has_nan)
+        .map_or(Ok(()), |it| Err(it.text))
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;

@@ -50,10 +50,12 @@ impl IdempotencyKeys {
     pub(super) fn of(
         named: Vec<StoredKey>,
         kept: Option<&StoredKeys>,
-        horizon: Option<u64>,
+        [horizon, released_horizon]: [Option<u64>; 2],
     ) -> Option<Self> {
+        let mut kept = kept.map_or(Some(KeptKeys::default()), KeptKeys::of)?;
+        kept.released_horizon = released_horizon;
         Some(Self {
-            kept: kept.map_or(Some(KeptKeys::default()), KeptKeys::of)?,
+            kept,
             named: NamedKeys::of(named, horizon),
         })
     }
@@ -68,6 +70,23 @@ impl IdempotencyKeys {
         self.named.horizon
     }
 
+    /// Returns the time since which no released key was dropped.
+    pub(super) const fn released_horizon(&self) -> Option<u64> {
+        self.kept.released_horizon
+    }
+
+    /// Returns the lowest bound with which an unknown key is certainly new. The caller of a
+    /// releasable key may have released it after a copy of this attempt, which a proxy has made.
+    pub(super) fn horizon_for(&self, key: &Key) -> Option<u64> {
+        match key.format {
+            KeyFormat::Kept {
+                is_releasable: true,
+                ..
+            } => self.horizon().max(self.released_horizon()),
+            _ => self.horizon(),
+        }
+    }
+
     /// Starts to track the horizon, unless it is tracked already.
     pub(super) fn begin_horizon(&mut self, key: &Key, now: u64) {
         self.named.begin_horizon(key, now);
@@ -75,6 +94,7 @@ impl IdempotencyKeys {
 
     pub(super) fn end_horizon(&mut self) {
         self.named.end_horizon();
+        self.kept.released_horizon = None;
     }
 
     /// Returns for how many milliseconds before `now` the group still has every key, assuming that
@@ -84,8 +104,8 @@ impl IdempotencyKeys {
     }
 
     /// Returns the result for a duplicate, or `None` if its key is unknown.
-    pub(super) fn result(&self, key: &Key, digest: Option<Digest>) -> Option<Bytes> {
-        let kept = self.kept.result(KeyId::of(&key.name), digest);
+    pub(super) fn result(&self, key: &Key, id: KeyId, digest: Option<Digest>) -> Option<Bytes> {
+        let kept = self.kept.result(id, digest);
         kept.or_else(|| self.named.result(&key.name, digest))
     }
 
@@ -99,7 +119,7 @@ impl IdempotencyKeys {
 
     /// Processes the releases that a call carries.
     pub(super) fn release(&mut self, key: &Key) {
-        if let KeyFormat::Kept { released } = &key.format {
+        if let KeyFormat::Kept { released, .. } = &key.format {
             released.iter().for_each(|&id| self.kept.release(id));
         }
     }
@@ -110,9 +130,17 @@ impl IdempotencyKeys {
     }
 
     /// Stores the key of an applied call with its result. Call `make_room` first.
-    pub(super) fn add(&mut self, key: Key, digest: Option<Digest>, result: Bytes, now: u64) {
+    pub(super) fn add(
+        &mut self,
+        (key, id): (Key, KeyId),
+        digest: Option<Digest>,
+        result: Bytes,
+        now: u64,
+    ) {
         match (&key.format, digest) {
-            (KeyFormat::Kept { .. }, Some(digest)) => self.kept.add(&key, digest, &result, now),
+            (KeyFormat::Kept { .. }, Some(digest)) => {
+                self.kept.add((&key, id), digest, &result, now)
+            }
             _ => self.named.add(key, digest, result, now),
         }
     }

@@ -19,7 +19,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::envelope::{
-    self, CommandKind, Envelope, Key, KeyTime, NOOP, NOTHING, REPLY, TOO_MANY_KEYS, has_key,
+    self, CommandKind, Envelope, Key, KeyId, KeyTime, NOOP, NOTHING, REPLY, TOO_MANY_KEYS, has_key,
 };
 use super::keys::{Digest, IdempotencyKeys};
 use super::snapshot::{self, HeaderExtension, LazySnapshot, SnapshotHeader};
@@ -72,6 +72,7 @@ enum PendingCall<C> {
 
 struct Keyed {
     key: Box<Key>,
+    id: KeyId,
     digest: Option<Digest>,
     bound: Option<KeyTime>,
 }
@@ -204,9 +205,15 @@ impl<S: Service> Served<S> {
         Ok(match (envelope.kind, command) {
             // Earlier releases refuse such a command before they look for its key.
             (_, Err(needs)) if bound.is_none() => PendingCall::Call(None, Err(needs)),
-            (CommandKind::Call(key), command) => {
-                PendingCall::Call(key.map(|key| Keyed { key, digest, bound }), command)
-            }
+            (CommandKind::Call(key), command) => PendingCall::Call(
+                key.map(|key| Keyed {
+                    id: KeyId::of(&key.name),
+                    key,
+                    digest,
+                    bound,
+                }),
+                command,
+            ),
             (CommandKind::Timer, Err(needs)) => PendingCall::Call(None, Err(needs)),
             (CommandKind::Timer, Ok(command)) => self
                 .due_timer((writer, &command), now, version)?
@@ -261,8 +268,8 @@ impl<S: Service> Served<S> {
         self.expire_keys();
         let (keyed, keys) = keyed.zip(self.keys.as_mut())?;
         keys.release(&keyed.key);
-        let result = keys.result(&keyed.key, keyed.digest).or_else(|| {
-            let (bound, horizon) = keyed.bound.zip(keys.horizon())?;
+        let result = keys.result(&keyed.key, keyed.id, keyed.digest).or_else(|| {
+            let (bound, horizon) = keyed.bound.zip(keys.horizon_for(&keyed.key))?;
             // A recovery can set the clock of the keys back, so a bound from another lineage proves
             // nothing.
             let earliest = if bound.lineage == self.lineage {
@@ -309,10 +316,13 @@ impl<S: Service> Served<S> {
         let reply = self.state.apply(command, &context);
         let result = envelope::encode_reply(&reply);
         planted!(ServiceKeyForgotten => return result);
-        if let Some(Keyed { key, digest, .. }) = keyed {
+        if let Some(Keyed {
+            key, id, digest, ..
+        }) = keyed
+        {
             self.keys
                 .get_or_insert_default()
-                .add(*key, digest, result.clone(), self.passed);
+                .add((*key, id), digest, result.clone(), self.passed);
         }
         result
     }
@@ -334,7 +344,8 @@ impl<S: Service> Served<S> {
         Self::check_version(header.version).map_err(unknown)?;
         let has_keys =
             !header.keys.is_empty() || header.kept_keys.is_some() || header.horizon.is_some();
-        let keys = IdempotencyKeys::of(header.keys, header.kept_keys.as_ref(), header.horizon);
+        let horizons = [header.horizon, header.released_horizon];
+        let keys = IdempotencyKeys::of(header.keys, header.kept_keys.as_ref(), horizons);
         let keys = keys.ok_or_else(|| unknown("its keys are incomplete".to_owned()))?;
         let (state, lost) = decode(state, header.writer.cmp(&S::VERSION)).map_err(unknown)?;
         self.losses
@@ -509,6 +520,7 @@ impl<S: Service> Machine for Served<S> {
             keys: named,
             horizon: keys.and_then(IdempotencyKeys::horizon),
             kept_keys,
+            released_horizon: keys.and_then(IdempotencyKeys::released_horizon),
         };
         let extension = HeaderExtension {
             // The version of the last program that has dropped unknown fields from this state,

@@ -35,6 +35,8 @@ pub(super) struct SnapshotHeader {
     pub(super) horizon: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) kept_keys: Option<StoredKeys>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) released_horizon: Option<u64>,
 }
 
 impl SnapshotHeader {

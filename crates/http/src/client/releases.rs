@@ -15,21 +15,23 @@ pub(super) struct Releases(HashMap<String, Vec<String>>);
 
 impl Releases {
     pub(super) fn add(&mut self, group: &str, key: String) {
+        if let Some(keys) = self.0.get_mut(group) {
+            return keys.push(key);
+        }
         if self.0.len() >= MAX_GROUPS {
             self.0.clear();
         }
-        match self.0.get_mut(group) {
-            Some(keys) => keys.push(key),
-            None => drop(self.0.insert(group.to_owned(), vec![key])),
-        }
+        self.0.insert(group.to_owned(), vec![key]);
     }
 
-    /// Removes the releases for one call, and returns them as the value of their header.
-    pub(super) fn take(&mut self, group: &str) -> Option<String> {
-        let keys = self.0.get_mut(group).filter(|it| !it.is_empty())?;
-        Some(
-            keys.split_off(keys.len().saturating_sub(MAX_IN_CALL))
+    /// Removes the releases for one call, and returns them as the value of their header. A proxy
+    /// can drop an empty header, so `-` stands for none.
+    pub(super) fn take(&mut self, group: &str) -> String {
+        match self.0.get_mut(group).filter(|it| !it.is_empty()) {
+            Some(keys) => keys
+                .split_off(keys.len().saturating_sub(MAX_IN_CALL))
                 .join(" "),
-        )
+            None => "-".to_owned(),
+        }
     }
 }

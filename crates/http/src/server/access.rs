@@ -33,8 +33,11 @@ pub(super) enum Role {
     Open,
 }
 
-/// The tokens of callers, of operators and of monitors.
+/// The tokens of each sort of user, at the following positions.
 pub(super) type Tokens = [Vec<String>; 3];
+const CALLERS: usize = 0;
+pub(super) const OPERATORS: usize = 1;
+const MONITORS: usize = 2;
 
 /// The credentials that the routes need.
 ///
@@ -81,7 +84,9 @@ impl Access {
         callers: impl IntoIterator<Item = impl Into<String>>,
         operators: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Self, Error> {
-        Self::of(Rule::Tokens).with(0, callers)?.with(1, operators)
+        Self::of(Rule::Tokens)
+            .with(CALLERS, callers)?
+            .with(OPERATORS, operators)
     }
 
     /// Sets the tokens of operators, in place of the one that the server would create.
@@ -93,7 +98,7 @@ impl Access {
         self,
         tokens: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Self, Error> {
-        self.with(1, tokens)
+        self.with(OPERATORS, tokens)
     }
 
     /// Adds tokens for monitoring. They open the probes, the metrics, the page and the reports that
@@ -106,7 +111,7 @@ impl Access {
         self,
         tokens: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Self, Error> {
-        self.with(2, tokens)
+        self.with(MONITORS, tokens)
     }
 
     /// Requires no token of callers, for a server that listens only on this machine. Requests must
@@ -154,7 +159,7 @@ impl Access {
 
     /// Adds the token that the server creates, unless there are tokens for operators.
     pub(super) fn or_own_token(self) -> Self {
-        if !self.current_tokens()[1].is_empty() {
+        if !self.current_tokens()[OPERATORS].is_empty() {
             return self;
         }
         let completed = own_token::read(None).and_then(|it| self.clone().operators(it));
@@ -181,11 +186,11 @@ impl Access {
     }
 
     pub(super) fn is_caller(&self, token: Option<&str>) -> bool {
-        self.rule != Rule::Tokens || contains(&self.current_tokens()[..1], token)
+        self.rule != Rule::Tokens || contains(&self.current_tokens(), &[CALLERS], token)
     }
 
     pub(super) fn is_operator_or_monitor(&self, token: Option<&str>) -> bool {
-        contains(&self.current_tokens()[1..], token)
+        contains(&self.current_tokens(), &[OPERATORS, MONITORS], token)
     }
 
     pub(super) fn check(&self, role: Role, request: &Parts) -> Result<(), Error> {
@@ -232,21 +237,27 @@ fn check_tokens(all: &Tokens) -> Result<(), Error> {
     )))
 }
 
-fn contains(lists: &[Vec<String>], given: Option<&str>) -> bool {
+fn contains(all: &Tokens, lists: &[usize], given: Option<&str>) -> bool {
     let given = given.unwrap_or_default().as_bytes();
     lists
         .iter()
-        .flatten()
+        .flat_map(|&at| &all[at])
         .any(|it| it.as_bytes().ct_eq(given).into())
 }
 
 fn check_token(all: &Tokens, role: Role, given: Option<&str>) -> Result<(), Error> {
     let (is_allowed, whose) = match role {
-        Role::Caller => (contains(&all[..1], given), "a caller"),
-        Role::Tenant => (!contains(&all[1..], given), "a caller"),
-        Role::Operator => (contains(&all[1..2], given), "an operator"),
-        Role::Monitor => (contains(&all[1..], given), "an operator or a monitor"),
-        Role::Any | Role::Probe => (contains(all, given), "a caller or an operator"),
+        Role::Caller => (contains(all, &[CALLERS], given), "a caller"),
+        Role::Tenant => (!contains(all, &[OPERATORS, MONITORS], given), "a caller"),
+        Role::Operator => (contains(all, &[OPERATORS], given), "an operator"),
+        Role::Monitor => (
+            contains(all, &[OPERATORS, MONITORS], given),
+            "an operator or a monitor",
+        ),
+        Role::Any | Role::Probe => (
+            contains(all, &[CALLERS, OPERATORS, MONITORS], given),
+            "a caller or an operator",
+        ),
         Role::Open => return Ok(()),
     };
     let mut text = match given {

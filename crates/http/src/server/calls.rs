@@ -124,8 +124,8 @@ fn command(calls: Arc<Calls>, schemas: &Schemas) -> Route {
     .parameter(
         ("header", RELEASED, false),
         "string",
-        "Earlier keys whose only attempt was answered, separated by spaces. \
-         The group can forget them",
+        "Earlier keys that the group can forget, separated by spaces. Their only attempt was \
+         answered, and had this header too. `-` stands for none",
     )
     .parameter(
         ("header", TIMEOUT, false),

@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::{self, crypto::ring};
 
-use super::access::{Access, Rule, Tokens};
+use super::access::{Access, OPERATORS, Rule, Tokens};
 use super::config::ServerConfig;
 use super::own_token;
 use crate::error::Error;
@@ -141,7 +141,7 @@ impl Credentials {
         if has_own_token {
             // Callers do not depend on this file, and `renew` keeps trying it.
             match own_token::read(config.own_token_file.as_deref()) {
-                Ok(own) => tokens[1] = own,
+                Ok(own) => tokens[OPERATORS] = own,
                 Err(error) => tracing::warn!("operators have no access: {error}"),
             }
         }
@@ -199,7 +199,7 @@ impl Credentials {
         let read = move || {
             let mut tokens = token_files(&config).map(|it| it.map(|it| read_any_tokens(it)));
             if has_own_token {
-                tokens[1] = Some(own_token::read(config.own_token_file.as_deref()));
+                tokens[OPERATORS] = Some(own_token::read(config.own_token_file.as_deref()));
             }
             let texts = token_files(&config).map(|it| read_text(it?).ok());
             (tokens, texts, read_tls(&config, current))

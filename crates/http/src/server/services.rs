@@ -19,6 +19,7 @@ use super::failure::no_group;
 use super::format::{Encoded, Format};
 use super::turns::Turns;
 use crate::error::{Error, ErrorKind};
+use crate::protocol::to_equal_message_pack;
 
 /// The number of handles of placed groups that a server keeps. Finding a handle asks the catalog.
 const MAX_KEPT: usize = 200_000;
@@ -31,7 +32,8 @@ pub(super) struct Key {
     pub(super) name: Bytes,
     /// In a retry, the time of the first attempt.
     pub(super) first: Option<Instant>,
-    /// Earlier keys that the client will not use again, separated by spaces.
+    /// Earlier keys that the client will not use again, separated by spaces. `Some` also means that
+    /// it may release this one.
     pub(super) released: Option<String>,
 }
 
@@ -110,12 +112,22 @@ macro_rules! group {
                             "callers may not send this command",
                         ));
                     }
-                    let released = key.and_then(|it| it.released.as_deref());
-                    let released = released.into_iter().flat_map(str::split_whitespace);
-                    released.for_each(|it| handle.release_key(it));
-                    let reply = match key.map(|it| (&it.name, it.first)) {
-                        Some((key, Some(first))) => handle.call_again(key, command, first).await,
-                        Some((key, None)) => handle.call_once(key, command).await,
+                    let reply = match key {
+                        Some(Key {
+                            name,
+                            first: Some(first),
+                            ..
+                        }) => handle.call_again(name, command, *first).await,
+                        Some(Key {
+                            name,
+                            released: Some(released),
+                            ..
+                        }) => {
+                            let released = released.split_whitespace().filter(|&it| it != "-");
+                            let released = Vec::from_iter(released);
+                            handle.call_releasable(name, command, &released).await
+                        }
+                        Some(Key { name, .. }) => handle.call_once(name, command).await,
                         None => handle.call(command).await,
                     };
                     encoded
@@ -129,7 +141,12 @@ macro_rules! group {
             fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Vec<u8>> {
                 Box::pin(async {
                     let (decoded, _memory) = question.decode().await?;
-                    question.format.encode(&self.handle.query(decoded).await?)
+                    let answer = self.handle.query(decoded).await?;
+                    match question.format {
+                        // The host has not encoded the answer of a local replica.
+                        Format::MessagePack => to_equal_message_pack(&answer, ErrorKind::Failed),
+                        Format::Json => Format::Json.encode(&answer),
+                    }
                 })
             }
 

@@ -14,7 +14,7 @@ use crate::region::{KeyRange, Region, RegionId};
 /// A backup reads about this number of bytes at once.
 const PINNED_BYTES: usize = if cfg!(test) { 64 } else { 1 << 20 };
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Question {
     Get(ByteBuf),
     /// Stops after `limit` pairs, after the pair with which the size reaches `max_bytes`, or at the
@@ -30,7 +30,7 @@ pub(crate) enum Question {
 }
 
 /// Each query sets only its own fields.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Answer {
     pub(crate) value: Option<ByteBuf>,
     pub(crate) pairs: Pairs,

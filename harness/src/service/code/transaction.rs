@@ -27,6 +27,12 @@ pub(crate) struct Request {
     pub(crate) command: Bytes,
 }
 
+impl PartialEq for Request {
+    fn eq(&self, other: &Self) -> bool {
+        (self.number, self.keys, &self.command) == (other.number, other.keys, &other.command)
+    }
+}
+
 #[derive(Serialize, Deserialize, PartialEq)]
 pub(crate) struct Response {
     pub(crate) read: Point,

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::fmt::Debug;
 
 use almadia_host::host_engine::{
-    Key, answer_of, decode_answer, decode_reply, encode_call, encode_limited,
+    Key, answer_of, decode_answer, decode_reply, encode_call, encode_query,
 };
 use almadia_host::{CallError, Placeable, Served, Service};
 use bytes::Bytes;
@@ -99,7 +99,7 @@ where
     }
 
     fn question(&self, state: &dyn Any, dice: &mut Dice) -> Bytes {
-        let question = encode_limited(&self.1(served::<S>(state), dice));
+        let question = encode_query::<S>(&self.1(served::<S>(state), dice));
         question.unwrap_or_else(|error| panic!("a question cannot be encoded: {error}"))
     }
 

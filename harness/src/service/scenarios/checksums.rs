@@ -1,8 +1,8 @@
-//! The scenarios about `verify` for state machines that choose the data to compare.
+//! The scenarios about the comparison of state machines that choose the data to compare.
 
 use std::collections::BTreeMap;
 
-use almadia_host::{ChecksumFault, UnreadyGroup, Verification};
+use almadia_host::{ChecksumFault, State, UnreadyGroup, Verification};
 
 use super::new_groups::split_slowly;
 use super::placement::{begin_with_group, leader_and_followers};
@@ -14,6 +14,18 @@ use crate::service::world::World;
 
 fn choose(world: &World<'_>, at: usize, verify_suffix: Option<u8>) {
     *world.cluster.machines[at].injector.verify_suffix() = verify_suffix;
+}
+
+/// Gives the replicas of a host other data to verify than the others.
+fn differ(world: &mut World<'_>, at: usize) {
+    world.checks.hosts.expects_alarms = true;
+    choose(world, at, Some(1));
+}
+
+/// Lets a stopped host begin again without the replicas that have differed.
+fn repair(world: &mut World<'_>, at: usize) {
+    world.cluster.wipe(at);
+    choose(world, at, Some(0));
 }
 
 fn verify_on(world: &mut World<'_>, at: usize, group: u64) -> Verification {
@@ -73,14 +85,6 @@ fn check_faults(
     if count == 1 {
         return;
     }
-    choose(world, last, Some(1));
-    let found = verify(world);
-    assert_eq!(found.different, [name(last)]);
-    assert_ne!(
-        found.checksums[&name(last)],
-        found.checksums[&name(replicas[0])]
-    );
-    confirm(world);
     // One program still compares its snapshot.
     for at in [replicas[0], last] {
         choose(world, at, None);
@@ -91,7 +95,15 @@ fn check_faults(
         );
         confirm(world);
     }
+    differ(world, last);
+    let found = verify(world);
+    assert_eq!(found.different, [name(last)]);
+    assert_ne!(
+        found.checksums[&name(last)],
+        found.checksums[&name(replicas[0])]
+    );
     world.stop_for_long(last);
+    repair(world, last);
     let found = verify(world);
     assert_eq!(
         (found.unknown, found.checksums.len()),
@@ -119,6 +131,32 @@ pub(super) fn checksums_name_each_faulty_replica(world: &mut World<'_>) {
             "{found:?}"
         );
     }
+}
+
+/// No one calls `verify`. The victim can be the leader.
+pub(super) fn a_replica_with_other_data_stops_by_default(world: &mut World<'_>) {
+    (0..3).for_each(|at| choose(world, at, Some(0)));
+    let (group, victim) = (world.second_group(), world.dice.position(3));
+    world.wait_until_healthy();
+    let is_paused = |world: &World<'_>, at| {
+        let state = world.cluster.handle(at, group).map(|it| it.status().state);
+        matches!(state, Some(State::Paused(_)))
+    };
+    world.write(victim, group, 0);
+    world.pass(20 * SECOND);
+    differ(world, victim);
+    world.write(victim, group, 0);
+    world.wait_until("a difference is not noticed", 25 * SECOND, |it| {
+        is_paused(it, victim)
+    });
+    world.cluster.totals.divergences += 1;
+    world.pass(5 * SECOND);
+    assert_eq!(
+        Vec::from_iter((0..3).filter(|&at| is_paused(world, at))),
+        [victim]
+    );
+    world.stop_for_long(victim);
+    repair(world, victim);
 }
 
 pub(super) fn checksums_name_a_faulty_single_replica(world: &mut World<'_>) {
@@ -166,7 +204,7 @@ fn check_failing_group(
     replicas.iter().for_each(|&at| choose(world, at, Some(0)));
     let found = compare(world);
     assert!(found.is_confirmed(), "{found:?}");
-    choose(world, replicas[2], Some(1));
+    differ(world, replicas[2]);
     let (found, third) = (compare(world), name(replicas[2]));
     assert!(
         matches!(&found.faults[&group][..], [ChecksumFault::Differs(it)] if it.len() == 2 && it.contains(&vec![third.clone()])),
@@ -186,6 +224,8 @@ fn check_failing_group(
         "{error}"
     );
     assert!(world.cluster.now < start + 10 * SECOND);
+    world.stop_for_long(replicas[2]);
+    repair(world, replicas[2]);
 }
 
 pub(super) fn an_operator_gets_checksums_or_their_obstacle(world: &mut World<'_>) {

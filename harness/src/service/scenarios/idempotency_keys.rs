@@ -1,8 +1,11 @@
 //! The scenarios about the time and the memory for which services keep idempotency keys.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
-use almadia_host::host_engine::{Key, KeyFormat, KeyId, OTHER_COMMAND, REPEATED, TOO_MANY_KEYS};
+use almadia_host::host_engine::{
+    Bounds, FORGOTTEN, Key, KeyFormat, KeyId, OTHER_COMMAND, REPEATED, REPLY, TOO_MANY_KEYS,
+};
 use bytes::Bytes;
 
 use crate::Dice;
@@ -14,13 +17,23 @@ use crate::service::world::World;
 
 /// Makes a call with a new command, and returns its result.
 fn call_once(world: &mut World<'_>, at: usize, key: &Key) -> Bytes {
+    call_wrapped(world, at, key, |call| call)
+}
+
+/// Like `call_once`, but sends what `wrap` makes of the encoded call.
+fn call_wrapped(
+    world: &mut World<'_>,
+    at: usize,
+    key: &Key,
+    wrap: impl FnOnce(Bytes) -> Bytes,
+) -> Bytes {
     let mut number = 0;
     let mut dice = Dice::new(world.dice.below(u64::MAX));
     world.use_clients(|clients, operator, console| {
         let command =
             console.typed_command((at, FIRST), console.handle(at, FIRST), &mut dice, Some(key));
         let (command, text) = command.expect("the host runs");
-        let numbered = console.numbered(&command, 0, Some(text));
+        let numbered = console.numbered(&wrap(command), 0, Some(text));
         number = numbered.0;
         clients.send(
             operator,
@@ -117,21 +130,56 @@ pub(super) fn keys_stay_within_their_memory(world: &mut World<'_>) {
     world.cluster.totals.forgotten_keys += 1;
 }
 
-/// Each call has a new command, so a known key is an error.
-pub(super) fn a_full_group_keeps_its_keys_and_refuses_new_ones(world: &mut World<'_>) {
+fn begin_with_kept_keys(world: &mut World<'_>) {
     world.wait_until_healthy();
     world.cluster.config.forgets_keys = true;
     world.wait_until("the upgrade does not end", 10 * SECOND, |it| {
         (0..3).all(|at| it.status(at, FIRST).has_ended_upgrade)
     });
+}
+
+fn kept_key(name: u64, released: &[&str], is_releasable: bool) -> Key {
+    let released = Vec::from_iter(released.iter().map(|it| KeyId::of(it.as_bytes())));
+    Key {
+        format: KeyFormat::Kept {
+            released,
+            is_releasable,
+        },
+        ..key(name, KEY_TIME, FEW_BYTES)
+    }
+}
+
+/// A proxy has sent a call to two hosts. Its caller gets one answer and releases the key, which the
+/// group then drops. Other calls of the same age must still work.
+pub(super) fn a_late_copy_of_a_released_call_is_refused(world: &mut World<'_>) {
+    begin_with_kept_keys(world);
+    let early = |call: Bytes| Bounds::default().add_to(&call, FIRST, Instant::now());
+    // The horizon of the other keys begins with the first bound, so a retry needs a later one.
+    let mut bounds = Bounds::default();
+    let refusal = call_wrapped(world, 0, &kept_key(0, &[], true), early);
+    let arrival = Instant::now();
+    bounds.needs_retry(&refusal, FIRST, [arrival; 2]);
+    let first = arrival + Duration::from_secs(1);
+    let bounded = |call: Bytes| bounds.add_to(&call, FIRST, first);
+    world.pass(SECOND);
+    assert!(call_wrapped(world, 0, &kept_key(1, &[], true), bounded)[0] == REPLY);
+    let is_full = |name: &u64| call_once(world, 1, &kept_key(*name, &["1"], true)) == TOO_MANY_KEYS;
+    (2..100).find(is_full).expect("keys exceed their memory");
+    let late = call_wrapped(world, 2, &kept_key(1, &["2"], true), bounded);
+    assert_eq!(late[0], FORGOTTEN, "a released call is applied twice");
+    let other = call_wrapped(world, 2, &kept_key(100, &["3"], false), bounded);
+    assert_eq!(
+        other[0], REPLY,
+        "the releases of other callers refuse a call"
+    );
+}
+
+/// Each call has a new command, so a known key is an error.
+pub(super) fn a_full_group_keeps_its_keys_and_refuses_new_ones(world: &mut World<'_>) {
+    begin_with_kept_keys(world);
     let call = |world: &mut World<'_>, name: u64, released: &[&str]| {
-        let released = Vec::from_iter(released.iter().map(|it| KeyId::of(it.as_bytes())));
-        let key = Key {
-            format: KeyFormat::Kept { released },
-            ..key(name, KEY_TIME, FEW_BYTES)
-        };
         let at = world.dice.position(3);
-        call_once(world, at, &key)
+        call_once(world, at, &kept_key(name, released, true))
     };
     let refused = (0..100).find(|&name| call(world, name, &[]) == TOO_MANY_KEYS);
     let refused = refused.expect("keys exceed their memory");

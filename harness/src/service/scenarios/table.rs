@@ -7,6 +7,7 @@ scenarios! {
     checksums::an_operator_gets_checksums_or_their_obstacle: Hosts(3), DISK;
     checksums::an_operator_gets_the_checksums_of_a_group_on_other_hosts: Placement, DISK;
     checksums::a_comparison_hides_neither_a_split_nor_damage: Placement, DISK;
+    checksums::a_replica_with_other_data_stops_by_default: Hosts(3), DISK;
     checksums::checksums_name_a_faulty_single_replica: Hosts(1), DISK;
     checksums::checksums_name_each_faulty_placed_replica: Placement, DISK;
     clocks::a_minority_of_the_clocks_moves_no_time: Placement, SERVICE;
@@ -73,6 +74,7 @@ scenarios! {
     idempotency_keys::keys_are_kept_for_their_time: Services(Upgrade::None), SERVICE;
     idempotency_keys::an_abandoned_call_does_not_outlast_its_key: Services(Upgrade::None), SERVICE;
     idempotency_keys::keys_stay_within_their_memory: Services(Upgrade::None), SERVICE;
+    idempotency_keys::a_late_copy_of_a_released_call_is_refused: Services(Upgrade::None), SERVICE;
     idempotency_keys::a_full_group_keeps_its_keys_and_refuses_new_ones: Services(Upgrade::None), SERVICE;
     leaders::broken_leaders_hand_over: Hosts(3), BOTH;
     leaders::an_idle_leader_with_a_hanging_disk_hands_over: Hosts(3), BOTH;

@@ -94,8 +94,12 @@ impl Compaction {
             let Some(group) = groups.get_mut(id) else {
                 continue;
             };
-            // A snapshot is a trial too, and it is retried after a failure.
-            if std::mem::take(&mut group.saving.is_untried) && group.unsaved().is_none() {
+            let is_untried = std::mem::take(&mut group.saving.is_untried);
+            if !group.is_service {
+                // Its data to verify needs no trial.
+                self.comparisons.plan(group, 0.0, now);
+            } else if is_untried && group.unsaved().is_none() {
+                // Otherwise a snapshot was the trial, or is retried after its failure.
                 if self.is_large(id) {
                     self.try_large(group, now)
                 } else {

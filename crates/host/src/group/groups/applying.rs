@@ -238,7 +238,9 @@ impl Groups {
             }
             // The jobs of `Checksum` and `State` have read the state for `verify`. Their pin has
             // kept the state machine meanwhile.
-            GroupDone::Checksum(key, index, checksum) => {
+            GroupDone::Checksum(key, index, checksum, took) => {
+                self.checksum_jobs.running -= 1;
+                self.checksum_jobs.took += took;
                 self.unpin(key.group);
                 self.touch_run(key)?.end_checksum(index, checksum);
                 self.act_on_checks(key.group, storage, transport);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::{GroupDone, Groups, current};
 use crate::event_log::LogLine;
 use crate::group::running::{Activity, DivergedRange, Pause, WakeReason};
-use crate::jobs::TypedJob;
+use crate::jobs::{Queue, TypedJob};
 use crate::log::GroupId;
 use crate::machine::{CheckKind, ComparedCopy, Items, StateSummary};
 use crate::membership::{FIRST_GROUP, HostId, Liveness, ReplicaKey};
@@ -252,15 +252,13 @@ impl Groups {
             }
             group.is_checking |= has_news;
             group.ticks.needs_tick |= has_news;
+        }
+        if group.is_service || findings.has_chosen_data || findings.is_chosen {
             if !mem::replace(&mut group.saving.is_untried, true) {
                 self.untried.push_back(id);
             }
-            let has_results = findings
-                .results
-                .as_ref()
-                .is_some_and(|it| !it.list.is_empty());
-            let saving = &mut group.saving;
-            saving.is_uncompared = findings.copy.is_none() && (saving.is_uncompared || has_results);
+            let is_changed = group.saving.is_uncompared || findings.has_results();
+            group.saving.is_uncompared = findings.copy.is_none() && is_changed;
         }
         // Settling delays the regular reports, so that one digest from each follower can do the
         // comparison when the group falls asleep.
@@ -307,8 +305,7 @@ impl Groups {
     /// Starts the job that encodes or hashes a copy of the state at the index `last`, for `verify`.
     ///
     /// `is_chosen` means that the state machine has supplied its own data to verify. The job then
-    /// computes a checksum, which only the caller of `verify` compares. The result only serves
-    /// early returns.
+    /// computes a checksum, which goes to all replicas. The result only serves early returns.
     fn read_for_comparison(
         &mut self,
         (key, last): (ReplicaKey, u64),
@@ -325,6 +322,7 @@ impl Groups {
                 .checks
                 .as_mut()?
                 .begin_checksum(last, Arc::clone(&monitor));
+            self.checksum_jobs.running += 1;
         }
         // A watchdog follows the steps of the job through `monitor`, to notice if it hangs. The pin
         // keeps the state machine for the job.
@@ -338,32 +336,28 @@ impl Groups {
             )
         };
         self.pin(id);
-        self.jobs.push(TypedJob::background(move || {
-            let steps = &monitor.steps;
-            let mut bytes = Vec::new();
-
-            if is_decoded && !is_chosen {
-                let read = copy.and_then(|it| {
-                    applier.read_copy(it, steps, &mut |it| bytes.extend_from_slice(it))
+        self.jobs
+            .push(TypedJob::new(Queue::Background, move |worker| {
+                let (steps, start) = (&monitor.steps, (worker.now)());
+                if is_decoded && !is_chosen {
+                    let mut bytes = Vec::new();
+                    let read = copy.and_then(|it| {
+                        applier.read_copy(it, steps, &mut |it| bytes.extend_from_slice(it))
+                    });
+                    let items = read.inspect_err(warn).map(|()| Items::single(last, bytes));
+                    return (worker.report)(GroupDone::State(key, last, items.ok()));
+                }
+                let hashes = copy
+                    .and_then(|it| applier.hash_copy(it, steps))
+                    .inspect_err(warn);
+                (worker.report)(if is_chosen {
+                    let checksum = hashes.map(|(crc, hash)| (crc, Some(hash)));
+                    let took = (worker.now)() - start;
+                    GroupDone::Checksum(key, last, checksum.map_err(|it| it.to_string()), took)
+                } else {
+                    GroupDone::State(key, last, hashes.ok().map(|it| Items::hashed(last, it)))
                 });
-                let items = read.inspect_err(warn).map(|()| Items::single(last, bytes));
-                return Some(GroupDone::State(key, last, items.ok()));
-            }
-            let hashes = copy
-                .and_then(|it| applier.hash_copy(it, steps))
-                .inspect_err(warn);
-            Some(if is_chosen {
-                GroupDone::Checksum(
-                    key,
-                    last,
-                    hashes
-                        .map(|(crc, hash)| (crc, Some(hash)))
-                        .map_err(|it| it.to_string()),
-                )
-            } else {
-                GroupDone::State(key, last, hashes.ok().map(|it| Items::hashed(last, it)))
-            })
-        }));
+            }));
         Some(())
     }
 
@@ -396,14 +390,18 @@ impl Groups {
         let members = group.raft.node().membership();
         let stops = checks.divergence == Divergence::Stop;
         let leader = group.other_leader().filter(|_| stops);
-        let is_disputed = leader.is_some_and(|it| checks.is_disputed_by(it, members));
+        let is_disputed = leader.is_some_and(|it| {
+            checks.is_disputed_by(it, members) || checks.disputed_checksum(it, members).is_some()
+        });
         group.set_disputed(is_disputed);
         let checks = group.checks.as_ref()?;
         let members = group.raft.node().membership();
         // With `true`, only peers with the same version of the program count. A difference from
         // other versions only needs an upgrade.
-        if let Some((span, kind)) = checks.diverged(members, true) {
-            let stops = checks.stops_for(kind);
+        let diverged = checks.diverged(members, true);
+        let diverged = diverged.map(|(span, kind)| (span, checks.stops_for(kind)));
+        let outvoted = || Some((checks.outvoted_checksum(members)?, stops));
+        if let Some((span, stops)) = diverged.or_else(outvoted) {
             let range = DivergedRange {
                 first: span.after + 1,
                 last: span.last,

@@ -292,7 +292,7 @@ impl RunningGroup {
         }
     }
 
-    /// Returns whether this replica leads a service whose states it can compare in the background.
+    /// Returns whether this replica can compare the states of its group in the background now.
     pub(crate) fn may_compare_states(&self) -> bool {
         let is_comparable = |it: &Checks| {
             it.divergence != Divergence::Ignore && it.has_one_version(self.raft.current_tick())
@@ -309,7 +309,7 @@ impl RunningGroup {
             && !self.raft.is_disk_full()
             && members.len() > 1
             && !members.into_iter().any(is_behind)
-            && self.service().is_some_and(is_comparable)
+            && self.checks.as_deref().is_some_and(is_comparable)
     }
 
     /// Begins to compare the states of all replicas. The caller gets an error at once if the
@@ -360,7 +360,7 @@ impl RunningGroup {
             .min();
         self.checks
             .iter_mut()
-            .for_each(|it| it.keep_checksums(first));
+            .for_each(|it| it.keep_checksums(first, self.raft.node().membership()));
     }
 
     /// Returns the result of `verify` at this index, or `None` while the comparison continues. A
@@ -549,7 +549,12 @@ impl RunningGroup {
         // The checks of an idle group can still know a former member.
         let counts =
             |id| self.faults.diverged.is_none() && self.raft.node().membership().contains(id);
-        for (id, span) in checks.differences().filter(|&(id, _)| counts(id)) {
+        let members = self.raft.node().membership();
+        let disputed = |id| Some((id, checks.disputed_checksum(id, members)?));
+        let differences = checks
+            .differences()
+            .chain(self.other_leader().and_then(disputed));
+        for (id, span) in differences.filter(|&(id, _)| counts(id)) {
             problems.push(Problem::MemberDiffers {
                 group,
                 name: self.raft.name(id).unwrap_or_default(),

@@ -1,7 +1,10 @@
 //! The checksums of the data that state machines [choose](crate::DiskStateMachine::data_to_verify)
 //! for `verify`.
 //!
-//! Each replica sends its checksum once to all others, and only those with a waiting call keep it.
+//! Each replica sends its checksum once to all others. They keep the latest ones until all have
+//! agreed, and earlier ones for a waiting call. A replica has diverged if it differs from a majority
+//! that agrees.
+//!
 //! The stream of states skips the index, because another program would compare the checksum with
 //! that of its snapshot. So the reports also show that no checksum will follow.
 
@@ -9,7 +12,7 @@ use std::sync::Arc;
 
 use almadia::{Membership, NodeId};
 
-use super::{Checks, Note, StateComparison};
+use super::{Checks, Note, Span, StateComparison};
 use crate::clock::Tick;
 use crate::machine::{CheckKind, EncodingMonitor};
 use crate::small::SortedMap;
@@ -51,20 +54,66 @@ pub(super) struct ChecksumRuns {
 }
 
 impl Checks {
-    /// Keeps the checksums from the index `first` on, also those that arrive later. `None` means
-    /// that no call of `verify` waits, and drops all.
-    pub(crate) fn keep_checksums(&mut self, first: Option<u64>) {
-        if let Some(first) = first {
-            let runs = self.checksums.get_or_insert_default();
-            runs.found.retain(|&(index, _), _| index >= first);
+    /// Drops the checksums that decide nothing any more. Waiting calls of `verify` need those from
+    /// the index `first` on.
+    pub(crate) fn keep_checksums(&mut self, first: Option<u64>, members: &Membership) {
+        let Some(runs) = &self.checksums else {
             return;
+        };
+        // The own checksum for the earliest running job is still to be judged.
+        let latest = runs
+            .found
+            .last_key_value()
+            .map_or(0, |(&(index, _), _)| index);
+        let unjudged = runs.running.keys().next().copied();
+        let needed = first.into_iter().chain(unjudged).min();
+        let is_settled = |id| {
+            self.checksum(id, latest).is_some() && !self.checksums_differ([self.me, id], latest)
+        };
+        if needed.is_none()
+            && (runs.found.is_empty() || members.members().into_iter().all(is_settled))
+        {
+            self.checksums = None;
+        } else if let Some(runs) = &mut self.checksums {
+            let (first, own) = (needed.unwrap_or(latest).min(latest), runs.ended);
+            runs.found
+                .retain(|&(index, _), _| index >= first || index == own);
         }
-        // A running job still needs its record, because `end_checksum` advances the stream of
-        // states.
-        self.checksums.take_if(|runs| runs.running.is_empty());
-        if let Some(runs) = &mut self.checksums {
-            runs.found.clear();
-        }
+    }
+
+    /// Returns whether both replicas have sent a checksum for this index, and these differ.
+    fn checksums_differ(&self, replicas: [NodeId; 2], index: u64) -> bool {
+        let both = replicas.map(|id| self.checksum(id, index));
+        matches!(both, [Some(Ok(one)), Some(Ok(other))] if !one.agrees_with(*other))
+    }
+
+    /// Returns whether a majority has the same checksum at this index as the replica `of`.
+    fn has_majority(&self, of: NodeId, index: u64, members: &Membership) -> bool {
+        let is_read = |id| matches!(self.checksum(id, index), Some(Ok(_)));
+        is_read(of)
+            && members.has_quorum(|id| is_read(id) && !self.checksums_differ([of, id], index))
+    }
+
+    /// Returns the entries up to the last own checksum, if it differs from a majority that agrees.
+    pub(crate) fn outvoted_checksum(&self, members: &Membership) -> Option<Span> {
+        planted!(ChecksumIgnored => return None);
+        let last = self.checksums.as_ref()?.ended;
+        let outvotes =
+            |id| self.checksums_differ([self.me, id], last) && self.has_majority(id, last, members);
+        members
+            .members()
+            .into_iter()
+            .any(outvotes)
+            .then_some(Span { after: 0, last })
+    }
+
+    /// Returns the entries up to the last own checksum, if it differs from that of the leader, and no
+    /// majority is known to agree with it.
+    pub(crate) fn disputed_checksum(&self, leader: NodeId, members: &Membership) -> Option<Span> {
+        let last = self.checksums.as_ref()?.ended;
+        let is_disputed = self.checksums_differ([self.me, leader], last)
+            && !self.has_majority(self.me, last, members);
+        is_disputed.then_some(Span { after: 0, last })
     }
 
     /// Records that a job computes the checksum of this replica for the `verify` at this index.
@@ -109,12 +158,10 @@ impl Checks {
         Some((index, Arc::clone(monitor)))
     }
 
-    /// Stores the checksum of the replica `of`. Drops it if no call of `verify` waits and no job
-    /// runs.
+    /// Stores the checksum of the replica `of`. It can arrive before the own job begins.
     pub(super) fn add_checksum(&mut self, of: NodeId, index: u64, checksum: HashResult) {
-        if let Some(runs) = &mut self.checksums {
-            runs.found.insert((index, of), checksum);
-        }
+        let runs = self.checksums.get_or_insert_default();
+        runs.found.insert((index, of), checksum);
     }
 
     /// Records the members whose hosts are absent, so that `verify` does not wait for their

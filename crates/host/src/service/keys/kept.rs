@@ -17,7 +17,7 @@ use crate::service::envelope::{Key, KeyId};
 const KEY_BYTES: u64 = 120;
 /// The memory that is counted for a reply, in addition to its bytes.
 const REPLY_BYTES: u64 = 80;
-/// The latest released keys stay, because a proxy may have repeated the only attempt of its client.
+/// The latest released keys stay, so that the horizon of the dropped ones refuses only late calls.
 const MAX_RELEASED: usize = 65536;
 
 /// The time at which a key expires, and its id.
@@ -47,6 +47,8 @@ pub(super) struct KeptKeys {
     results: BTreeMap<KeyPlace, Box<[u8]>>,
     result_bytes: u64,
     released: BTreeSet<KeyPlace>,
+    /// Each released key that was dropped had been added before this time.
+    pub(super) released_horizon: Option<u64>,
 }
 
 impl KeptKeys {
@@ -147,15 +149,18 @@ impl KeptKeys {
 
     /// Stores the key of an applied call with its result. Then drops the oldest results, until they
     /// fit into half of the memory, and into what the keys leave of it.
-    pub(super) fn add(&mut self, key: &Key, digest: Digest, result: &[u8], now: u64) {
+    pub(super) fn add(
+        &mut self,
+        (key, id): (&Key, KeyId),
+        digest: Digest,
+        result: &[u8],
+        now: u64,
+    ) {
         let room = key.max_bytes.saturating_sub(self.key_bytes() + KEY_BYTES);
         let room = room.min(key.max_bytes / 2);
         // Otherwise it would first push out all other results.
         let fits = REPLY_BYTES + result.len() as u64 <= room;
-        let place = (
-            now.saturating_add(key.keep_milliseconds),
-            KeyId::of(&key.name),
-        );
+        let place = (now.saturating_add(key.keep_milliseconds), id);
         let call = FirstCall { digest, added: now };
         self.insert(place, call, if fits { result } else { &[] });
         while self.result_bytes > room {
@@ -182,15 +187,20 @@ impl KeptKeys {
 
     /// Drops the oldest released key. Returns false if there is none.
     fn drop_released(&mut self) -> bool {
-        let oldest = self.released.first().copied();
-        oldest.map(|it| self.remove(it)).is_some()
+        let Some(&oldest) = self.released.first() else {
+            return false;
+        };
+        let after = self.remove(oldest).map(|call| call.added + 1);
+        planted!(ReleasedKeyRepeated => let after = None);
+        self.released_horizon = self.released_horizon.max(after);
+        true
     }
 
-    fn remove(&mut self, place: KeyPlace) {
+    fn remove(&mut self, place: KeyPlace) -> Option<FirstCall> {
         self.until.remove(&place.1);
-        self.calls.remove(&place);
         self.released.remove(&place);
         self.remove_result(place);
+        self.calls.remove(&place)
     }
 
     fn remove_result(&mut self, place: KeyPlace) {
@@ -215,11 +225,19 @@ mod tests {
             name: number.to_le_bytes().to_vec().into(),
             keep_milliseconds: 1000,
             max_bytes,
-            format: KeyFormat::Kept { released: vec![] },
+            format: KeyFormat::Kept {
+                released: vec![],
+                is_releasable: true,
+            },
         };
         let has_room = keys.make_room(max_bytes);
         if has_room {
-            keys.add(&key, (1, number), &vec![7; reply_bytes], number);
+            keys.add(
+                (&key, id(number)),
+                (1, number),
+                &vec![7; reply_bytes],
+                number,
+            );
         }
         assert!(keys.key_bytes() + keys.result_bytes <= max_bytes);
         has_room
@@ -253,6 +271,7 @@ mod tests {
         assert!(add(&mut keys, 2, 1, max_bytes) && !add(&mut keys, 3, 1, max_bytes));
         let known = [0, 1, 2].map(|it| keys.result(id(it), None).is_some());
         assert_eq!(known, [true, false, true]);
+        assert_eq!(keys.released_horizon, Some(2));
     }
 
     #[test]

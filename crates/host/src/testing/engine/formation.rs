@@ -15,13 +15,7 @@ fn addresses(hosts: usize) -> impl Iterator<Item = String> {
 }
 
 fn greeting(identity: Identity, hosts: usize) -> Greeting {
-    Greeting {
-        identity,
-        name: None,
-        listed: addresses(hosts).collect(),
-        has_leader: None,
-        start: None,
-    }
+    Greeting::new(identity, addresses(hosts))
 }
 
 /// The other host has stored the plan, and then its directory was deleted. Two members need both
