@@ -94,3 +94,9 @@ pub(crate) fn empty<T>(vector: &mut Vec<T>) {
         vector.shrink_to(KEPT);
     }
 }
+
+/// Empties a vector that serves many groups, and keeps its memory unless a burst has made it large.
+pub(crate) fn give_back_large<T>(vector: &mut Vec<T>) {
+    vector.clear();
+    vector.shrink_to(KEPT * KEPT);
+}

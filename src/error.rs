@@ -426,6 +426,15 @@ pub enum AcknowledgeError {
         /// The number of the `Ready`.
         number: u64,
     },
+    /// The node has returned a later `Ready` since this one.
+    #[error("the node has made a later Ready; call take_write directly after each call of ready")]
+    NotLatest,
+    /// The write was made by another node, or before a restart. Drop it.
+    #[error("this write was made by another node, or before a restart; drop it")]
+    ForeignTicket,
+    /// An earlier write has not returned yet. This report is lost, so start the node again.
+    #[error("an earlier write has not returned; store and return all writes in their order")]
+    TicketSkipped,
 }
 
 /// The reason why [`RawNode::drive`](crate::RawNode::drive) has failed.

@@ -82,10 +82,12 @@
 //!
 //! `drive` waits for the disk. To write in the background, call [`RawNode::ready`] instead:
 //!
-//! 1. Do the work in the returned [`Ready`]. Its documentation lists the parts that must wait for
-//!    the write. Committed entries and reads are not among them.
-//! 2. When all of this work is done, call [`RawNode::advance`]. Alternatively, report each part
-//!    when it is done, with [`RawNode::persisted`] and [`RawNode::applied`].
+//! 1. Pass each [`Ready`] to [`RawNode::take_write`], and send the [`Write`] to your disk.
+//! 2. Do the remaining work at once, and report the entries with [`RawNode::applied`].
+//! 3. When the write is durable, return its [`Ticket`] to [`RawNode::written`].
+//!
+//! [`Replies`] keeps the callers that wait meanwhile. For thousands of groups with splits and moves,
+//! use [`multi::Groups`], which does all this for you.
 //!
 //! # Durability
 //!
@@ -102,9 +104,9 @@
 //! | the log is compacted | a snapshot that covers the removed entries, and a hard state whose commit index covers them |
 //!
 //! The last rule is always your task, because your program compacts the log. [`RawNode::drive`]
-//! follows all other rules. With [`RawNode::ready`], you delay only `messages_after_persist`, the
-//! restore of a snapshot, and the report of the write. For the other rules, the node withholds the
-//! work itself.
+//! follows all other rules. So does [`RawNode::take_write`]. Without it, you delay
+//! `messages_after_persist`, the restore of a snapshot, and the report of the write. For the other
+//! rules, the node withholds the work itself.
 //!
 //! There is one exception to the rule for applied entries. If
 //! [`Config::max_apply_unpersisted_entries`] is above 0, [`RawNode::ready`] also returns committed
@@ -187,6 +189,7 @@ pub mod layers;
 mod log;
 pub mod membership;
 mod message;
+pub mod multi;
 mod outstanding;
 mod progress;
 mod quiet;
@@ -194,12 +197,14 @@ pub mod quorum;
 mod raft;
 mod raw_node;
 mod ready;
+mod replies;
 mod reports;
 mod runs;
 #[cfg(feature = "serde")]
 mod serialization;
 mod status;
 mod storage;
+mod ticket;
 mod types;
 mod witness;
 
@@ -230,6 +235,7 @@ pub use crate::message::{
 pub use crate::progress::{Inflight, Progress, ProgressState, Window};
 pub use crate::raw_node::{ElectionKind, RawNode, SnapshotStatus};
 pub use crate::ready::{ReadState, Ready, ReadyParts, ReadyPool};
+pub use crate::replies::{Outcome, Replies};
 #[doc(hidden)]
 pub use crate::status::Timers;
 pub use crate::status::{BasicStatus, RoleKind, Status};
@@ -237,4 +243,5 @@ pub use crate::storage::{
     Acknowledged, EntriesRequest, InitialState, MemStorage, MemStorageError, Purpose, Storage,
     StorageError,
 };
+pub use crate::ticket::{Ticket, Write};
 pub use crate::types::{HardState, LogId, LogIndex, NodeId, Term};

@@ -291,12 +291,13 @@ impl Membership {
     /// Returns all members, ascending and without duplicates.
     #[must_use]
     pub fn members(&self) -> Vec<NodeId> {
-        sorted(
-            [self.incoming(), self.outgoing(), self.learners()]
-                .into_iter()
-                .flatten()
-                .copied(),
-        )
+        sorted(self.iter())
+    }
+
+    /// Returns all members. Those of a joint configuration can appear twice.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = NodeId> + Clone {
+        let lists = [self.incoming(), self.outgoing(), self.learners()];
+        lists.into_iter().flatten().copied()
     }
 
     /// Returns all voters, ascending and without duplicates. In a joint configuration, includes the

@@ -72,6 +72,8 @@ pub struct Progress {
     pub(crate) state: ProgressState,
     /// Whether the peer has answered since the last quorum check.
     pub(crate) recently_active: bool,
+    /// Whether it had not answered at that check. Only a query needs this.
+    pub(crate) was_silent: Uncompared<bool>,
     /// The highest commit index that the leader need not send to the peer again. Either the leader
     /// has sent it and knows of no lost message, or the peer has reported it.
     pub(crate) commit_sent: LogIndex,
@@ -92,27 +94,27 @@ pub struct Progress {
     pub(crate) repeats_probe: bool,
     /// The size of the entries that the leader may still send, or `UNLIMITED`.
     pub(crate) budget: u64,
-    unreported: Unreported,
+    /// Counts quorum checks while the leader does not know whether a sent snapshot has arrived. A check
+    /// counts only if the peer has answered since the previous check. When the count reaches
+    /// [`REPORT_CHECKS`], the leader emits `Event::SnapshotNotReported`.
+    unreported: Uncompared<u8>,
     /// Information that few peers have. Boxed to save memory.
     rare: Option<Box<Rare>>,
 }
 
-/// Counts quorum checks while the leader does not know whether a sent snapshot has arrived. A check
-/// counts only if the peer has answered since the previous check. When the count reaches
-/// [`REPORT_CHECKS`], the leader emits `Event::SnapshotNotReported`. The count has no other
-/// purpose, so comparisons and hashes ignore it.
+/// A value that changes nothing that a node does, so comparisons and hashes ignore it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Unreported(u8);
+pub(crate) struct Uncompared<T>(pub(crate) T);
 
-impl PartialEq for Unreported {
+impl<T> PartialEq for Uncompared<T> {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Unreported {}
+impl<T> Eq for Uncompared<T> {}
 
-impl Hash for Unreported {
+impl<T> Hash for Uncompared<T> {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
@@ -141,6 +143,7 @@ impl Progress {
             next_index,
             state: ProgressState::Probe { awaiting: false },
             recently_active: false,
+            was_silent: Uncompared(false),
             commit_sent: LogIndex::ZERO,
             commit_index: LogIndex::ZERO,
             round_answered: 0,
@@ -148,7 +151,7 @@ impl Progress {
             is_behind: false,
             repeats_probe: false,
             budget: UNLIMITED,
-            unreported: Unreported(0),
+            unreported: Uncompared(0),
             rare: None,
         }
     }
@@ -176,6 +179,11 @@ impl Progress {
     #[must_use]
     pub const fn recently_active(&self) -> bool {
         self.recently_active
+    }
+
+    /// Returns whether the peer has been silent for at least an election timeout.
+    pub(crate) const fn is_absent(&self) -> bool {
+        self.was_silent.0 && !self.recently_active
     }
 
     /// Returns the highest commit index that the peer has reported.
@@ -445,7 +453,7 @@ impl Progress {
     /// become overdue at this check.
     pub(crate) const fn is_report_overdue(&mut self) -> bool {
         if !matches!(self.state, ProgressState::Snapshot { .. }) {
-            self.unreported = Unreported(0);
+            self.unreported = Uncompared(0);
         } else if self.recently_active {
             self.unreported.0 = self.unreported.0.saturating_add(1);
             return self.unreported.0 == REPORT_CHECKS;

@@ -30,6 +30,7 @@ mod reads_due;
 mod reconfigure;
 mod replication;
 mod start;
+mod tickets;
 mod transfer;
 mod unapplied;
 mod validation;

@@ -10,6 +10,7 @@ mod leadership;
 mod members;
 mod peers;
 mod queries;
+mod tickets;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

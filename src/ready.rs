@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::buffer::{KEPT, empty};
 use crate::entry::{Entries, Snapshot};
 use crate::error::{ReadDropped, TransferOutcome};
-use crate::message::{Body, Message};
+use crate::message::{Body, Heartbeat, HeartbeatResponse, Message, Token};
 use crate::types::{HardState, LogIndex};
 
 /// One batch of work. [`parts`](Self::parts) lets the compiler check that you handle every part.
@@ -84,41 +84,34 @@ use crate::types::{HardState, LogIndex};
 /// `advance`. If it drops a `Ready` with a write or with entries, for example through `?`, the next
 /// `advance` stops the node.
 ///
-/// A loop that writes in the background continues to call [`ready`](crate::RawNode::ready) during
-/// the writes. It calls `persisted` and `applied` instead of `advance`. A `Ready` without
-/// `must_sync` needs no call of `persisted`. This loop has the quickest allowed order:
+/// A loop that writes in the background passes each `Ready` to
+/// [`take_write`](crate::RawNode::take_write), which removes all that has to wait:
 ///
 /// ```
-/// # use std::collections::VecDeque;
-/// # use almadia::{Applied, MemStorage, Message, Payload, RawNode, Ready, Snapshot};
+/// # use almadia::{Applied, MemStorage, Message, Payload, RawNode, Ready, Snapshot, Ticket, Write};
 /// # fn send(_: &mut Vec<Message>) {}
-/// # fn begin_write(_: &Ready) {}
+/// # fn begin_write(_: Write) {}
 /// # fn restore(_: &Snapshot) {}
 /// # fn apply(_: &almadia::Entry, _: &Applied) {}
 /// # fn process_results(_: &mut Ready) {}
-/// /// Call this after inputs, and after each fsync. The writes up to the `Ready` with the number
-/// /// `durable` are on the disk, and the storage returns them.
+/// /// Call this after inputs, and after each fsync with the tickets of its writes.
 /// fn work(
 ///     node: &mut RawNode<MemStorage>,
 ///     applied: &mut Applied,
-///     waiting: &mut VecDeque<Box<Ready>>,
-///     durable: u64,
+///     durable: Vec<Ticket>,
 /// ) -> Result<(), Box<dyn std::error::Error>> {
-///     // A `Ready` without `must_sync` waits only for those before it.
-///     let finished = waiting.iter().take_while(|it| it.number <= durable || !it.must_sync);
-///     for mut ready in waiting.drain(..finished.count()) {
-///         node.persisted(ready.number)?;
-///         send(&mut ready.messages_after_persist);
-///         if let Some(snapshot) = &ready.snapshot {
-///             restore(snapshot);
+///     for ticket in durable {
+///         let mut messages = Vec::new();
+///         if let Some(snapshot) = node.written(ticket, &mut messages)? {
+///             restore(&snapshot);
 ///             *applied = snapshot.applied();
-///             node.applied(snapshot.last_included.index)?;
+///             node.applied(applied.index())?;
 ///         }
-///         node.recycle(ready);
+///         send(&mut messages);
 ///     }
 ///     while let Some(mut ready) = node.ready()? {
+///         node.take_write(&mut ready)?.map(begin_write);
 ///         send(&mut ready.messages);
-///         begin_write(&ready); // Queues `snapshot`, `entries` and `hard_state` for the disk.
 ///         for entry in ready.committed_entries.iter().flatten() {
 ///             applied.advance(entry)?;
 ///             if let Payload::Change(change) = &entry.payload {
@@ -132,7 +125,7 @@ use crate::types::{HardState, LogIndex};
 ///             node.applied(entry.index())?;
 ///         }
 ///         process_results(&mut ready); // `read_states`, `transfer_outcomes`, `snapshot_wanted`
-///         waiting.push_back(ready);
+///         node.recycle(ready);
 ///     }
 ///     Ok(())
 /// }
@@ -451,6 +444,28 @@ impl NextReady {
     /// Returns whether the next `Ready` has any content.
     pub(crate) fn is_due(&self) -> bool {
         self.0.as_ref().is_some_and(|ready| ready.holds_anything())
+    }
+
+    /// Returns whether the next `Ready` has other content than heartbeats and their answers, for
+    /// which no read waits.
+    pub(crate) fn has_more_than_heartbeats(&self) -> bool {
+        let ([early, late], reads, transfers, snapshot_wanted) = self.content();
+        let is_mere = |message: &Message| {
+            matches!(
+                &message.body,
+                Body::Heartbeat(Heartbeat {
+                    token: Token::None,
+                    ..
+                }) | Body::HeartbeatResponse(HeartbeatResponse {
+                    token: Token::None,
+                    ..
+                })
+            )
+        };
+        !early.iter().chain(late).all(is_mere)
+            || !reads.is_empty()
+            || !transfers.is_empty()
+            || snapshot_wanted.is_some()
     }
 
     /// Returns the results of reads that the next `Ready` contains.

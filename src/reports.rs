@@ -13,6 +13,8 @@ pub(crate) struct Reports {
     pub(crate) has_separate_writes: bool,
     /// Whether the embedder has kept committed entries apart from their `Ready`.
     pub(crate) has_separate_entries: bool,
+    /// Whether `take_write` has kept back a commit index for the next write.
+    pub(crate) has_deferred_commit: bool,
 }
 
 impl Reports {

@@ -17,6 +17,8 @@ use core::str::FromStr;
 pub struct NodeId(NonZeroU64);
 
 impl NodeId {
+    pub(crate) const MIN: Self = Self(NonZeroU64::MIN);
+
     /// Returns the id with this number, or `None` for zero, which is not a valid id.
     #[must_use]
     pub const fn new(id: u64) -> Option<Self> {

@@ -81,10 +81,12 @@ mod embedded;
 mod entry;
 mod error;
 mod message;
+mod multi;
 mod pieces;
 mod state;
 mod wire;
 
+use almadia::multi::{Parcel, Record};
 use almadia::{Applied, ConfState, Entry, HardState, MembershipChange, Message, Snapshot};
 use bytes::{BufMut, Bytes};
 
@@ -162,7 +164,9 @@ encode_fields!(
     ConfState,
     Snapshot,
     Applied,
-    MembershipChange
+    MembershipChange,
+    Parcel,
+    Record
 );
 
 /// Decodes a log entry. Returns an error if its term or its index is zero.

@@ -186,8 +186,8 @@ impl<S: Storage> Raft<S> {
             let has_entries = self.core.durability.log() > before;
             let result = self.core.confirm_durable(has_entries, snapshot.is_some());
             result.map_err(|error| Halted { error })?;
-            if self.core.unapplied.is_any() {
-                self.core.release_held_messages();
+            if self.core.durability.holds_messages() {
+                self.core.release_held_messages(number);
             }
         }
         let next = match &mut self.role {

@@ -1,8 +1,8 @@
 //! The record of which parts of this node's state are durable.
 //!
 //! Owns the writes that the embedder has received but not acknowledged yet, and the state that each
-//! of them makes durable. Does not know which actions wait for these writes: see the table in
-//! `lib.rs`.
+//! of them makes durable. Also keeps the messages that wait for them, unless the embedder does. The
+//! table in `lib.rs` shows which actions wait.
 //!
 //! The embedder acknowledges writes in order. While a write is pending, the node can replace an
 //! entry of this write. The acknowledgement of the write does not count for the new entry, even if
@@ -14,12 +14,18 @@
 //!   index 5 is durable only after write 3.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
 use crate::buffer::{give_back, give_back_all, pop_front_if};
 use crate::config::Config;
 use crate::error::AcknowledgeError;
+use crate::message::Message;
 use crate::types::{LogIndex, NodeId, Term};
+
+/// The limit for held messages, which pile up while a write hangs. Raft tolerates the loss of the
+/// oldest ones, and a later acknowledgement covers the earlier ones.
+const MAX_HELD_MESSAGES: usize = 1024;
 
 /// The term, and the vote in this term. Safety depends on this part of the hard state.
 pub(crate) type Vote = (Term, Option<NodeId>);
@@ -73,6 +79,8 @@ impl Hash for Samples {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Durability {
     writes: VecDeque<Write>,
+    /// Messages that wait for the write of the `Ready` with this number.
+    held: VecDeque<(u64, Message)>,
     last_number: u64,
     /// The current log is durable up to this index.
     log: LogIndex,
@@ -89,6 +97,7 @@ impl Durability {
     pub(crate) const fn at_start(log: LogIndex, vote: Vote, commit_index: LogIndex) -> Self {
         Self {
             writes: VecDeque::new(),
+            held: VecDeque::new(),
             last_number: 0,
             log,
             vote,
@@ -144,6 +153,32 @@ impl Durability {
     /// Frees unused buffer memory.
     pub(crate) fn give_back_buffers(&mut self) {
         give_back_all(&mut self.writes);
+        give_back_all(&mut self.held);
+    }
+
+    /// Takes messages, and keeps them until all current writes are durable. There must be one.
+    pub(crate) fn hold(&mut self, messages: &mut Vec<Message>) {
+        let number = self.writes.back().map_or(0, |write| write.number);
+        for message in messages.drain(..) {
+            if self.held.len() == MAX_HELD_MESSAGES {
+                self.held.pop_front();
+            } else if self.held.capacity() == 0 {
+                // Most nodes never have a second one.
+                self.held.reserve_exact(1);
+            }
+            self.held.push_back((number, message));
+        }
+    }
+
+    pub(crate) fn holds_messages(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Moves the messages that wait for the writes up to this number into `messages`.
+    pub(crate) fn release(&mut self, number: u64, messages: &mut Vec<Message>) {
+        while let Some((_, message)) = pop_front_if(&mut self.held, |it| it.0 <= number) {
+            messages.push(message);
+        }
     }
 
     /// Creates the number for the next `Ready`.

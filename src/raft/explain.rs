@@ -84,7 +84,20 @@ impl<S: Storage> Raft<S> {
             || self.core.snapshot_request != SnapshotRequest::None
             || self.core.ticks_until_action() < u32::MAX;
         let is_running = self.core.halted.is_none();
-        is_running && all_applied && role_rests && !needs_time && !self.has_ready()
+        let has_output = self.core.has_work() || self.core.next_ready.has_more_than_heartbeats();
+        is_running && all_applied && role_rests && !needs_time && !has_output
+    }
+
+    /// Returns the peers of a leader, and none on another node.
+    pub(crate) fn peers(&self) -> &[(NodeId, Progress)] {
+        match &self.role {
+            Role::Leader(leader) => &leader.peers,
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => &[],
+        }
+    }
+
+    pub(crate) fn is_confirming_reads(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if !leader.rounds.are_settled())
     }
 
     /// Returns the index of the first entry that this node or a peer still needs from the log of
@@ -137,14 +150,18 @@ impl<S: Storage> Raft<S> {
 impl Leader {
     fn is_quiescent<S: Storage>(&self, core: &Core<S>) -> bool {
         let last_index = core.log.last_index();
+        let rests = |progress: &Progress| {
+            progress.match_index == last_index
+                && progress.commit_index == last_index
+                && progress.requested_snapshot().is_none()
+                && paused(core, progress).is_none()
+        };
+        let is_present =
+            |id| id == core.id() || self.progress(id).is_some_and(|it| !it.is_absent());
         self.transfer.is_none()
             && self.rounds.are_settled()
-            && self.peers.iter().all(|(_, progress)| {
-                progress.match_index == last_index
-                    && progress.commit_index == last_index
-                    && progress.requested_snapshot().is_none()
-                    && paused(core, progress).is_none()
-            })
+            && self.peers.iter().all(|(_, it)| it.is_absent() || rests(it))
+            && core.membership.has_quorum(is_present)
     }
 
     fn why_paused<S: Storage>(&self, core: &Core<S>, peer: NodeId) -> Option<Paused> {

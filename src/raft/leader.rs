@@ -23,6 +23,7 @@ use crate::error::{ProposeError, StepError};
 use crate::event::Event;
 use crate::message::{AppendEntriesResponse, Body, HeartbeatResponse, Proposal, Token};
 use crate::outstanding::Outstanding;
+use crate::progress::Uncompared;
 use crate::progress::{Progress, ProgressState};
 use crate::quorum::{GroupedIndex, Tally};
 use crate::storage::{Storage, StorageError};
@@ -181,6 +182,7 @@ impl Leader {
             voter == core.id() || self.progress(voter).is_some_and(Progress::recently_active)
         });
         for (_, progress) in &mut self.peers {
+            progress.was_silent = Uncompared(!progress.recently_active);
             progress.recently_active = false;
         }
         active

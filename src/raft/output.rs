@@ -24,7 +24,7 @@ impl<S: Storage> Core<S> {
 
     /// Returns whether there is anything to write or to apply.
     #[inline(always)]
-    fn has_work(&self) -> bool {
+    pub(super) fn has_work(&self) -> bool {
         self.log.has_unpersisted()
             || self.commit_is_news()
             || self.vote_is_news()
@@ -177,19 +177,15 @@ impl<S: Storage> Core<S> {
     #[cold]
     fn hold_messages(&mut self, ready: &mut Ready) {
         if !self.log.reports.has_separate_writes && self.durability.awaits_earlier(ready.number) {
-            for message in ready.messages_after_persist.drain(..) {
-                self.unapplied.hold_message(ready.number, message);
-            }
+            self.durability.hold(&mut ready.messages_after_persist);
         }
     }
 
-    /// Adds the held messages whose writes are durable to the next `Ready`.
+    /// Adds the messages that were held for the writes up to this number to the next `Ready`.
     #[cold]
-    pub(super) fn release_held_messages(&mut self) {
-        let is_durable = |number: u64| !self.durability.awaits_earlier(number + 1);
-        for message in self.unapplied.take_messages(is_durable) {
-            self.next_ready().messages.push(message);
-        }
+    pub(super) fn release_held_messages(&mut self, number: u64) {
+        let messages = &mut self.next_ready.open(self.origin).messages;
+        self.durability.release(number, messages);
     }
 
     /// Returns an error, because the state machine is behind the start of the log. Only `drive`

@@ -3,7 +3,7 @@
 //!
 //! Owns the membership changes that the embedder has received, but that are not in effect yet. Also
 //! owns the membership of a snapshot that is not restored yet, and reads whose index is not applied
-//! yet. Also keeps the messages that wait for `advance`. Does not change the membership of the node.
+//! yet. Does not change the membership of the node.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -15,13 +15,8 @@ use crate::applied::Applied;
 use crate::entry::{Entries, Payload};
 use crate::error::ChangeError;
 use crate::membership::{MemberChange, Membership, MembershipChange};
-use crate::message::Message;
 use crate::ready::ReadState;
 use crate::types::{LogId, LogIndex};
-
-/// The limit for held messages, which pile up while a write hangs. Raft tolerates the loss of the
-/// oldest ones, and a later acknowledgement covers the earlier ones.
-const MAX_HELD_MESSAGES: usize = 1024;
 
 /// Everything that waits for the embedder to apply or restore something. Boxed to save memory,
 /// because usually nothing waits.
@@ -62,8 +57,6 @@ struct Waiting {
     /// [`RawNode::ready`](crate::RawNode::ready) stops the node.
     is_older_than_log: bool,
     discarded: Option<Discarded>,
-    /// Messages that wait until the embedder has returned the `Ready` with this number.
-    messages: VecDeque<(u64, Message)>,
 }
 
 /// The progress of replacing a state that the embedder has discarded.
@@ -328,26 +321,6 @@ impl Unapplied {
         taken
     }
 
-    /// Keeps a message until the write of the `Ready` with this number is durable.
-    pub(super) fn hold_message(&mut self, number: u64, message: Message) {
-        let messages = &mut self.0.get_or_insert_default().messages;
-        if messages.len() == MAX_HELD_MESSAGES {
-            messages.pop_front();
-        }
-        messages.push_back((number, message));
-    }
-
-    /// Removes the oldest held messages, as long as `is_due` returns true for their number.
-    pub(super) fn take_messages(&mut self, is_due: impl Fn(u64) -> bool) -> Vec<Message> {
-        let Some(waiting) = &mut self.0 else {
-            return Vec::new();
-        };
-        let count = waiting.messages.partition_point(|&(it, _)| is_due(it));
-        let due = waiting.messages.drain(..count).map(|(_, it)| it).collect();
-        self.forget_if_empty();
-        due
-    }
-
     fn forget_if_empty(&mut self) {
         self.0.take_if(|it| {
             it.changes.is_empty()
@@ -356,7 +329,6 @@ impl Unapplied {
                 && it.restoring.is_none()
                 && !it.is_older_than_log
                 && it.discarded.is_none()
-                && it.messages.is_empty()
         });
     }
 }

@@ -5,7 +5,8 @@
 use core::num::NonZeroU64;
 
 use super::{RawNode, SnapshotStatus};
-use crate::progress::Window;
+use crate::progress::{ProgressState, Window};
+use crate::raft::Role;
 use crate::storage::Storage;
 use crate::types::{LogIndex, NodeId};
 
@@ -31,6 +32,38 @@ impl<S: Storage> RawNode<S> {
     /// leader, or has no such peer.
     pub fn set_budget(&mut self, peer: NodeId, bytes: Option<u64>) -> bool {
         self.active().set_budget(peer, bytes)
+    }
+
+    /// Gives each peer of a leader the budget that `of` returns.
+    pub(crate) fn set_budgets(&mut self, of: impl Fn(NodeId) -> u64) {
+        if let Role::Leader(leader) = &mut self.active().role {
+            leader
+                .peers
+                .iter_mut()
+                .for_each(|(peer, progress)| progress.budget = of(*peer));
+        }
+    }
+
+    /// Returns the peers that would get further entries if they had a budget.
+    pub(crate) fn starved_peers(&self) -> impl Iterator<Item = NodeId> {
+        let last = self.last_log().index;
+        let peers = self.raft.peers().iter().filter(move |(_, it)| {
+            it.budget == 0
+                && it.next_index <= last
+                && matches!(it.state, ProgressState::Replicate { .. })
+        });
+        peers.map(|(peer, _)| *peer)
+    }
+
+    /// Returns whether a peer has not reported the commit index of this leader.
+    pub(crate) fn has_unsent_commit(&self) -> bool {
+        let mut peers = self.raft.peers().iter();
+        peers.any(|(_, it)| it.commit_index < self.commit_index())
+    }
+
+    /// Returns whether this leader waits for heartbeats that confirm reads.
+    pub(crate) fn is_confirming_reads(&self) -> bool {
+        self.raft.is_confirming_reads()
     }
 
     /// Enables or disables group commit. It is disabled after each start.

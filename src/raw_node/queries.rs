@@ -179,13 +179,14 @@ impl<S: Storage> RawNode<S> {
     /// Returns whether the ticks of the whole group can stop until the group has new work, as far
     /// as this node knows.
     ///
-    /// This requires that the node has applied its whole log. On a leader, all members must also
-    /// have reported that they have committed the whole log. The result is always `false` with
+    /// This requires that the node has applied its whole log. On a leader, a majority must have
+    /// reported that they have committed it, and the other members too, unless they have been silent
+    /// for an election timeout. The result is always `false` with
     /// [`Config::lease_reads`](crate::Config::lease_reads), because leases need running clocks.
     ///
-    /// Stop the ticks only when all nodes of the group return `true`. Without ticks, the nodes do
-    /// not notice that their leader has failed. So when the group has new work, resume the ticks on
-    /// all nodes, and call [`tick`](Self::tick) at least once on each.
+    /// Stop the ticks only when all running nodes of the group return `true`. Without ticks, the
+    /// nodes notice neither that their leader has failed nor that a member has returned. So resume
+    /// the ticks on all nodes then, and for new work. [`Groups`](crate::multi::Groups) does all this.
     #[must_use]
     pub fn is_quiescent(&self) -> bool {
         self.raft.is_quiescent()
