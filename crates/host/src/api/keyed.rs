@@ -21,7 +21,7 @@ use crate::service::REFUSED;
 use crate::service::{Key, KeyFormat, KeyId, MAX_RELEASES, Service, decode_reply, encode_call};
 
 /// What a caller knows about the attempts with its key.
-pub(super) enum Attempt {
+pub(super) enum KeyedAttempt {
     First,
     /// A first attempt whose key may be released later. It releases these earlier keys.
     Releasable(Vec<KeyId>),
@@ -29,7 +29,7 @@ pub(super) enum Attempt {
     Retry(Instant),
 }
 
-impl Attempt {
+impl KeyedAttempt {
     pub(super) fn releasing(keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
         let ids = keys.into_iter().map(|it| KeyId::of(it.as_ref()));
         Self::Releasable(ids.take(MAX_RELEASES).collect())
@@ -60,11 +60,11 @@ impl Host {
 
     /// Builds an idempotency key with the limits of this host, in the latest format that the
     /// cluster has enabled.
-    fn key(&self, name: &[u8], attempt: Attempt) -> Key {
+    fn key(&self, name: &[u8], attempt: KeyedAttempt) -> Key {
         let (keep_milliseconds, max_bytes) = self.key_limits();
         let (released, is_releasable) = match attempt {
-            Attempt::Releasable(released) => (released, true),
-            Attempt::First | Attempt::Retry(_) => (Vec::new(), false),
+            KeyedAttempt::Releasable(released) => (released, true),
+            KeyedAttempt::First | KeyedAttempt::Retry(_) => (Vec::new(), false),
         };
         Key {
             name: Bytes::copy_from_slice(name),
@@ -88,12 +88,12 @@ impl Host {
         timeout: Option<Duration>,
         command: S::Command,
         name: &[u8],
-        attempt: Attempt,
+        attempt: KeyedAttempt,
         write: impl Fn(Bytes) -> F,
     ) -> Result<S::Reply, CallError> {
         let earlier = match attempt {
-            Attempt::Retry(first) => Some(first),
-            Attempt::First | Attempt::Releasable(_) => None,
+            KeyedAttempt::Retry(first) => Some(first),
+            KeyedAttempt::First | KeyedAttempt::Releasable(_) => None,
         };
         let first = earlier.unwrap_or_else(Instant::now);
         let key = self.key(name, attempt);

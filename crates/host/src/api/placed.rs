@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 
 use super::backup;
 use super::client::{Client, PlacementResult};
-use super::keyed::Attempt;
+use super::keyed::KeyedAttempt;
 use super::service::check_key_span;
 use super::stopwatch::measure_read;
 use super::writing::{GuardedCommand, OnOverload, WritePath};
@@ -458,7 +458,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, key.as_ref(), Attempt::First)
+        self.call_with_key(command, key.as_ref(), KeyedAttempt::First)
             .await
     }
 
@@ -489,7 +489,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
             }
         })?;
         check_key_span((&span[..]).try_get_u64_le().unwrap_or(0), first.elapsed())?;
-        self.call_with_key(command, key.as_ref(), Attempt::Retry(first))
+        self.call_with_key(command, key.as_ref(), KeyedAttempt::Retry(first))
             .await
     }
 
@@ -504,7 +504,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         command: S::Command,
         released: &[impl AsRef<[u8]>],
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, key.as_ref(), Attempt::releasing(released))
+        self.call_with_key(command, key.as_ref(), KeyedAttempt::releasing(released))
             .await
     }
 
@@ -513,7 +513,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         &self,
         command: S::Command,
         key: &[u8],
-        attempt: Attempt,
+        attempt: KeyedAttempt,
     ) -> Result<S::Reply, CallError> {
         let Client { host, timeout } = &self.client;
         host.call_with_key::<S, _>(self.id, *timeout, command, key, attempt, |call| {

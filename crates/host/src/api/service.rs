@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Host;
 use super::builder::HostBuilder;
-use super::keyed::Attempt;
+use super::keyed::KeyedAttempt;
 use super::replicated::Replicated;
 use super::writing::OnOverload;
 use crate::error::{CallError, OpenError, WriteError};
@@ -98,7 +98,7 @@ impl<S: Service> ServiceHandle<S> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, key.as_ref(), Attempt::First)
+        self.call_with_key(command, key.as_ref(), KeyedAttempt::First)
             .await
     }
 
@@ -129,7 +129,7 @@ impl<S: Service> ServiceHandle<S> {
             }
         })?;
         check_key_span(span, first.elapsed())?;
-        self.call_with_key(command, key.as_ref(), Attempt::Retry(first))
+        self.call_with_key(command, key.as_ref(), KeyedAttempt::Retry(first))
             .await
     }
 
@@ -151,7 +151,7 @@ impl<S: Service> ServiceHandle<S> {
         command: S::Command,
         released: &[impl AsRef<[u8]>],
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, key.as_ref(), Attempt::releasing(released))
+        self.call_with_key(command, key.as_ref(), KeyedAttempt::releasing(released))
             .await
     }
 
@@ -178,7 +178,7 @@ impl<S: Service> ServiceHandle<S> {
         &self,
         command: S::Command,
         key: &[u8],
-        attempt: Attempt,
+        attempt: KeyedAttempt,
     ) -> Result<S::Reply, CallError> {
         let group = self.group_id();
         self.host

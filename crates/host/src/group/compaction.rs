@@ -32,7 +32,6 @@ use std::time::Duration;
 
 use almadia::{Body, LogId, LogIndex, Message, SnapshotStatus};
 
-pub(super) use self::comparisons::ChecksumJobs;
 use self::comparisons::Comparisons;
 use self::histories::Histories;
 use self::large::LargeStates;

@@ -47,7 +47,6 @@ use self::scheduler::TickScheduler;
 use self::usage::Usage;
 use crate::clock::Tick;
 
-use super::compaction::ChecksumJobs;
 use super::running::{Activity, RunningGroup, WakeReason};
 
 use crate::jobs::Jobs;
@@ -68,6 +67,14 @@ pub(crate) use self::view::GroupsView;
 
 const OTHER_HISTORY: &str = "its state machine contains commands that the recovered group lacks. Keep its data, and let the host begin \
 without it";
+
+/// The jobs of this host that read data to verify, for any leader.
+#[derive(Default)]
+pub(super) struct ChecksumJobs {
+    pub(super) running: usize,
+    /// The time of those that have ended since the last tick.
+    pub(super) took: Duration,
+}
 
 /// The result of a job of a running group.
 pub(crate) enum GroupDone {

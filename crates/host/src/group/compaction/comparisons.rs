@@ -16,14 +16,6 @@ use crate::tuning::{
     CHECKSUM_PAUSE_FACTOR, COMPARISON_DELAY_TICKS, COMPARISON_PAUSE_FACTOR, ELECTION_TICKS,
 };
 
-/// The jobs of this host that read data to verify, whoever has asked for them.
-#[derive(Default)]
-pub(in crate::group) struct ChecksumJobs {
-    pub(in crate::group) running: usize,
-    /// The time of those that have ended since the last tick.
-    pub(in crate::group) took: Duration,
-}
-
 struct Planned {
     key: ReplicaKey,
     due: Tick,
