@@ -41,6 +41,8 @@ mod counters;
 pub(crate) mod effects;
 mod fenced;
 mod founding;
+mod group_recovery;
+mod group_restore;
 mod groups;
 mod health;
 mod host_checks;

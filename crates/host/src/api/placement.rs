@@ -3,29 +3,25 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::backup;
 use super::client::{Client, PlacementResult};
 use super::placed::Placed;
 use super::replicated::Replicated;
 use super::timeout::within;
 use crate::log::GroupId;
-use crate::machine::{AnyReplica, Backup, BackupHead, Machine};
-use crate::membership::{CATALOG, FIRST_GROUP, HostId, ReplicaId};
+use crate::machine::{AnyReplica, Machine};
+use crate::membership::{CATALOG, HostId, ReplicaId};
 use crate::placement::{
     CatalogChange, Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError,
-    PlacementReport, PlacementRequest, Policy, Record, RestoreOrigin, WatchContext,
+    PlacementReport, PlacementRequest, Policy, Record, WatchContext,
 };
-use crate::recovery::recover_group;
 use crate::status::Status;
 use crate::status::published::{GroupStatus, Published};
-use crate::tuning::RETIREMENT_TICKS;
 
 /// The handle for placed groups: groups that live on a few hosts each. The cluster opens, moves,
 /// repairs and balances them by itself.
@@ -162,7 +158,7 @@ impl Placement {
 
     /// Builds the catalog's description of a new group. Fails unless `kind` is registered with the
     /// state machine `M`.
-    fn describe<M: Machine>(
+    pub(super) fn describe<M: Machine>(
         &self,
         kind: &str,
         name: &str,
@@ -567,104 +563,6 @@ impl Placement {
         self.submit(Order::Balance(is_on)).await
     }
 
-    /// Creates a group from a backup of a [placed](Placed::backup) or [another](Replicated::backup)
-    /// group. This host gets the first replica. The call needs a majority of the hosts for its
-    /// replicas, and returns when those have the data. Until then, other callers get
-    /// [`PlacementError::Restoring`], and the group runs no timers and no effects.
-    ///
-    /// A group that gets another name than it had stays inert until you [`activate`](Self::activate)
-    /// it. So does the copy of an inert group, and that of a group which still exists.
-    ///
-    /// # Errors
-    ///
-    /// The same errors as [`create`](Self::create). Also if this host cannot take a replica, or the
-    /// backup cannot be read. During the upgrade of a service, a host with the new program refuses
-    /// the call until the version has risen.
-    pub async fn restore<M: Machine + Placeable>(
-        &self,
-        kind: &str,
-        name: &str,
-        policy: Policy,
-        backup: impl AsRef<Path>,
-    ) -> Result<Placed<M>, PlacementError> {
-        let path = backup.as_ref().to_owned();
-        let restored = self.restore_from(kind, name, policy, || backup::reader(&path));
-        match restored.await {
-            Err(PlacementError::Backup(it)) => {
-                Err(PlacementError::Backup(format!("{}: {it}", path.display())))
-            }
-            restored => restored,
-        }
-    }
-
-    /// Like [`restore`](Self::restore), but without a file. This is not part of the API.
-    ///
-    /// # Errors
-    ///
-    /// The same errors as [`restore`](Self::restore).
-    #[doc(hidden)]
-    pub async fn restore_from<M: Machine + Placeable>(
-        &self,
-        kind: &str,
-        name: &str,
-        policy: Policy,
-        backup: impl Fn() -> Backup,
-    ) -> Result<Placed<M>, PlacementError> {
-        let mut description = self.describe::<M>(kind, name, policy)?;
-        let restore = async {
-            if self.must_be_inert(backup(), name).await? {
-                description.origin = Some(RestoreOrigin::INERT);
-            }
-            self.client.wait_for_version(&description).await?;
-            self.client.restore(description, backup).await
-        };
-        let id = self.client.within_timeout(restore).await?;
-        Ok(Placed::new(&self.client, id, name))
-    }
-
-    /// Returns whether a group with this name and this backup could repeat the timers and the
-    /// effects of another one.
-    async fn must_be_inert(&self, backup: Backup, name: &str) -> PlacementResult<bool> {
-        let head = self
-            .client
-            .ask(|caller| PlacementRequest::ReadHead(backup, caller));
-        let BackupHead { owner, label } = head.await?;
-        if label.is_inert || label.name.is_some_and(|it| it != name) {
-            return Ok(true);
-        }
-        // The backup need not have a name.
-        let published = &self.client.host.published;
-        let cluster = published.hosts.lock().cluster;
-        let Some(id) = owner
-            .filter(|it| Some(it.cluster) == cluster)
-            .map(|it| it.group)
-        else {
-            return Ok(false);
-        };
-        self.client.sync_catalog().await?;
-        let is_on_all_hosts = id == FIRST_GROUP || published.groups.lock().contains(&id);
-        let is_placed = self
-            .client
-            .inspect(move |context| context.view.catalog.get(id).is_some());
-        Ok(is_on_all_hosts || is_placed.await?)
-    }
-
-    /// Lets an [inert](crate::Restore::inert) group run its timers and its effects from now on.
-    /// **This includes those that the original has run since the backup.** Does nothing for another
-    /// group.
-    ///
-    /// # Errors
-    ///
-    /// If there is no such group, or if the upgrade of the cluster is not finalized.
-    pub async fn activate(&self, name: &str) -> Result<(), PlacementError> {
-        let activate = async {
-            self.client.sync_formats().await?;
-            let order = Order::Group(name.to_owned(), None, GroupOrder::Activate);
-            self.client.submit(order).await.map(drop)
-        };
-        self.client.within_timeout(activate).await
-    }
-
     /// Turns a [group on all hosts](Replicated::group) into a placed group with the same id and the
     /// same data.
     ///
@@ -715,88 +613,6 @@ impl Placement {
             }
         };
         self.client.within_timeout(adopt).await
-    }
-
-    /// Lets one group continue that has lost the majority of its replicas. `lost` names the members
-    /// whose replicas are gone. Their hosts stay members. The catalog must work. For many groups,
-    /// or without the catalog, use [`Replicated::plan_recovery`].
-    ///
-    /// The group continues with the latest log that a remaining replica has, even if that replica
-    /// is closed or has failed. The planner then adds new replicas. **Writes that only the lost
-    /// hosts have stored are missing.** The handles stay valid. The call can be repeated. Until the
-    /// group is complete again, a host that comes back keeps its old replica for a further
-    /// recovery, unless it gets a new one.
-    ///
-    /// **Lost hosts that reach each other can acknowledge writes until they learn of the
-    /// recovery.** The group lacks these writes too. Each host [sets such a replica
-    /// aside](crate::Notice::WritesSetAside). The group serves calls, and this call returns, only
-    /// when the running members have confirmed the recovery, or after about two election timeouts.
-    /// A member that lags can still forward calls to the lost hosts.
-    ///
-    /// # Errors
-    ///
-    /// If the group can continue without a recovery, if no replica is left, or if one of its hosts
-    /// neither answers nor is in `lost`. After [`Stopped`](PlacementError::Stopped) or
-    /// [`TimedOut`](PlacementError::TimedOut), the recovery can be complete. Repeat the call.
-    #[doc(alias = "unsafe_recovery")]
-    pub async fn recover(
-        &self,
-        name: &str,
-        lost: impl IntoIterator<Item = impl Into<String>>,
-    ) -> Result<(), PlacementError> {
-        let lost: BTreeSet<String> = lost.into_iter().map(Into::into).collect();
-        let mut ignores_timeout = false;
-        let recover = async {
-            let has_retirement = self.client.records_retirements().await?;
-            self.client.sync_catalog().await?;
-            let own = name.to_owned();
-            // The recovery gets a copy of the catalog with only this group. For an unknown name,
-            // `find` supplies the error.
-            let found = self.client.inspect(move |context| {
-                context
-                    .view
-                    .catalog
-                    .named(&own)
-                    .map_or_else(|| context.view.find(&own), Ok)
-                    .map(|(id, _)| (id, context.view.catalog.with_only(id)))
-            });
-            let (id, catalog) = found.await??;
-            recover_group(&mut self.client.clone(), catalog, &lost).await?;
-            planted!(RecoveryUnawaited => return Ok(()));
-            // Without a retirement in the catalog, each retry would begin the wait again, and a
-            // short timeout could never succeed.
-            ignores_timeout = !has_retirement;
-            // A rival can have done the recovery, which this copy of the catalog may still lack.
-            self.client.try_sync_catalog().await?;
-            if has_retirement && self.await_retirement(name).await? {
-                return Ok(());
-            }
-            self.retire_on_all_members(id).await
-        };
-        match self.client.within_timeout(recover).await {
-            Err(PlacementError::TimedOut) if ignores_timeout => Ok(()),
-            result => result,
-        }
-    }
-
-    /// Waits until the catalog has ended the retirement of a recovered group. Returns false if that
-    /// takes too long, as without a leader.
-    async fn await_retirement(&self, name: &str) -> PlacementResult<bool> {
-        let name = name.to_owned();
-        let has_ended = self.client.wait_until(move |context| {
-            let has_ended = !context.view.catalog.retirements.contains_key(&name);
-            (has_ended || context.waited > RETIREMENT_TICKS).then_some(has_ended)
-        });
-        has_ended.await
-    }
-
-    /// Waits until no running member uses the dropped replicas of a group.
-    async fn retire_on_all_members(&self, id: GroupId) -> PlacementResult<()> {
-        let members = self
-            .client
-            .inspect(|context| context.view.catalog.members().keys().copied().collect());
-        let members = members.await?;
-        self.client.wait_until_unserved(id, members).await
     }
 
     /// Returns where each group lives, which groups lack replicas, and each move with its reason
