@@ -95,7 +95,7 @@ pub use self::watch::Watch;
 use crate::error::WriteError;
 use crate::host_engine::Engine;
 use crate::host_engine::event::{Call, CallerRequest, Event};
-use crate::membership::CATALOG;
+use crate::membership::{CATALOG, Features};
 use crate::placement::Kinds;
 use crate::runtime::connector::Connector;
 use crate::runtime::mailbox::{Address, Mailbox};
@@ -117,6 +117,8 @@ pub struct Host {
     releases: Mutex<Releases>,
     /// Whether the first group has a state machine of the user.
     has_first_state: bool,
+    /// The stored formats that `compatible_with` allows.
+    allowed_formats: Features,
     connector: Option<Connector>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -149,6 +151,7 @@ impl Host {
             bounds: Mutex::default(),
             releases: Mutex::default(),
             has_first_state: first != TypeId::of::<()>(),
+            allowed_formats: Features::FORMATS,
             thread: Mutex::default(),
             connector: None,
         };

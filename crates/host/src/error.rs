@@ -209,6 +209,18 @@ pub enum OpenError {
     /// Tokio runtime does not run. The text says what to do.
     #[error("the connector cannot be used: {0}")]
     Connector(String),
+    /// The backup is that of an [inert](crate::Restore::inert) group. Only a placed group can stay
+    /// inert.
+    #[error(
+        "the backup is that of an inert group, and a cluster-wide group would run its timers and effects. Restore it with `Placement::restore`. To run them here, activate that group, and use a new backup of it"
+    )]
+    InertBackup,
+    /// The backup has data that the release in
+    /// [`compatible_with`](crate::HostBuilder::compatible_with) cannot read.
+    #[error(
+        "the backup is from after the end of an upgrade. Remove `compatible_with`, or use an earlier backup"
+    )]
+    NewerBackup,
 }
 
 /// Why a write has no result.

@@ -45,6 +45,7 @@ mod items;
 mod label;
 mod lock;
 mod losses;
+mod newer_formats;
 pub(crate) mod opening;
 mod output;
 pub(crate) mod recovery;
@@ -57,6 +58,7 @@ pub(crate) mod shared;
 pub(crate) mod state;
 mod streaming;
 
+use std::any::TypeId;
 use std::io::{self, Read};
 
 use almadia::LogIndex;
@@ -80,6 +82,7 @@ pub(crate) use self::items::{Contents, Hashes, Items};
 pub(crate) use self::label::{BackupHead, with_label};
 pub use self::losses::Losses;
 pub(crate) use self::losses::{LossSummary, ReplacementReasons};
+pub(crate) use self::newer_formats::has_newer_formats;
 pub(crate) use self::opening::{Backup, Create, Opening, PlacedSource, StateSource};
 pub use self::output::Output;
 pub(crate) use self::recovery::{begin_with_state, replace_log, replay};
@@ -189,7 +192,7 @@ pub trait StateMachine: Send + Sync + 'static {
 }
 
 /// The state machine for a first group that only keeps the members, because all data is in other
-/// groups.
+/// groups. It refuses the data of another state machine, which it would discard.
 impl StateMachine for () {
     type Output = ();
 
@@ -199,9 +202,20 @@ impl StateMachine for () {
         Ok(Box::new(io::empty()))
     }
 
-    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
-        Ok(())
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        match io::copy(&mut from.take(1), &mut io::sink())? {
+            0 => Ok(()),
+            _ => Err(io::Error::new(io::ErrorKind::Unsupported, FOREIGN_DATA)),
+        }
     }
+}
+
+/// Why `()` refuses a snapshot, a log or a backup.
+pub(crate) const FOREIGN_DATA: &str = "it has the data of a state machine, which `()` would discard. Pass that state machine in place of `()`";
+
+/// Returns whether a state machine is `()`.
+pub(crate) fn is_stateless<M: Machine>() -> bool {
+    TypeId::of::<M>() == TypeId::of::<()>()
 }
 
 /// A committed command that has to be applied.

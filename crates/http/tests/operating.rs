@@ -250,7 +250,7 @@ fn the_arguments_of_a_program_recover_its_host_and_restore_its_cluster() {
 
     cluster.kill('a');
     fs::rename(cluster.path("a"), cluster.path("old")).unwrap();
-    cluster.start_example('a', "--restore monday.backup");
+    cluster.start_example('a', "--restore monday.backup --accept-missing-groups");
     assert_eq!(deposit(0), Reply::Free(5));
 }
 

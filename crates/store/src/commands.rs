@@ -71,6 +71,9 @@ struct Restore {
     /// for all. Start them with `serve --join`.
     #[arg(long, value_delimiter = ',', value_name = "IDS", value_parser = clap::value_parser!(u64).range(1..))]
     members: Vec<u64>,
+    /// Allow a partial backup. The keys of its missing regions are lost.
+    #[arg(long)]
+    accept_missing_groups: bool,
     #[command(flatten)]
     node: Options,
 }
@@ -148,11 +151,18 @@ async fn run(command: Command) -> Result<(), Failure> {
             cluster.stop_all().await;
         }
         Command::Restore(options) if !options.members.is_empty() => {
-            restore::on_cluster(&options.node, &options.file, &options.members).await?;
+            restore::on_cluster(
+                &options.node,
+                &options.file,
+                &options.members,
+                options.accept_missing_groups,
+            )
+            .await?;
             println!("the data is restored; start this node with `serve`");
         }
         Command::Restore(options) => {
-            restore::on_one_node(&options.node, &options.file).await?;
+            restore::on_one_node(&options.node, &options.file, options.accept_missing_groups)
+                .await?;
             println!(
                 "the data is restored; start this node with `serve`, and add other nodes with `--join`"
             );

@@ -95,13 +95,17 @@ fn clear(options: &Options, directory: &NodeDirectory) -> Result<(), Failure> {
 
 /// Creates the directory of a node with the data of a backup. The node then forms a cluster with
 /// only itself, which other nodes can join. Fails if the directory contains data already, or the
-/// backup cannot be read.
-pub(crate) async fn on_one_node(options: &Options, path: &Path) -> Result<(), Failure> {
+/// backup cannot be read. A partial backup needs `accepts_missing`.
+pub(crate) async fn on_one_node(
+    options: &Options,
+    path: &Path,
+    accepts_missing: bool,
+) -> Result<(), Failure> {
     let mut directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
     options.own_address()?;
     clear(options, &directory)?;
     let folder = directory.path(UNPACKING);
-    let restored = fill_one_node(options, &directory, path).await;
+    let restored = fill_one_node(options, &directory, path, accepts_missing).await;
     Unpacked::remove_all_in(&folder);
     let is_placed = restored?;
     // With an identity, the node can get writes. The flag file would allow their removal.
@@ -118,6 +122,7 @@ async fn fill_one_node(
     options: &Options,
     directory: &NodeDirectory,
     path: &Path,
+    accepts_missing: bool,
 ) -> Result<bool, Failure> {
     let folder = directory.path(UNPACKING);
     let failed = |error: io::Error| {
@@ -134,7 +139,7 @@ async fn fill_one_node(
         Backup::Records(mut records) => return converted(&mut records),
         Backup::OfCluster(backup) => backup,
     };
-    warn_if_partial(backup.summary());
+    check_if_partial(backup.summary(), accepts_missing)?;
     let replicas = options.placing.replicas.map(usize::from);
     let replicas = replicas.or(options.zone.as_ref().map(|_| REPLICAS));
     let Some(replicas) = replicas.filter(|_| is_placed(backup.summary())) else {
@@ -145,7 +150,10 @@ async fn fill_one_node(
         state, host, first, ..
     } = Parts::open(options, directory, None)?;
     // As in a conversion, no other node takes part.
-    let restore = host.cluster([""; 0]).cluster_restore(&backup);
+    let restore = host
+        .cluster([""; 0])
+        .cluster_restore(&backup)
+        .accept_missing_groups();
     let host = restore.on_progress(show_progress).open(first)?;
     host.write(Command::Place(replicas).encode()).await?;
     for range in lost_keys(&host, &state).await? {
@@ -192,6 +200,7 @@ pub(crate) async fn on_cluster(
     options: &Options,
     path: &Path,
     members: &[u64],
+    accepts_missing: bool,
 ) -> Result<(), Failure> {
     let backup = BackupFile::open(path)?;
     if !is_placed(backup.summary()) {
@@ -200,6 +209,8 @@ pub(crate) async fn on_cluster(
     let mut directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
     let identity = directory.identity.as_ref();
     let is_member = identity.is_some_and(|it| it.version == PLACED_FORMAT);
+    // A member only continues a restore that has begun with this backup.
+    check_if_partial(backup.summary(), accepts_missing || is_member)?;
     let peers = listen(options, &options.listen_peers()?).await?;
     if !is_member && !has_begun_cluster(&directory) {
         clear(options, &directory)?;
@@ -226,13 +237,15 @@ pub(crate) async fn on_cluster(
             "the restore begins when nodes {} have joined, or soon after a majority has",
             others.join(", ")
         );
-        let restore = host.cluster_restore(&backup).members(others);
+        let restore = host
+            .cluster_restore(&backup)
+            .accept_missing_groups()
+            .members(others);
         let host = restore.on_progress(show_progress).open(first)?;
         make_member(options, &mut directory)?;
         host
     };
     name_absent(&host);
-    warn_if_partial(backup.summary());
     let lost = lost_keys(&host, &state).await.map_err(|error| {
         format!("the regions are restored, but {error}; start this node with `serve`, and run `cli recover`")
     })?;
@@ -244,13 +257,24 @@ pub(crate) async fn on_cluster(
     Ok(())
 }
 
-fn warn_if_partial(summary: &BackupSummary) {
-    if !summary.missing.is_empty() {
-        eprintln!(
-            "warning: the backup is partial, and lacks {}",
-            summary.missing.join(", ")
-        );
+/// Refuses a partial backup, or warns of it if the operator accepts the loss. This replaces the check
+/// of the host, which a conversion would bypass.
+fn check_if_partial(summary: &BackupSummary, accepts_missing: bool) -> Result<(), Failure> {
+    if summary.missing.is_empty() {
+        return Ok(());
     }
+    let lack = format!(
+        "the backup is partial, and lacks {}",
+        summary.missing.join(", ")
+    );
+    if !accepts_missing {
+        return Err(format!(
+            "{lack}; use a complete one, or accept this loss with `--accept-missing-groups`"
+        )
+        .into());
+    }
+    eprintln!("warning: {lack}");
+    Ok(())
 }
 
 /// Returns the keys that belong to none of the restored regions.
@@ -316,7 +340,7 @@ mod tests {
         fs::write(options.data.join("state.redb"), "the only copy").unwrap();
         for _ in 0..2 {
             let path = options.data.join("no backup");
-            on_one_node(&options, &path).await.unwrap_err();
+            on_one_node(&options, &path, false).await.unwrap_err();
         }
         let folders = fs::read_dir(data).unwrap();
         let kept = folders.filter_map(|it| fs::read(it.unwrap().path().join("state.redb")).ok());

@@ -103,7 +103,15 @@ async fn interrupted(directory: &Path, file: &str) -> Processes {
     let mut new = nodes(&directory.join("new"), 3, &[]);
     start_joining(&mut new);
     // Three of these six nodes are no majority, so the restore waits without a limit.
-    let mut command = new.command(0, &["restore", file, "--members=2,3,4,5,6"]);
+    let mut command = new.command(
+        0,
+        &[
+            "restore",
+            file,
+            "--members=2,3,4,5,6",
+            "--accept-missing-groups",
+        ],
+    );
     let first = begin_waiting(&mut command, r#"["4", "5", "6"]"#);
     let mut client = new.client(1, PATIENCE);
     let first_node = json!({ "nodes": [1] });
@@ -158,10 +166,18 @@ async fn another_node_continues_a_restore_only_with_its_backup() {
 }
 
 #[tokio::test]
-async fn a_continued_restore_warns_of_a_partial_backup() {
+async fn a_partial_backup_needs_a_flag_and_its_continued_restore_warns() {
     let directory = TempDir::new().unwrap();
     let (file, ..) = backup_with_gap(directory.path()).await;
     change_summary(&file, |it| it.missing = vec!["the last one".to_owned()]);
+    let refusing = nodes(&directory.path().join("refusing"), 3, &[]);
+    for arguments in [&[&*file][..], &[&file, "--members=2,3"]] {
+        let (is_restored, said) = restore(&refusing, 0, arguments);
+        assert!(
+            !is_restored && said.contains("--accept-missing-groups"),
+            "{said}"
+        );
+    }
     let mut new = interrupted(directory.path(), &file).await;
     new.stop(1).await;
     let (is_restored, said) = restore(&new, 1, &[&file, "--members=2,3,4"]);

@@ -185,7 +185,7 @@ fn an_old_copy_is_known_after_a_restart_of_the_others() {
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-struct Sum(u64);
+pub(super) struct Sum(pub(super) u64);
 
 impl Service for Sum {
     type Command = u64;
@@ -289,9 +289,10 @@ fn a_restore_keeps_the_way_back() {
             .windows(7)
             .any(|it| it == b"horizon")
     };
-    let new = alone(path("new")).serve(Sum(0)).unwrap();
-    wait_until(|| new.status().has_ended_upgrade);
-    assert!(has_horizon(&new, "backup"));
+    // A finalized cluster of 0.2 has keys that no earlier release reads.
+    let new = alone(path("new")).compatible_with("0.1.4");
+    let new = new.serve(Sum(0)).unwrap();
+    wait_until(|| has_horizon(&new, "backup"));
 
     let held = |release| {
         alone(path("held"))

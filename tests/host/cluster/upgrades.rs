@@ -9,7 +9,7 @@ mod renamed;
 mod timers;
 
 use almadia_host::{
-    BackupFile, Notice, Placed, PlacementError, Policy, Problem, Served, ServiceHandle,
+    BackupFile, Notice, OpenError, Placed, PlacementError, Policy, Problem, Served, ServiceHandle,
     check_backup,
 };
 use almadia_host_tests::{TIMEOUT, wait_until};
@@ -36,9 +36,10 @@ fn a_forgotten_alias_is_found_in_a_backup_and_its_values_are_set_aside() {
     let (directory, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (single, whole) = (other.path().join("group"), other.path().join("cluster"));
     let old = alone(&directory).serve(List::<Old, 1>::default()).unwrap();
+    wait_until(|| old.status().has_ended_upgrade);
     for id in 1..=3 {
-        old.call_blocking(Command::Put(Old::of(Change::ForgottenAlias, id)))
-            .unwrap();
+        let command = Command::Put(Old::of(Change::ForgottenAlias, id));
+        block_on(old.call_once(id.to_string(), command)).unwrap();
     }
     old.backup(&single).unwrap();
     old.cluster_backup().save(&whole).unwrap();
@@ -68,6 +69,18 @@ fn a_forgotten_alias_is_found_in_a_backup_and_its_values_are_set_aside() {
             .unwrap();
     }
     let corrected = Served::new(List::<New, 2>::default());
+    // The file has only entries, which show both the service and the format of its keys.
+    let file = &files(&directory, "set-aside")[0];
+    assert!(
+        std::fs::read(file)
+            .unwrap()
+            .starts_with(b"almadia+\0\0\0\0")
+    );
+    let held = alone(other.path().join("held")).compatible_with("0.1.4");
+    let refused = held.restore(file, Served::new(List::<New, 2>::default()));
+    assert!(matches!(refused, Err(OpenError::NewerBackup)));
+    let refused = alone(other.path().join("empty")).restore(file, ());
+    assert!(refused.unwrap_err().to_string().contains("`()`"));
     let restored =
         alone(other.path().join("new")).restore(&files(&directory, "set-aside")[0], corrected);
     let values = restored.unwrap().read_blocking(|it| it.values.clone());

@@ -11,7 +11,8 @@ use crate::backup::protection::protection_from_group;
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::files::directory::{persist, private_permissions};
-use crate::machine::{Backup, BackupHead};
+use crate::machine::{Backup, BackupHead, has_newer_formats};
+use crate::membership::Features;
 use crate::snapshots::{Checked, write_checked};
 
 /// The maximum length of a chain of symbolic links.
@@ -166,5 +167,25 @@ pub(super) fn reader(path: &Path) -> Backup {
         let (size, file) = opened.map_err(|error| OpenError::Directory { path, error })?;
         let content = size.saturating_sub(Checked::<File>::CHECKSUM_BYTES);
         Ok(Box::new(Checked::new(file, content)))
+    })
+}
+
+/// Like [`reader`], for a group on all hosts whose only member allows these formats. Refuses a backup
+/// with other formats, and that of an inert group.
+pub(super) fn cluster_wide_reader(path: &Path, allowed: Features) -> Backup {
+    let path = path.to_path_buf();
+    Box::new(move || {
+        let open = || reader(&path)();
+        let unreadable = |error: io::Error| OpenError::State(error.into());
+        // The restore reports a beginning that cannot be read.
+        if BackupHead::read(&mut open()?).is_ok_and(|it| it.label.is_inert) {
+            return Err(OpenError::InertBackup);
+        }
+        if !allowed.has(Features::SAFE_DEFAULTS)
+            && has_newer_formats(open()?).map_err(unreadable)?
+        {
+            return Err(OpenError::NewerBackup);
+        }
+        open()
     })
 }

@@ -575,7 +575,8 @@ impl HostBuilder {
         // unregistered counter.
         super::register_counters();
         let (settings, files, mut environment, lock) = self.prepare()?;
-        let (directory, machine) = begin(&settings, files, &mut environment)?;
+        let (mut directory, machine) = begin(&settings, files, &mut environment)?;
+        start::check_first_machine::<M>(&mut directory)?;
         let replica = Arc::new(SharedReplica::new(machine));
         let host = self.run(
             (settings, environment, lock),
@@ -593,10 +594,12 @@ impl HostBuilder {
         directory: HostDirectory,
         (first, first_type): (Arc<dyn AnyReplica>, TypeId),
     ) -> Result<Host, OpenError> {
+        let allowed_formats = settings.allowed_formats();
         let mut engine = launch::engine(settings, directory, first, Instant::now())?;
         engine.set_kinds(self.kinds);
         let (mut host, mailbox) = Host::of_engine(&engine, first_type);
         host.connector = self.connector;
+        host.allowed_formats = allowed_formats;
         let listener = self.listener.transpose().map_err(OpenError::Listen)?;
         let thread = runtime::start((engine, mailbox), listener, self.backlog, environment, lock);
         host.set_thread(thread.map_err(OpenError::Threads)?);

@@ -234,12 +234,14 @@ impl Client {
             .await
     }
 
+    /// Returns whether this host knows that the upgrade to 0.2 is finalized.
+    pub(super) async fn is_finalized(&self) -> PlacementResult<bool> {
+        self.inspect(|context| context.view.has_safe_defaults).await
+    }
+
     /// Lets this host learn whether the upgrade has ended, which the first group records.
     pub(super) async fn sync_formats(&self) -> PlacementResult<()> {
-        if !self
-            .inspect(|context| context.view.has_safe_defaults)
-            .await?
-        {
+        if !self.is_finalized().await? {
             self.try_sync_first_group().await;
         }
         Ok(())
@@ -329,6 +331,25 @@ impl Client {
             unable to read it. Complete the upgrade, or use a host with the old program. `Status::notices` shows what the version waits for";
         if !is_version_used.await? {
             return Err(PlacementError::Group(description.name.clone(), reason));
+        }
+        Ok(())
+    }
+
+    /// Before a restore, refuses a backup that 0.1.4 cannot read, unless the upgrade is finalized
+    /// within `VERSION_WAIT_TICKS`. A new cluster does this as soon as all its members run.
+    pub(super) async fn check_formats(&self, name: &str, backup: Backup) -> PlacementResult<()> {
+        let request = |caller| PlacementRequest::FindNewerFormats(backup, caller);
+        if self.is_finalized().await? || !self.ask(request).await?? {
+            return Ok(());
+        }
+        let is_finalized = self.wait_until(|context| {
+            let is_finalized = context.view.has_safe_defaults;
+            (is_finalized || context.waited > VERSION_WAIT_TICKS).then_some(is_finalized)
+        });
+        let reason = "cannot be restored before the upgrade of this cluster is finalized, because 0.1.4 cannot read its backup. \
+            Run all members with 0.2 and without `compatible_with`, or use an earlier backup";
+        if !is_finalized.await? {
+            return Err(PlacementError::Group(name.to_owned(), reason));
         }
         Ok(())
     }

@@ -42,6 +42,7 @@ pub struct ClusterRestore<'a> {
     backup: &'a BackupFile,
     /// The names of the other members, and whether each of them is a learner.
     members: Vec<(String, bool)>,
+    accepts_missing: bool,
     progress: OnProgress<'a>,
 }
 
@@ -72,6 +73,7 @@ impl HostBuilder {
             builder: self,
             backup,
             members: Vec::new(),
+            accepts_missing: false,
             progress: Box::new(drop),
         }
     }
@@ -95,6 +97,14 @@ impl<'a> ClusterRestore<'a> {
         self
     }
 
+    /// Allows a [partial](crate::BackupSummary::missing) backup. **The data of the missing groups is
+    /// lost.** The first group and the other groups on all hosts begin empty if they are missing,
+    /// and the names of missing placed groups are free.
+    pub const fn accept_missing_groups(mut self) -> Self {
+        self.accepts_missing = true;
+        self
+    }
+
     /// Calls `report` after each placed group.
     pub fn on_progress(self, report: impl FnMut(BackupProgress) + Send + 'a) -> Self {
         Self {
@@ -113,11 +123,15 @@ impl<'a> ClusterRestore<'a> {
     ///
     /// # Errors
     ///
-    /// If this host lacks a kind, if its directory is not new, or if a listed host belongs to a
-    /// cluster. Nothing has changed then. After any other error, and after a crash, call this again
-    /// with the same directory. The hosts that have joined can also [continue the
-    /// restore](Admin::restore).
+    /// If the backup is [partial](Self::accept_missing_groups), if this host lacks a kind, if its
+    /// directory is not new, or if a listed host belongs to a cluster. Nothing has changed then.
+    /// After any other error, and after a crash, call this again with the same directory. The hosts
+    /// that have joined can also [continue the restore](Admin::restore).
     pub fn open<M: Machine>(self, machine: M) -> Result<Replicated<M>, BackupError> {
+        let missing = &self.backup.summary().missing;
+        if !missing.is_empty() && !self.accepts_missing {
+            return Err(BackupError::Partial(missing.clone()));
+        }
         RestoreJob::new(self.backup)
             .check_kinds(&self.builder.kinds())
             .map_err(failed)?;

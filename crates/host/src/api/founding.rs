@@ -13,7 +13,9 @@ use crate::membership::{ClusterId, HostId, Member, Plan};
 /// A member of the new cluster that [`HostBuilder::found`] starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FirstMember {
-    /// The id of the replica, from 1 to 2^53. No other replica may ever have the same id.
+    /// The id of the replica, which is not 0. No other replica may ever have the same id.
+    /// [Placement](crate::Placement::enable) needs ids below 2^54, and many JSON clients round
+    /// those above 2^53.
     pub replica: u64,
     /// The name of the member, which is the [name](HostBuilder::name) of its host.
     pub name: String,
@@ -25,7 +27,8 @@ impl HostBuilder {
     /// Starts a new cluster whose hosts already have the same state, because another program has
     /// replicated it. Call this on all of these hosts, with a new directory and these arguments:
     ///
-    /// * `cluster` is a new random number below 2^53. It is the same on all hosts.
+    /// * `cluster` is a new random number, the same on all hosts. Many JSON clients round a number
+    ///   above 2^53.
     /// * `replica` is the id of this host in `members`.
     /// * `members` is the same on all hosts. Set [`name`](Self::name) to the name that this host
     ///   has in `members`.

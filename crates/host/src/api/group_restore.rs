@@ -19,13 +19,15 @@ impl Placement {
     /// [`PlacementError::Restoring`], and the group runs no timers and no effects.
     ///
     /// A group that gets another name than it had stays inert until you [`activate`](Self::activate)
-    /// it. So does the copy of an inert group, and that of a group which still exists.
+    /// it. So does the copy of an inert group, that of a group which still exists, and that of a
+    /// file which does not show its origin.
     ///
     /// # Errors
     ///
     /// The same errors as [`create`](Self::create). Also if this host cannot take a replica, or the
     /// backup cannot be read. During the upgrade of a service, a host with the new program refuses
-    /// the call until the version has risen.
+    /// the call until the version has risen. A backup with the formats of 0.2 is refused until the
+    /// upgrade of the cluster is finalized.
     pub async fn restore<M: Machine + Placeable>(
         &self,
         kind: &str,
@@ -62,6 +64,7 @@ impl Placement {
                 description.origin = Some(RestoreOrigin::INERT);
             }
             self.client.wait_for_version(&description).await?;
+            self.client.check_formats(name, backup()).await?;
             self.client.restore(description, backup).await
         };
         let id = self.client.within_timeout(restore).await?;
@@ -75,7 +78,8 @@ impl Placement {
             .client
             .ask(|caller| PlacementRequest::ReadHead(backup, caller));
         let BackupHead { owner, label } = head.await?;
-        if label.is_inert || label.name.is_some_and(|it| it != name) {
+        let is_unknown = owner.is_none() && label.name.is_none();
+        if is_unknown || label.is_inert || label.name.is_some_and(|it| it != name) {
             return Ok(true);
         }
         // The backup need not have a name.

@@ -98,21 +98,21 @@ impl<M: Machine> Replicated<M> {
     }
 
     /// Opens a new group with the data of a [backup](Self::backup). This is possible only while
-    /// this host is the only member of the cluster. The group runs its timers and effects, even if
-    /// the backup is that of an inert group.
+    /// this host is the only member of the cluster. The group runs its timers and effects.
     ///
     /// # Errors
     ///
     /// If the group has data already, if the cluster has other members, or if the backup cannot be
-    /// read.
+    /// read. Also for the backup of an [inert](OpenError::InertBackup) group, and for one that is
+    /// [too new](OpenError::NewerBackup).
     pub async fn restore_group<N: Machine>(
         &self,
         id: u64,
         backup: impl AsRef<Path>,
         machine: N,
     ) -> Result<Replicated<N>, OpenError> {
-        self.restore_group_from(id, backup::reader(backup.as_ref()), machine)
-            .await
+        let backup = backup::cluster_wide_reader(backup.as_ref(), self.host.allowed_formats);
+        self.restore_group_from(id, backup, machine).await
     }
 
     /// Like [`restore_group`](Self::restore_group), but without a file. This is not part of the

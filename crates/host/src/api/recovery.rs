@@ -30,15 +30,16 @@ impl HostBuilder {
     /// # Errors
     ///
     /// If the directory is not empty, if a host in the [list](Self::cluster) already belongs to a
-    /// cluster, or if the backup cannot be read.
+    /// cluster, or if the backup cannot be read. Also for the backup of an
+    /// [inert](OpenError::InertBackup) group, and for one that is [too new](OpenError::NewerBackup).
     pub fn restore<M: Machine>(
         self,
         backup: impl AsRef<Path>,
         machine: M,
     ) -> Result<Replicated<M>, OpenError> {
-        let first = (backup::reader(backup.as_ref()), machine);
         self.start(|settings, files, environment| {
-            start::restore(settings, files, first, environment)
+            let backup = backup::cluster_wide_reader(backup.as_ref(), settings.allowed_formats());
+            start::restore(settings, files, (backup, machine), environment)
         })
     }
 

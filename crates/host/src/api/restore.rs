@@ -51,6 +51,7 @@ pub(super) struct RestoreJob<'a> {
     skips: bool,
     is_inert: bool,
     only_continues: bool,
+    omits_cluster_wide: bool,
     /// The descriptions of the groups. The options above no longer change when these are needed.
     groups: OnceLock<Arc<[Description]>>,
 }
@@ -203,6 +204,14 @@ impl<'a> Restore<'a> {
         self
     }
 
+    /// Restores the placed groups of another cluster, although its backup also has groups on all
+    /// hosts. **Their data is not restored.** A first group with the state machine `()` does not
+    /// count.
+    pub const fn omit_cluster_wide_groups(mut self) -> Self {
+        self.job.omits_cluster_wide = true;
+        self
+    }
+
     /// Calls `report` after each group.
     pub fn on_progress(mut self, report: impl FnMut(BackupProgress) + Send + 'a) -> Self {
         self.progress = Box::new(report);
@@ -216,8 +225,9 @@ impl<'a> Restore<'a> {
     /// # Errors
     ///
     /// [`BackupError::Refused`] if a name is in use, if this host lacks a kind, during an upgrade,
-    /// or if there is [nothing to continue](Self::only_continue). No group has changed then. After
-    /// any other error, the restore can be unfinished.
+    /// if there is [nothing to continue](Self::only_continue), or if the call would [omit
+    /// groups](Self::omit_cluster_wide_groups). No group has changed then. After any other error,
+    /// the restore can be unfinished.
     pub async fn run(mut self) -> Result<Restored, BackupError> {
         let timeout = self.client.timeout.take();
         let restore = async { Ok(self.job.run(&self.client, &mut self.progress).await) };
@@ -282,6 +292,7 @@ impl<'a> RestoreJob<'a> {
             skips: false,
             is_inert: false,
             only_continues: false,
+            omits_cluster_wide: false,
             groups: OnceLock::new(),
         }
     }
@@ -352,6 +363,8 @@ impl<'a> RestoreJob<'a> {
             })?;
         }
         let purpose = self.prepare(client, &groups).await.map_err(refused)?;
+        self.check_omissions(client).await?;
+        self.check_formats(client).await?;
         let skipped = self.reserve(client, purpose).await?;
         self.fill(client, &skipped, progress).await?;
         let lost = self.lost_groups(client, skipped.clone()).await?;
@@ -374,6 +387,43 @@ impl<'a> RestoreJob<'a> {
             skipped,
             missing,
         })
+    }
+
+    /// Refuses a restore that would look complete, but lack the groups on all hosts. The cluster of
+    /// the backup has them itself. An unfinished restore has restored them, or has passed this check.
+    async fn check_omissions(&self, client: &Client) -> Result<(), BackupError> {
+        let cluster = client.host.published.hosts.lock().cluster;
+        let is_own = cluster == Some(self.backup.summary().cluster);
+        if is_own || self.only.is_some() || self.only_continues || self.omits_cluster_wide {
+            return Ok(());
+        }
+        let groups = self.groups();
+        // If all groups exist, the call restores nothing.
+        let is_new = client.inspect(move |context| {
+            let mut existing = groups.iter().map(|it| context.view.catalog.named(&it.name));
+            existing.any(|it| it.is_none()) && context.view.why_not_unfinished(&groups).is_some()
+        });
+        if is_new.await.map_err(refused)? && self.backup.archive.has_cluster_wide_data()? {
+            let reason = "the backup of this other cluster also has cluster-wide groups, which this call cannot restore. \
+                Start a new cluster with `cluster_restore`, or go without their data with `omit_cluster_wide_groups`";
+            return Err(BackupError::Refused(reason.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Refuses the restore if one of its groups has formats that this cluster does not use yet.
+    async fn check_formats(&self, client: &Client) -> Result<(), BackupError> {
+        for saved in &self.backup.summary().groups {
+            let Some(name) = self.name_of(saved) else {
+                continue;
+            };
+            if client.is_finalized().await.map_err(refused)? {
+                break;
+            }
+            let backup = self.backup.archive.backup(saved.id)?;
+            client.check_formats(name, backup).await.map_err(refused)?;
+        }
+        Ok(())
     }
 
     /// Returns the completed groups that stay without a majority for some time. Hosts can be lost

@@ -17,8 +17,10 @@ use crate::error::backup::BackupError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId};
 use crate::machine::state::ReplicatedState;
-use crate::machine::{LogCommand, Machine, Owner, ReplicaBackup, reset_in, while_opening};
-use crate::membership::{FIRST_GROUP, HostId, Members, Plan, Reset};
+use crate::machine::{
+    LogCommand, Machine, Owner, ReplicaBackup, has_newer_formats, reset_in, while_opening,
+};
+use crate::membership::{FIRST_GROUP, Features, HostId, Members, Plan, Reset};
 use crate::settings::Settings;
 use crate::storage::group::write;
 use crate::storage::{HostDirectory, write_first_voters};
@@ -47,15 +49,7 @@ pub(crate) fn prepare<M: Machine>(
     if let Ok(content) = archive.content(FIRST_GROUP) {
         while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
     }
-    // `roles` records the stored formats that the old cluster has begun. The setting
-    // `compatible_with` can forbid them here.
-    if replica
-        .roles()
-        .is_some_and(|it| !settings.allowed_formats().has(it.formats))
-    {
-        let reason = "the backup is from after the end of an upgrade. Remove `compatible_with`, or use an earlier backup";
-        return Err(BackupError::Refused(reason.to_owned()));
-    }
+    check_formats(archive, replica.roles().map(|it| it.formats), settings)?;
     // The old members and the old list of groups must go. Only the groups on all hosts, which have
     // no names, are listed again.
     replica.forget_cluster();
@@ -73,6 +67,26 @@ pub(crate) fn prepare<M: Machine>(
     directory.metadata.restoring = Some(archive.summary.id);
     start::begin_cluster(&mut directory, &mut replica, plan)?;
     Ok((directory, replica.into_machine()))
+}
+
+/// Refuses a backup with stored formats that `compatible_with` forbids. `begun` has those that the
+/// first group has recorded, which a partial backup can lack.
+fn check_formats(
+    archive: &Archive,
+    begun: Option<Features>,
+    settings: &Settings,
+) -> Result<(), BackupError> {
+    let allowed = settings.allowed_formats();
+    let mut is_newer = begun.is_some_and(|it| !allowed.has(it));
+    if !allowed.has(Features::SAFE_DEFAULTS) {
+        for group in &archive.summary.groups {
+            is_newer = is_newer || has_newer_formats(archive.content(GroupId(group.id))?)?;
+        }
+    }
+    if is_newer {
+        return Err(BackupError::Refused(OpenError::NewerBackup.to_string()));
+    }
+    Ok(())
 }
 
 /// Returns an entry without the members of the old cluster. A membership change becomes an empty

@@ -10,9 +10,13 @@ use almadia::{Entry, NodeId, Payload};
 
 use super::discovery::{Network, discover};
 use crate::error::OpenError;
+use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupLog};
-use crate::machine::{Backup, Machine, Owner, Replica, begin_with_state, replace_log};
+use crate::machine::{
+    Backup, FOREIGN_DATA, Machine, Owner, Replica, begin_with_state, is_stateless, is_write,
+    replace_log,
+};
 use crate::membership::{ClusterId, FIRST_GROUP, HostId, Identity, Member, Plan};
 use crate::settings::Settings;
 use crate::storage::{HostDirectory, RestoreStage, entries_from};
@@ -187,11 +191,33 @@ fn join(directory: &mut HostDirectory, plan: Plan, batch: Batch) -> Result<(), O
     Ok(directory.store(batch)?)
 }
 
+/// Refuses `()` for a directory in which another state machine has written the log of the first
+/// group. The entries do not show this, because `()` takes writes too. So each start records
+/// whether it has a state machine. `()` itself refuses the snapshot of another one.
+pub(crate) fn check_first_machine<M: Machine>(
+    directory: &mut HostDirectory,
+) -> Result<(), OpenError> {
+    let is_command = |it: &Entry| matches!(&it.payload, Payload::Data(data) if is_write(data));
+    let has_state = !is_stateless::<M>();
+    if has_state == directory.metadata.has_first_state {
+        return Ok(());
+    }
+    if !has_state && has_entry(&directory.log.group(FIRST_GROUP), is_command)? {
+        let reason = format!("the log: {FOREIGN_DATA}");
+        return Err(OpenError::State(ReplicaError::NeedsUpgrade(reason)));
+    }
+    directory.metadata.has_first_state = has_state;
+    Ok(directory.store(Batch::default())?)
+}
+
 /// Returns whether this log contains a membership change.
 pub(crate) fn has_changes(log: &GroupLog<AnyFiles>) -> Result<bool, OpenError> {
-    let is_change = |entry: &Entry| matches!(entry.payload, Payload::Change(_));
+    has_entry(log, |entry| matches!(entry.payload, Payload::Change(_)))
+}
+
+fn has_entry(log: &GroupLog<AnyFiles>, is_wanted: fn(&Entry) -> bool) -> Result<bool, OpenError> {
     for entries in entries_from(log, log.first_index()) {
-        if entries?.iter().any(is_change) {
+        if entries?.iter().any(is_wanted) {
             return Ok(true);
         }
     }

@@ -57,6 +57,10 @@ pub enum BackupError {
     /// A [restore](crate::Admin::restore) has not begun, for this reason.
     #[error("nothing was restored: {reason}", reason = Escaped(.0))]
     Refused(String),
+    /// The backup lacks these groups, so it starts a new cluster only if you [accept their
+    /// loss](crate::ClusterRestore::accept_missing_groups).
+    #[error("nothing was restored: the backup is partial, and lacks {}. Use a complete one, or accept this loss with `accept_missing_groups`", first_few(.0))]
+    Partial(Vec<String>),
 }
 
 /// Joins the first ten names for a message, and counts the others.

@@ -170,6 +170,9 @@ impl Engine {
                 (parts.retirements).begin(id, asked, caller, catalog, hosts, &self.storage)
             }
             PlacementRequest::ReadHead(backup, caller) => collector.read_head(backup, caller),
+            PlacementRequest::FindNewerFormats(backup, caller) => {
+                collector.find_newer_formats(backup, caller)
+            }
             PlacementRequest::Cancel(id) => parts.router.cancel(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),

@@ -11,6 +11,7 @@ use almadia::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
+use super::PlacementError;
 use super::copy::CatalogCopy;
 use super::reconciler::{Reconciler, ReplicaMetadata};
 use super::relay::{Outgoing, Relay, RelayOutbox, RpcId};
@@ -23,7 +24,7 @@ use crate::files::AnyFiles;
 use crate::group::{GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob, reply};
 use crate::log::{GroupId, GroupLog};
-use crate::machine::{Backup, BackupHead};
+use crate::machine::{Backup, BackupHead, has_newer_formats};
 use crate::membership::{CATALOG, HostId, Liveness, ReplicaId};
 use crate::small::SortedMap;
 use crate::status::State;
@@ -322,6 +323,24 @@ impl StatusCollector {
                 .ok()
                 .and_then(|mut it| BackupHead::read(&mut it).ok());
             reply(caller, head.unwrap_or_default());
+            None
+        }));
+    }
+
+    /// Searches a backup for data that 0.1.4 cannot read, in a job.
+    pub(crate) fn find_newer_formats(
+        &mut self,
+        backup: Backup,
+        caller: Sender<Result<bool, PlacementError>>,
+    ) {
+        self.jobs.push(TypedJob::background(|| {
+            let found = backup()
+                .map_err(std::io::Error::other)
+                .and_then(has_newer_formats);
+            reply(
+                caller,
+                found.map_err(|it| PlacementError::Backup(it.to_string())),
+            );
             None
         }));
     }

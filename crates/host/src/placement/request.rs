@@ -58,6 +58,8 @@ pub(crate) enum PlacementRequest {
     Retire(GroupId, Vec<HostId>, Sender<()>),
     /// Returns the facts at the beginning of a backup.
     ReadHead(Backup, Sender<crate::machine::BackupHead>),
+    /// Returns whether a backup has data that 0.1.4 cannot read.
+    FindNewerFormats(Backup, Sender<Result<bool, PlacementError>>),
     /// The function gets this host and the token of the backup. The first sender receives the
     /// reason if the backup cannot be restored.
     Restore(

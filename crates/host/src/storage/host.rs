@@ -105,6 +105,9 @@ pub(crate) struct HostMetadata {
     /// The name of this host, while it cannot change because the cluster has other members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fixed_name: Option<String>,
+    /// Whether the last start had another state machine than `()` for the first group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_first_state: bool,
 }
 
 /// Returns the data that a host has stored about itself, or `None` if the log has none. The flag is
@@ -174,6 +177,7 @@ impl HostDirectory {
                     lease_millis: None,
                     first_attempt: None,
                     fixed_name: None,
+                    has_first_state: false,
                 },
             },
         };

@@ -19,10 +19,13 @@ use super::resources::raise_file_limit;
 use crate::error::{Error, ErrorKind};
 use crate::files::{failure, is_key, read_text};
 
+const ACCEPT_MISSING: &str = "--accept-missing-groups";
+
 const USAGE: &str = "Pass one of these:
   FILE                              run a host with the settings in this TOML file
   --local                           run three hosts on this machine, and write their files into `data`
   FILE --restore BACKUP [NAME...]   start a new cluster from a backup, with these further members
+       [--accept-missing-groups]    at the end: allow a partial backup, whose missing groups are lost
   FILE --recover NAME... --yes      let this stopped host continue without these lost ones, and exclude all others
   --help                            show this text
 
@@ -61,7 +64,11 @@ pub struct Settings {
 enum Start {
     #[default]
     Usual,
-    Restore(PathBuf, Vec<String>),
+    Restore {
+        file: PathBuf,
+        members: Vec<String>,
+        accepts_missing: bool,
+    },
     Recover(Vec<String>),
 }
 
@@ -81,7 +88,12 @@ impl Start {
         match arguments {
             [] => Some(Self::Usual),
             [flag, file, rest @ ..] if flag == "--restore" => {
-                Some(Self::Restore(file.into(), names(rest)?))
+                let before_flag = rest.strip_suffix(&[OsString::from(ACCEPT_MISSING)]);
+                Some(Self::Restore {
+                    file: file.into(),
+                    members: names(before_flag.unwrap_or(rest))?,
+                    accepts_missing: before_flag.is_some(),
+                })
             }
             [flag, rest @ .., yes] if flag == "--recover" && yes == "--yes" => {
                 Some(Self::Recover(names(rest)?))
@@ -116,7 +128,7 @@ impl Settings {
     ///
     /// | arguments | effect |
     /// |---|---|
-    /// | `--restore BACKUP NAME...` | [Starts a new cluster](HostBuilder::cluster_restore) from a backup, with these further members. |
+    /// | `--restore BACKUP NAME...` | [Starts a new cluster](HostBuilder::cluster_restore) from a backup, with these further members. A partial backup needs `--accept-missing-groups` at the end. |
     /// | `--help` | Shows the arguments, and **ends the process**. This needs no file. |
     /// | `--recover NAME... --yes` | [Recovers](HostBuilder::recover) this stopped host without these lost ones, and **ends the process**. |
     ///
@@ -177,13 +189,26 @@ impl Settings {
         let builder = adjust(Host::from_config(self.host.clone()));
         match &self.start {
             Start::Usual => builder.open(machine).map_err(failed),
-            Start::Restore(file, members) => {
+            Start::Restore {
+                file,
+                members,
+                accepts_missing,
+            } => {
                 let backup = BackupFile::open(file).map_err(failed)?;
                 eprintln!(
                     "the restore begins when these hosts have joined, or soon after a majority has: {members:?}"
                 );
-                let restore = builder.cluster_restore(&backup).members(members);
-                restore.on_progress(show).open(machine).map_err(failed)
+                let mut restore = builder.cluster_restore(&backup).members(members);
+                if *accepts_missing {
+                    restore = restore.accept_missing_groups();
+                }
+                let opened = restore.on_progress(show).open(machine);
+                opened.map_err(|it| {
+                    failed(
+                        it.to_string()
+                            .replace("`accept_missing_groups`", ACCEPT_MISSING),
+                    )
+                })
             }
             Start::Recover(lost) => {
                 let groups = builder.recover(lost, machine).map_err(failed)?.len();

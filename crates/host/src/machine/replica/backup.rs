@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use super::Replica;
 use crate::error::replica::ReplicaError;
-use crate::machine::Machine;
 use crate::machine::state::ReplicatedState;
+use crate::machine::{FOREIGN_DATA, Machine, is_stateless};
 
 const MAGIC: [u8; 8] = *b"almadia+";
 
@@ -32,6 +32,16 @@ impl ReplicaBackup {
         [&(message.len() as u64).to_le_bytes(), message]
             .concat()
             .into()
+    }
+
+    /// Reverses [`entries`](Self::entries). Returns `None` at the end of the backup.
+    pub(crate) fn read_message(from: &mut dyn Read) -> io::Result<Option<Bytes>> {
+        let Some(size) = read_word(from)?.map(u64::from_le_bytes) else {
+            return Ok(None);
+        };
+        let mut message = Vec::new();
+        from.take(size).read_to_end(&mut message)?;
+        Ok(Some(message.into()))
     }
 
     /// Encodes entries as a Raft message. Its sender, receiver and term are placeholders, which
@@ -111,13 +121,14 @@ impl<M: Machine> Replica<M> {
             let mut snapshot = (&mut *from).take(size);
             state.read(&mut snapshot)?;
             self.install(state, &mut snapshot, M::load)?;
+        } else if is_stateless::<M>() {
+            // Each backup of `()` has a snapshot.
+            return Err(ReplicaError::NeedsUpgrade(format!(
+                "the backup: {FOREIGN_DATA}"
+            )));
         }
-        while let Some(size) = read_word(from)? {
-            let mut message = Vec::new();
-            (&mut *from)
-                .take(u64::from_le_bytes(size))
-                .read_to_end(&mut message)?;
-            self.apply(&[ReplicaBackup::decode_entries(message.into())?], drop)?;
+        while let Some(message) = ReplicaBackup::read_message(from)? {
+            self.apply(&[ReplicaBackup::decode_entries(message)?], drop)?;
         }
         Ok(())
     }
