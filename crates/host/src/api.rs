@@ -41,6 +41,8 @@ mod counters;
 pub(crate) mod effects;
 mod fenced;
 mod founding;
+mod group_recovery;
+mod group_restore;
 mod groups;
 mod health;
 mod host_checks;
@@ -93,7 +95,7 @@ pub use self::watch::Watch;
 use crate::error::WriteError;
 use crate::host_engine::Engine;
 use crate::host_engine::event::{Call, CallerRequest, Event};
-use crate::membership::CATALOG;
+use crate::membership::{CATALOG, Features};
 use crate::placement::Kinds;
 use crate::runtime::connector::Connector;
 use crate::runtime::mailbox::{Address, Mailbox};
@@ -114,6 +116,8 @@ pub struct Host {
     bounds: Mutex<Bounds>,
     /// Whether the first group has a state machine of the user.
     has_first_state: bool,
+    /// The stored formats that `compatible_with` allows.
+    allowed_formats: Features,
     connector: Option<Connector>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -145,6 +149,7 @@ impl Host {
             creations: Semaphore::new(MAX_CREATIONS),
             bounds: Mutex::default(),
             has_first_state: first != TypeId::of::<()>(),
+            allowed_formats: Features::FORMATS,
             thread: Mutex::default(),
             connector: None,
         };
