@@ -467,7 +467,14 @@ impl DiskStateMachine for RegionMachine {
     }
 
     fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
-        Ok(Some(Box::new(self.checked_data()?)))
+        let mut data = self.compared_data()?;
+        self.add_checks(&mut data);
+        Ok(Some(Box::new(data)))
+    }
+
+    /// The checks of the files would empty the cache of the system, and the scrubber makes them.
+    fn data_to_compare(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        Ok(Some(Box::new(self.compared_data()?)))
     }
 
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {

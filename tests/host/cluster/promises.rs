@@ -241,7 +241,9 @@ fn a_retry_behind_a_burst_is_not_applied_again() {
         block_on(host.call_once("later", 0)),
         Err(CallError::TooManyKeys)
     );
-    assert!(block_on(host.call_releasable("later", 0, &["own"])).is_ok());
+    assert!(
+        block_on(host.call_releasable("later", 0, std::time::Instant::now(), &["own"])).is_ok()
+    );
 }
 
 #[test]

@@ -222,7 +222,7 @@ impl HostBuilder {
     /// Use the same value on all hosts. Default: [`Divergence::Stop`].
     ///
     /// The hosts also compare the states of a [`Service`](crate::Service) in the background, and
-    /// the [data to verify](crate::DiskStateMachine::data_to_verify). Other states are compared only
+    /// the [data to compare](crate::DiskStateMachine::data_to_compare). Other states are compared only
     /// by `verify`, as the bytes of their snapshots. Equal states need not have equal snapshots, so
     /// such a difference stops a replica only if you call this method with `Stop`.
     ///

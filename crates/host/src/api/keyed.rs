@@ -23,16 +23,17 @@ use crate::service::{Key, KeyFormat, KeyId, MAX_RELEASES, Service, decode_reply,
 /// What a caller knows about the attempts with its key.
 pub(super) enum KeyedAttempt {
     First,
-    /// A first attempt whose key may be released later. It releases these earlier keys.
-    Releasable(Vec<KeyId>),
+    /// A first attempt whose key may be released later. It has arrived at this time, and releases
+    /// these earlier keys.
+    Releasable(Instant, Vec<KeyId>),
     /// The first attempt was made at this time.
     Retry(Instant),
 }
 
 impl KeyedAttempt {
-    pub(super) fn releasing(keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
+    pub(super) fn releasing(arrival: Instant, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
         let ids = keys.into_iter().map(|it| KeyId::of(it.as_ref()));
-        Self::Releasable(ids.take(MAX_RELEASES).collect())
+        Self::Releasable(arrival, ids.take(MAX_RELEASES).collect())
     }
 }
 
@@ -63,7 +64,7 @@ impl Host {
     fn key(&self, name: &[u8], attempt: KeyedAttempt) -> Key {
         let (keep_milliseconds, max_bytes) = self.key_limits();
         let (released, is_releasable) = match attempt {
-            KeyedAttempt::Releasable(released) => (released, true),
+            KeyedAttempt::Releasable(_, released) => (released, true),
             KeyedAttempt::First | KeyedAttempt::Retry(_) => (Vec::new(), false),
         };
         Key {
@@ -91,25 +92,25 @@ impl Host {
         attempt: KeyedAttempt,
         write: impl Fn(Bytes) -> F,
     ) -> Result<S::Reply, CallError> {
-        let earlier = match attempt {
-            KeyedAttempt::Retry(first) => Some(first),
-            KeyedAttempt::First | KeyedAttempt::Releasable(_) => None,
+        let (first, is_retry) = match attempt {
+            KeyedAttempt::First => (Instant::now(), false),
+            KeyedAttempt::Releasable(arrival, _) => (arrival, false),
+            KeyedAttempt::Retry(first) => (first, true),
         };
-        let first = earlier.unwrap_or_else(Instant::now);
         let key = self.key(name, attempt);
         let call = encode_call::<S>(&command, Some(&key))?;
         // A command can need far more memory than its encoding.
         drop(command);
         // A bound protects a call for as long as keys are kept. If they are not kept at all, the
         // horizon is always the present, and the replicas would refuse each new key.
-        let needs_bound = key.keep_milliseconds > 0 || earlier.is_some();
+        let needs_bound = key.keep_milliseconds > 0 || is_retry;
         let send = async move {
             if !(needs_bound && self.has_bounds().await) {
                 let result = write(call).await?;
                 // The replicas have not looked for the key, so this refusal says nothing about the
                 // earlier attempt. `REFUSED` means that the command needs a later version of the
                 // service.
-                let is_unknown = earlier.is_some() && result.first() == Some(&REFUSED);
+                let is_unknown = is_retry && result.first() == Some(&REFUSED);
                 return if is_unknown {
                     Err(WriteError::ResultLost)
                 } else {

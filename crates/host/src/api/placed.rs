@@ -502,10 +502,15 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         &self,
         key: impl AsRef<[u8]>,
         command: S::Command,
+        arrival: Instant,
         released: &[impl AsRef<[u8]>],
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, key.as_ref(), KeyedAttempt::releasing(released))
-            .await
+        self.call_with_key(
+            command,
+            key.as_ref(),
+            KeyedAttempt::releasing(arrival, released),
+        )
+        .await
     }
 
     /// Sends a call with an idempotency key to this group.

@@ -135,7 +135,8 @@ impl<S: Service> ServiceHandle<S> {
 
     /// Like [`call_once`](Self::call_once), with a key that a later call can release. The group
     /// then forgets this key before its time, so keys need little memory however many calls there
-    /// are. This call releases the first 64 keys of `released`.
+    /// are. This call releases the first 64 keys of `released`. `arrival` is the time at which your
+    /// server has received the request.
     ///
     /// Release only the keys of this method, and only if you have made no further attempt. Retry
     /// with [`call_again`](Self::call_again).
@@ -149,10 +150,15 @@ impl<S: Service> ServiceHandle<S> {
         &self,
         key: impl AsRef<[u8]>,
         command: S::Command,
+        arrival: Instant,
         released: &[impl AsRef<[u8]>],
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, key.as_ref(), KeyedAttempt::releasing(released))
-            .await
+        self.call_with_key(
+            command,
+            key.as_ref(),
+            KeyedAttempt::releasing(arrival, released),
+        )
+        .await
     }
 
     /// Like [`call`](Self::call), but blocks the thread. Use this in programs without `async`.

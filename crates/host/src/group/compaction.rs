@@ -45,6 +45,7 @@ use crate::event_log::LogLine;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::{GroupId, NeededEntries};
 use crate::machine::{SaveReason, SaveReport, TrialEncoding};
+use crate::membership::Features;
 use crate::membership::{ReplicaKey, Split};
 use crate::settings::Settings;
 use crate::situations::situation;
@@ -241,7 +242,9 @@ impl Compaction {
         self.tick_large(groups, storage, transport);
         self.tick_histories(groups);
         self.tick_trials(groups);
-        self.comparisons.tick(groups, self.settings.tick());
+        let is_finalized = storage.metadata.formats.has(Features::SAFE_DEFAULTS);
+        self.comparisons
+            .tick(groups, self.settings.tick(), is_finalized);
         self.tick_repairs(groups, storage, transport);
         // Cleaning a log with kept files less often slows down the writers.
         storage.throttles_cleaning = !self.retaining.is_empty()

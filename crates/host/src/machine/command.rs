@@ -26,8 +26,8 @@ const CREATE_GROUP: u8 = 3;
 /// The kind of a command that deletes a group. Its content is the id of the group, in 8 bytes. A
 /// host sends it only if all members know this kind.
 const DELETE_GROUP: u8 = 4;
-/// The kind of a command at which all replicas compare their states. It has no content. A host
-/// sends it only if all members know this kind.
+/// The kind of a command at which all replicas compare their states. Its content is empty, or
+/// one byte for a comparison in the background, which 0.1.4 ignores.
 const VERIFY: u8 = 5;
 /// The kind of a [`ClusterChange`], as JSON. A host sends it only if all members know this kind and
 /// the next two.
@@ -80,7 +80,7 @@ pub(crate) enum Content {
     ChangeNames(NamesChange),
     CreateGroup(GroupId),
     DeleteGroup(GroupId),
-    Verify,
+    Verify(ComparisonCause),
     ChangeCluster(ClusterChange),
     Directive(Directive),
     CompleteSplit,
@@ -201,6 +201,13 @@ pub(crate) fn reset_in(command: &[u8]) -> Option<Box<Reset>> {
     serde_json::from_slice(command.get(HEADER_BYTES..)?).ok()
 }
 
+/// Why the replicas compare their states.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ComparisonCause {
+    Call,
+    Background,
+}
+
 pub(super) fn is_verify(command: &[u8]) -> bool {
     command.first() == Some(&VERIFY)
 }
@@ -315,6 +322,11 @@ impl LogCommand {
     /// Encodes the command at which all replicas compare their states.
     pub(crate) fn verify(id: RequestId, oldest: u64) -> Bytes {
         Self::encode(&mut BytesMut::new(), VERIFY, id, oldest, &[])
+    }
+
+    /// Like `verify`, for a comparison that the leader begins by itself.
+    pub(crate) fn compare(id: RequestId, oldest: u64) -> Bytes {
+        Self::encode(&mut BytesMut::new(), VERIFY, id, oldest, &[1])
     }
 
     /// Encodes a change of the roles of members, or of the features that the cluster uses.
@@ -449,7 +461,8 @@ impl Decoded {
         let content = match kind {
             CREATE_GROUP => Content::CreateGroup(group()?),
             DELETE_GROUP => Content::DeleteGroup(group()?),
-            VERIFY => Content::Verify,
+            VERIFY if bytes.is_empty() => Content::Verify(ComparisonCause::Call),
+            VERIFY => Content::Verify(ComparisonCause::Background),
             WRITE => Content::Write,
             FENCED_WRITE => Content::FencedWrite(Period::decode(bytes)?),
             TRANSACTION => Content::FencedWrite(split_response(bytes).and(Period::decode(bytes))?),

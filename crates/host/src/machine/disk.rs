@@ -86,10 +86,8 @@ pub trait DiskStateMachine: Send + Sync + 'static {
     /// [failure](crate::Verification::failures) of each replica. A replica that returns `None` is
     /// not compared with one that returns data.
     ///
-    /// The hosts also compare this data in the background, with about 2% of a core. A replica that
-    /// differs from a majority [stops](crate::HostBuilder::on_divergence). So equal states must give
-    /// the same bytes in all programs that run together. To change the bytes, return `None` in one
-    /// release between them.
+    /// A replica that differs from a majority [stops](crate::HostBuilder::on_divergence). The hosts
+    /// also [compare](Self::data_to_compare) this data by themselves.
     ///
     /// As with [`snapshot`](Self::snapshot), another thread uses the reader, and later commands
     /// must not change its data. Do all slow work in the reader. A read that takes five election
@@ -102,6 +100,20 @@ pub trait DiskStateMachine: Send + Sync + 'static {
     /// replica continues to run.
     fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
         Ok(None)
+    }
+
+    /// Returns the data that the hosts compare in the background, with about 2% of a core. `None`
+    /// leaves this replica out. Default: [`data_to_verify`](Self::data_to_verify).
+    ///
+    /// Implement this to omit an expensive check of your files. Equal states must give the same
+    /// bytes in all programs that run together. To change the bytes, return `None` here in one
+    /// release between them.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as `data_to_verify`.
+    fn data_to_compare(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        self.data_to_verify()
     }
 
     /// Replaces the whole state with the state in a snapshot, and stores `position` together with
@@ -288,10 +300,10 @@ pub trait Machine: Send + Sync + 'static {
         false
     }
 
-    /// Returns the data that `verify` compares in place of the snapshot. See
-    /// `DiskStateMachine::data_to_verify`.
+    /// Returns the data that `verify` compares in place of the snapshot, or that for the background.
+    /// See `DiskStateMachine::data_to_verify`.
     #[doc(hidden)]
-    fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+    fn chosen_data(&self, _is_background: bool) -> io::Result<Option<Box<dyn Read + Send>>> {
         Ok(None)
     }
 
@@ -375,8 +387,11 @@ impl<M: DiskStateMachine> Machine for OnDisk<M> {
         self.0.streams_snapshots()
     }
 
-    fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
-        self.0.data_to_verify()
+    fn chosen_data(&self, is_background: bool) -> io::Result<Option<Box<dyn Read + Send>>> {
+        match is_background {
+            true => self.0.data_to_compare(),
+            false => self.0.data_to_verify(),
+        }
     }
 
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {

@@ -17,7 +17,9 @@ use almadia::{ConfState, Entries, Entry, LogId, LogIndex, NodeId, Payload, Snaps
 use almadia_proto::Decode;
 use bytes::Bytes;
 
-use super::command::{Content, Decoded, released_distances, result_of, written_data};
+use super::command::{
+    ComparisonCause, Content, Decoded, released_distances, result_of, written_data,
+};
 use super::fence::Period;
 use super::group_file::GroupFile;
 use super::group_list::{GroupList, GroupListChanges};
@@ -78,7 +80,7 @@ pub struct Replica<M> {
     /// The reason why the program does not know the entry after the pending requests.
     unknown: Option<Box<str>>,
     /// The last entry that has requested a comparison of the states.
-    pub(crate) verified: Option<LogIndex>,
+    pub(crate) verified: Option<(LogIndex, ComparisonCause)>,
     /// Only the running first group has this file, and only if its state machine has a disk.
     pub(crate) group_file: Option<Arc<GroupFile>>,
 }
@@ -502,9 +504,9 @@ impl<M: Machine> Replica<M> {
             Content::Release => unreachable!("`take_command` has applied it"),
             Content::CreateGroup(group) => self.state.create_group(group),
             Content::DeleteGroup(group) => self.state.delete_group(group).into_bytes(),
-            Content::Verify => {
+            Content::Verify(cause) => {
                 // After this task, the state is copied for the comparison with the other replicas.
-                self.verified = Some(index);
+                self.verified = Some((index, cause));
                 index.0.into_bytes()
             }
         };

@@ -13,6 +13,7 @@ use almadia::{LogId, Snapshot};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use super::command::ComparisonCause;
 use super::disk::panic_message;
 use super::fence::Period;
 use super::group_list::GroupListChanges;
@@ -209,23 +210,27 @@ impl<M: Machine> ReplicaSlot<M> {
                 findings.results = replica.results.as_mut().map(Items::take);
             }
             if M::HAS_DISK && findings.has_results() {
-                let ask = || {
-                    !matches!(
-                        guarded(|| Ok(replica.machine().chosen_data()?.is_some())),
-                        Ok(false)
-                    )
-                };
+                let has_data = || Ok(replica.machine().chosen_data(true)?.is_some());
+                let ask = || guarded(has_data).unwrap_or(true);
                 findings.has_chosen_data = *has_chosen_data.get_or_insert_with(ask);
             }
             // The last entry has requested a comparison of the states. The state machine can choose
             // other data than its snapshot for it.
-            if replica.verified.take() == Some(replica.last_applied().index) && is_compared {
+            let last = replica.last_applied().index;
+            if let Some((_, cause)) = replica
+                .verified
+                .take()
+                .filter(|it| is_compared && it.0 == last)
+            {
+                let is_background = cause == ComparisonCause::Background;
                 let monitor = Arc::<EncodingMonitor>::default();
-                let chosen = guarded(|| replica.machine().chosen_data()).transpose();
+                let chosen = guarded(|| replica.machine().chosen_data(is_background)).transpose();
                 findings.is_chosen = chosen.is_some();
+                // The snapshots of other state machines can differ although their states are equal.
                 let snapshot = || replica.machine().save_inspected(Arc::clone(&monitor));
-                let copy = chosen.unwrap_or_else(|| guarded(snapshot));
-                findings.copy = Some((copy.map(|it| Box::new(Guarded(it)) as _), monitor));
+                let copy =
+                    chosen.or_else(|| (is_service || !is_background).then(|| guarded(snapshot)));
+                findings.copy = copy.map(|it| (it.map(|it| Box::new(Guarded(it)) as _), monitor));
             }
             findings.schedule = is_service.then(|| replica.machine().agenda().into());
             Ok(())

@@ -172,6 +172,7 @@ fn key_in(headers: &HeaderMap) -> Result<Option<Key>, Error> {
         (Some(key), first) => Ok(Some(Key {
             name: Bytes::copy_from_slice(key.as_bytes()),
             first,
+            arrival: std::time::Instant::now(),
             released: (headers.get(RELEASED)).and_then(|it| Some(it.to_str().ok()?.to_owned())),
         })),
         (None, Some(_)) => Err(Error::invalid(format!("a repetition needs `{KEY}`"))),

@@ -32,6 +32,7 @@ pub(super) struct Key {
     pub(super) name: Bytes,
     /// In a retry, the time of the first attempt.
     pub(super) first: Option<Instant>,
+    pub(super) arrival: Instant,
     /// Earlier keys that the client will not use again, separated by spaces. `Some` also means that
     /// it may release this one.
     pub(super) released: Option<String>,
@@ -121,11 +122,14 @@ macro_rules! group {
                         Some(Key {
                             name,
                             released: Some(released),
+                            arrival,
                             ..
                         }) => {
                             let released = released.split_whitespace().filter(|&it| it != "-");
                             let released = Vec::from_iter(released);
-                            handle.call_releasable(name, command, &released).await
+                            handle
+                                .call_releasable(name, command, *arrival, &released)
+                                .await
                         }
                         Some(Key { name, .. }) => handle.call_once(name, command).await,
                         None => handle.call(command).await,

@@ -202,6 +202,10 @@ impl DiskStateMachine for PlacedMachine {
         self.region.data_to_verify()
     }
 
+    fn data_to_compare(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        self.region.data_to_compare()
+    }
+
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
         let RegionMachine {
             state, id, oldest, ..

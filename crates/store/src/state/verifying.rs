@@ -40,12 +40,10 @@ impl CheckedData {
 }
 
 impl RegionMachine {
-    pub(super) fn checked_data(&self) -> io::Result<CheckedData> {
+    pub(super) fn compared_data(&self) -> io::Result<CheckedData> {
         let layers = self.state.kv.read();
         let region: Option<Region> = record(&layers, REGION, self.id)?;
-        let mut checked = CheckedData::of(&layers, &region.unwrap_or_default().range);
-        self.add_checks(&mut checked);
-        Ok(checked)
+        Ok(CheckedData::of(&layers, &region.unwrap_or_default().range))
     }
 
     pub(super) fn add_checks(&self, checked: &mut CheckedData) {

@@ -477,7 +477,7 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
         Ok(it.with_head(late))
     }
 
-    fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+    fn chosen_data(&self, _: bool) -> io::Result<Option<Box<dyn Read + Send>>> {
         let Some(verify_suffix) = self
             .0
             .injector

@@ -72,7 +72,7 @@ impl<M: Machine> Subject for M {
     }
 
     fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
-        self.chosen_data()
+        self.chosen_data(false)
     }
 
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {

@@ -42,7 +42,8 @@ impl Comparisons {
     }
 
     /// Begins the next comparison that is due, unless the pause after the last one still lasts.
-    pub(super) fn tick(&mut self, groups: &mut Groups, tick: Duration) {
+    /// Until the upgrade `is_finalized`, only services are compared.
+    pub(super) fn tick(&mut self, groups: &mut Groups, tick: Duration, is_finalized: bool) {
         let now = groups.now();
         let took = mem::take(&mut groups.checksum_jobs.took).div_duration_f64(tick);
         self.next = self.next.max(now) + (CHECKSUM_PAUSE_FACTOR * took).ceil() as u64;
@@ -61,14 +62,14 @@ impl Comparisons {
                 continue;
             };
             group.saving.awaits_comparison = false;
-            if !group.saving.is_uncompared || !group.is_leader() {
+            if !group.saving.is_uncompared || !group.leads_comparisons() {
                 continue;
             }
-            if !group.may_compare_states() {
+            if !group.may_compare_states() || !(group.is_service || is_finalized) {
                 // A replica is behind or has another version, which usually passes.
                 self.plan(group, ticks, now);
             } else {
-                groups.touch(key.group).and_then(|it| it.raft.verify());
+                groups.touch(key.group).and_then(|it| it.raft.compare());
                 self.next = now + ELECTION_TICKS.max((COMPARISON_PAUSE_FACTOR * ticks) as u64);
             }
         }

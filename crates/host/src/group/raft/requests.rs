@@ -227,6 +227,12 @@ impl<F: Files> Group<F> {
         self.writing.writes.add(LogCommand::verify, self.now)
     }
 
+    /// Like `verify`, for a comparison in the background.
+    pub(crate) fn compare(&mut self) -> Option<u64> {
+        self.wake();
+        self.writing.writes.add(LogCommand::compare, self.now)
+    }
+
     /// Appends the record that ends an upgrade, if this is possible now. It is never forwarded,
     /// because a member can be downgraded meanwhile. `formats` are the stored formats that may be
     /// used from this record on. Returns whether it was appended.

@@ -292,11 +292,17 @@ impl RunningGroup {
         }
     }
 
-    /// Returns whether this replica can compare the states of its group in the background now.
+    /// Returns whether this replica leads a group whose replicas compare their states.
+    pub(crate) fn leads_comparisons(&self) -> bool {
+        let is_compared = |it: &Checks| it.divergence != Divergence::Ignore;
+        self.is_leader()
+            && self.checks.as_deref().is_some_and(is_compared)
+            && self.raft.node().membership().members().len() > 1
+    }
+
+    /// Returns whether this leader can compare the states in the background now.
     pub(crate) fn may_compare_states(&self) -> bool {
-        let is_comparable = |it: &Checks| {
-            it.divergence != Divergence::Ignore && it.has_one_version(self.raft.current_tick())
-        };
+        let is_comparable = |it: &Checks| it.has_one_version(self.raft.current_tick());
         // A replica that is behind could not compare, and the entry would start its catch-up again.
         let node = self.raft.node();
         let members = node.membership().members();
@@ -304,10 +310,8 @@ impl RunningGroup {
             let stored = node.progress(id).map(|it| it.match_index());
             id != node.id() && !stored.is_some_and(|it| self.raft.has_caught_up(it))
         };
-        self.is_leader()
-            && !self.is_paused()
+        !self.is_paused()
             && !self.raft.is_disk_full()
-            && members.len() > 1
             && !members.into_iter().any(is_behind)
             && self.checks.as_deref().is_some_and(is_comparable)
     }
