@@ -283,6 +283,9 @@ pub(crate) const COMPARISON_DELAY_TICKS: u64 = 10 * ELECTION_TICKS;
 /// The pause after such a comparison takes this many times as long as the trial. Each of three hosts
 /// begins comparisons, and one can cost each replica four trials. So they take at most 2% of a core.
 pub(crate) const COMPARISON_PAUSE_FACTOR: f64 = 600.0;
+/// A host compares this number of sleeping groups promptly, and then one in `SLEEPER_TICKS`.
+pub(crate) const PROMPT_SLEEPERS: u64 = 32;
+pub(crate) const SLEEPER_TICKS: u64 = 30 * ELECTION_TICKS;
 /// After a host has read data to verify, it begins no comparison for this many times as long.
 pub(crate) const CHECKSUM_PAUSE_FACTOR: f64 = 50.0;
 

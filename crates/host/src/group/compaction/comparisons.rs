@@ -3,6 +3,9 @@
 //! Some time after a change, the leader appends the command of `verify`. A pause follows that is much
 //! longer than the work of all replicas. For a service, a trial encoding has shown that the state
 //! fits into the memory, and what it costs. For data to verify, each host measures its own jobs.
+//!
+//! A sleeping group has to wake for this. So only a few of them are compared promptly, and many
+//! take turns at a rate that an idle host does not notice.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -14,8 +17,10 @@ use crate::group::running::RunningGroup;
 use crate::membership::ReplicaKey;
 use crate::tuning::{
     CHECKSUM_PAUSE_FACTOR, COMPARISON_DELAY_TICKS, COMPARISON_PAUSE_FACTOR, ELECTION_TICKS,
+    PROMPT_SLEEPERS, SLEEPER_TICKS,
 };
 
+#[derive(Clone, Copy)]
 struct Planned {
     key: ReplicaKey,
     due: Tick,
@@ -27,8 +32,12 @@ struct Planned {
 pub(super) struct Comparisons {
     /// Has each replica at most once. Followers are listed too, because they can lead by then.
     planned: VecDeque<Planned>,
+    /// The leaders that were due while they slept. They are not in `planned`.
+    sleeping: VecDeque<Planned>,
     /// The end of the pause.
     next: Tick,
+    /// Each sleeping group that is compared moves this tick ahead by `SLEEPER_TICKS`.
+    sleepers_paid_until: Tick,
 }
 
 impl Comparisons {
@@ -50,28 +59,45 @@ impl Comparisons {
         if groups.checksum_jobs.running > 0 {
             return;
         }
-        while self
-            .planned
-            .front()
-            .is_some_and(|it| it.due.max(self.next) <= now)
-        {
-            let Some(Planned { key, ticks, .. }) = self.planned.pop_front() else {
-                break;
+        while self.next <= now {
+            let may_wake = self.sleepers_paid_until <= now + PROMPT_SLEEPERS * SLEEPER_TICKS;
+            let queue = match self.planned.front() {
+                Some(first) if first.due <= now => &mut self.planned,
+                Some(_) | None if may_wake => &mut self.sleeping,
+                Some(_) | None => break,
             };
-            let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
-                continue;
+            let Some(planned) = queue.pop_front() else {
+                break queue.shrink_to_fit();
             };
-            group.saving.awaits_comparison = false;
-            if !group.saving.is_uncompared || !group.leads_comparisons() {
-                continue;
-            }
-            if !group.may_compare_states() || !(group.is_service || is_finalized) {
-                // A replica is behind or has another version, which usually passes.
-                self.plan(group, ticks, now);
-            } else {
-                groups.touch(key.group).and_then(|it| it.raft.compare());
-                self.next = now + ELECTION_TICKS.max((COMPARISON_PAUSE_FACTOR * ticks) as u64);
-            }
+            self.begin(planned, groups, may_wake, is_finalized);
         }
+    }
+
+    /// Begins a comparison that is due, postpones it, or drops it.
+    fn begin(&mut self, planned: Planned, groups: &mut Groups, may_wake: bool, is_finalized: bool) {
+        let (Planned { key, ticks, .. }, now) = (planned, groups.now());
+        let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
+            return;
+        };
+        let is_needed = group.saving.is_uncompared && group.leads_comparisons();
+        let is_asleep = group.raft.is_asleep();
+        if is_needed && is_asleep && !may_wake {
+            return self.sleeping.push_back(planned);
+        }
+        group.saving.awaits_comparison = false;
+        if !is_needed {
+            return;
+        }
+        if !group.may_compare_states() || !(group.is_service || is_finalized) {
+            // A replica is behind or has another version, which usually passes.
+            return self.plan(group, ticks, now);
+        }
+        groups.touch(key.group).and_then(|it| it.raft.compare());
+        let mut least_ticks = ELECTION_TICKS;
+        if is_asleep {
+            self.sleepers_paid_until = self.sleepers_paid_until.max(now) + SLEEPER_TICKS;
+            least_ticks /= 5;
+        }
+        self.next = now + least_ticks.max((COMPARISON_PAUSE_FACTOR * ticks) as u64);
     }
 }
