@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Host;
 use super::builder::HostBuilder;
-use super::keyed::Attempt;
+use super::keyed::KeyedAttempt;
 use super::replicated::Replicated;
 use super::writing::OnOverload;
 use crate::error::{CallError, OpenError, WriteError};
@@ -98,7 +98,7 @@ impl<S: Service> ServiceHandle<S> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, key.as_ref(), Attempt::First)
+        self.call_with_key(command, key.as_ref(), KeyedAttempt::First)
             .await
     }
 
@@ -129,13 +129,14 @@ impl<S: Service> ServiceHandle<S> {
             }
         })?;
         check_key_span(span, first.elapsed())?;
-        self.call_with_key(command, key.as_ref(), Attempt::Retry(first))
+        self.call_with_key(command, key.as_ref(), KeyedAttempt::Retry(first))
             .await
     }
 
     /// Like [`call_once`](Self::call_once), with a key that a later call can release. The group
     /// then forgets this key before its time, so keys need little memory however many calls there
-    /// are. This call releases the first 64 keys of `released`.
+    /// are. This call releases the first 64 keys of `released`. `arrival` is the time at which your
+    /// server has received the request.
     ///
     /// Release only the keys of this method, and only if you have made no further attempt. Retry
     /// with [`call_again`](Self::call_again).
@@ -149,10 +150,15 @@ impl<S: Service> ServiceHandle<S> {
         &self,
         key: impl AsRef<[u8]>,
         command: S::Command,
+        arrival: Instant,
         released: &[impl AsRef<[u8]>],
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, key.as_ref(), Attempt::releasing(released))
-            .await
+        self.call_with_key(
+            command,
+            key.as_ref(),
+            KeyedAttempt::releasing(arrival, released),
+        )
+        .await
     }
 
     /// Like [`call`](Self::call), but blocks the thread. Use this in programs without `async`.
@@ -178,7 +184,7 @@ impl<S: Service> ServiceHandle<S> {
         &self,
         command: S::Command,
         key: &[u8],
-        attempt: Attempt,
+        attempt: KeyedAttempt,
     ) -> Result<S::Reply, CallError> {
         let group = self.group_id();
         self.host

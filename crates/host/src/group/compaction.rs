@@ -32,7 +32,6 @@ use std::time::Duration;
 
 use almadia::{Body, LogId, LogIndex, Message, SnapshotStatus};
 
-pub(super) use self::comparisons::ChecksumJobs;
 use self::comparisons::Comparisons;
 use self::histories::Histories;
 use self::large::LargeStates;
@@ -46,6 +45,7 @@ use crate::event_log::LogLine;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::{GroupId, NeededEntries};
 use crate::machine::{SaveReason, SaveReport, TrialEncoding};
+use crate::membership::Features;
 use crate::membership::{ReplicaKey, Split};
 use crate::settings::Settings;
 use crate::situations::situation;
@@ -242,7 +242,9 @@ impl Compaction {
         self.tick_large(groups, storage, transport);
         self.tick_histories(groups);
         self.tick_trials(groups);
-        self.comparisons.tick(groups, self.settings.tick());
+        let is_finalized = storage.metadata.formats.has(Features::SAFE_DEFAULTS);
+        self.comparisons
+            .tick(groups, self.settings.tick(), is_finalized);
         self.tick_repairs(groups, storage, transport);
         // Cleaning a log with kept files less often slows down the writers.
         storage.throttles_cleaning = !self.retaining.is_empty()
