@@ -13,6 +13,7 @@ use crate::message::Message;
 use crate::ready::Ready;
 use crate::storage::Storage;
 use crate::ticket::{Ticket, Write};
+use crate::types::HardState;
 
 impl<S: Storage> Raft<S> {
     /// Removes the write from a `Ready`, and holds the messages that wait for it or for an earlier
@@ -40,12 +41,7 @@ impl<S: Storage> Raft<S> {
             return Ok(None);
         }
         if take(&mut reports.has_deferred_commit) && hard_state.is_none() {
-            let last = self.core.handed_out;
-            hard_state = Some(if self.core.config.witness {
-                last.marked_by_witness()
-            } else {
-                last
-            });
+            hard_state = Some(self.returned_hard_state());
         }
         Ok(Some(Write {
             entries: take(&mut ready.entries),
@@ -56,6 +52,14 @@ impl<S: Storage> Raft<S> {
                 snapshot: ready.snapshot.take(),
             },
         }))
+    }
+
+    /// Returns the latest hard state of any `Ready`.
+    pub(crate) const fn returned_hard_state(&self) -> HardState {
+        match self.core.config.witness {
+            true => self.core.handed_out.marked_by_witness(),
+            false => self.core.handed_out,
+        }
     }
 
     /// Notes that the write of a ticket is durable, and adds the messages that have waited for it.

@@ -12,6 +12,7 @@ use crate::message::Message;
 use crate::ready::Ready;
 use crate::storage::Storage;
 use crate::ticket::{Ticket, Write};
+use crate::types::HardState;
 
 impl<S: Storage> RawNode<S> {
     /// Removes the write from the latest `Ready`, with all that has to wait for the disk. You can do
@@ -27,6 +28,14 @@ impl<S: Storage> RawNode<S> {
     /// Returns an error if the `Ready` is not the latest one of this node. It is then unchanged.
     pub fn take_write(&mut self, ready: &mut Ready) -> Result<Option<Write>, AcknowledgeError> {
         self.raft.take_write(ready)
+    }
+
+    /// Returns the hard state with the commit index that [`take_write`](Self::take_write) has kept
+    /// back. To compact beyond [`needed_log_start`](Self::needed_log_start), store it together with
+    /// the compaction, after all earlier writes. It covers all applied entries.
+    #[must_use]
+    pub const fn hard_state_for_compaction(&self) -> HardState {
+        self.raft.returned_hard_state()
     }
 
     /// Reports that a [`Write`] is durable, and that the storage returns it. Return the tickets in

@@ -1,7 +1,7 @@
 //! The Raft groups on this host. Groups on all hosts and placed groups use the same code.
 //!
 //! * `raft` is the Raft node of one group, with its unfinished `writes` and `reads`. `pipeline`
-//!   orders its output.
+//!   has its unfinished writes to the log.
 //! * `running` adds the callers of the group, and the condition of its state machine. Other parts
 //!   reach the Raft node only through its `facts` and `orders`.
 //! * `groups` owns all running groups. It passes messages and ticks to them, and lets idle ones

@@ -68,12 +68,10 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     // Data is durable before anything relies on it, and damage is noticed.
     ("early-message", "votes and acknowledgements do not wait for the disk", Scenario("a_write_waits_for_a_majority_of_disks")),
     ("later-write", "a durable write counts for later ones too", Runs(GROUPS, 0)),
-    ("old-vote", "a deferred commit index brings back an older vote", Runs(GROUPS, 0)),
     ("vote-unwritten", "the vote is not written if there are entries", Runs(GROUPS, 0)),
     ("batch-dropped", "the batches of a failed write are dropped", Runs(GROUPS, 0)),
     ("not-durable", "the log is removed before the state machine is durable", Runs(GROUPS, 0)),
     ("commit-behind", "the log begins behind the stored commit index", Runs(GROUPS, 0)),
-    ("placed-commit-raised", "the log is compacted beyond a commit index that only the state machine has stored", Test("the_log_never_begins_after_its_stored_commit_index")),
     ("unsaved-compaction", "entries are removed that no saved state contains", Runs(GROUPS, 0)),
     ("full-start-unflushed", "a start on a full disk removes entries without a flush", Scenario("a_start_on_a_full_disk_frees_the_log")),
     ("list-unsynced", "a position refers to groups that are not durable", Scenario("the_list_of_groups_survives_crashes")),

@@ -105,14 +105,12 @@ impl<F: Files> Group<F> {
     ) -> Result<Self, StartError> {
         let id = storage.id();
         let saved = storage.last_snapshot().ok().flatten();
-        let stored = storage.hard_state();
         let members_term = config.applied().map_or(Term::ZERO, |it| it.id().term);
         let mut node = match event_log.clone() {
             Some(observer) => RawNode::with_observer(config, storage, observer)?,
             None => RawNode::new(config, storage)?,
         };
         node.set_skip_commit_broadcast(true);
-        let pipeline = Pipeline::new(stored, node.commit_index());
         let applied = node.last_applied();
         Ok(Self {
             now: Tick::START,
@@ -127,7 +125,7 @@ impl<F: Files> Group<F> {
             work: None,
             sleep: SleepState::new(id),
             eligibility: Eligibility::default(),
-            pipeline,
+            pipeline: Pipeline::default(),
             reads: Reads::default(),
             writing: WriteState::new(origin),
             node,

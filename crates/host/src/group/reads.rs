@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use almadia::LogIndex;
+use almadia::{Bytes, LogIndex, ReadError, ReadState, Replies};
 
 use crate::small::LazyBox;
 
@@ -15,14 +15,13 @@ use crate::small::LazyBox;
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     next_read: u64,
-    next_request: u64,
     /// Reads that are not part of a request to the leader yet.
     new: LazyBox<Vec<u64>>,
     /// Whether at least one of the new reads needs the confirmation of a majority, even if the
     /// leader has a lease.
     needs_majority: bool,
-    /// Reads that wait for the answer of the leader, by the number of their request.
-    requested: LazyBox<BTreeMap<u64, Vec<u64>>>,
+    /// Reads that wait for the answer of the leader, one list for each request.
+    requested: Replies<(), Vec<u64>>,
     /// Reads that wait until an entry is applied, by the index of this entry.
     waiting: LazyBox<BTreeMap<LogIndex, Vec<u64>>>,
 }
@@ -31,8 +30,12 @@ impl Reads {
     /// Adds a read. Returns its number.
     pub(crate) fn add(&mut self) -> u64 {
         self.next_read += 1;
-        planted!(LateRead => if let Some(mut under_way) = self.requested.last_entry() {
-            under_way.get_mut().push(self.next_read);
+        planted!(LateRead => if !self.requested.is_empty() {
+            let mut late = Some(self.next_read);
+            self.requested.retain(|()| true, |under_way| {
+                under_way.extend(late.take());
+                true
+            });
             return self.next_read;
         });
         self.new.push(self.next_read);
@@ -53,7 +56,8 @@ impl Reads {
 
     pub(crate) fn shrink_to_fit(&mut self) {
         if self.is_empty() {
-            (self.new, self.requested, self.waiting) = Default::default();
+            (self.new, self.waiting) = Default::default();
+            self.requested.shrink_to_fit();
         }
     }
 
@@ -65,32 +69,36 @@ impl Reads {
             !reads.is_empty()
         };
         retain(&mut self.new);
-        self.requested
-            .reduce(|all| all.retain(|_, reads| retain(reads)));
+        self.requested.retain(|()| true, retain);
         self.waiting
             .reduce(|all| all.retain(|_, reads| retain(reads)));
     }
 
     /// Sends one request for all new reads, if there are any.
     ///
-    /// The function `send` receives the number of the request, and whether a majority has to
-    /// confirm it. `send` returns whether the request was sent. If it was not sent, the reads wait
-    /// for the next call.
-    pub(crate) fn request(&mut self, send: impl FnOnce(u64, bool) -> bool) {
-        if !self.new.is_empty() && send(self.next_request, self.needs_majority) {
-            self.needs_majority = false;
+    /// The function `send` receives the context of the request, and whether a majority has to
+    /// confirm it. If it fails, the reads wait for the next call.
+    pub(crate) fn request(&mut self, send: impl FnOnce(Bytes, bool) -> Result<(), ReadError>) {
+        if !self.new.is_empty() {
             let reads = std::mem::take(&mut *self.new);
-            self.requested.insert(self.next_request, reads);
-            self.next_request += 1;
+            match self
+                .requested
+                .add_read(reads, |context| send(context, self.needs_majority))
+            {
+                Ok(()) => self.needs_majority = false,
+                Err((reads, _)) => *self.new = reads,
+            }
         }
     }
 
-    /// Processes the answer to a request.
-    ///
-    /// `index` is the entry that must be applied before the reads are answered. If it is `None`,
-    /// the request has failed, and the next request contains its reads again.
-    pub(crate) fn answered(&mut self, request: u64, index: Option<LogIndex>) {
-        let mut reads = self.requested.remove(&request).unwrap_or_default();
+    /// Processes the answer to a request. Its reads wait until its index is applied. If it has
+    /// failed, the next request contains them again.
+    pub(crate) fn answered(&mut self, answer: &ReadState) {
+        let mut reads = self
+            .requested
+            .take_read(&answer.context)
+            .unwrap_or_default();
+        let index = answer.outcome.as_ref().ok().copied();
         planted!(EarlyRead => let index = index.map(|_| LogIndex(0)));
         match index {
             Some(index) => self.waiting.entry(index).or_default().append(&mut reads),

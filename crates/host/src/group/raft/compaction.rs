@@ -131,10 +131,10 @@ impl<F: Files> Group<F> {
                 term => break term?,
             }
         };
-        if let Some(hard_state) = self.pipeline.take_deferred() {
-            planted!(CommitBehind => return Ok(LogId { term, index }));
+        planted!(CommitBehind => return Ok(LogId { term, index }));
+        if storage.hard_state().commit_index < index {
             // The log must not begin after the commit index.
-            batch.set_hard_state(storage.id(), hard_state);
+            batch.set_hard_state(storage.id(), self.node.hard_state_for_compaction());
         }
         Ok(LogId { term, index })
     }

@@ -6,7 +6,9 @@ use almadia::{ChangeError, Halted, Payload, Progress, ProgressState, Ready, Read
 use super::Group;
 use crate::group::pipeline::Work;
 use crate::log::{Batch, Files};
-use crate::machine::reset_in;
+use crate::machine::{Task, reset_in};
+use crate::small::append;
+use crate::storage::group::write as add_to_batch;
 
 impl<F: Files> Group<F> {
     /// Returns the work that is due now, and adds the changes of the log to `batch`.
@@ -62,7 +64,7 @@ impl<F: Files> Group<F> {
         Ok(())
     }
 
-    /// Passes the parts of a `Ready` to the reads, the members and the pipeline.
+    /// Passes the parts of a `Ready` to the reads, the members, the batch and `work`.
     fn process(
         &mut self,
         mut ready: Box<Ready>,
@@ -70,10 +72,7 @@ impl<F: Files> Group<F> {
         work: &mut Work,
     ) -> Result<(), Halted> {
         for read in &ready.read_states {
-            if let Ok(number) = (*read.context).try_into() {
-                let index = read.outcome.as_ref().ok().copied();
-                self.reads.answered(u64::from_le_bytes(number), index);
-            }
+            self.reads.answered(read);
         }
         self.note_unapplied(&ready);
         let number = ready.number;
@@ -84,15 +83,31 @@ impl<F: Files> Group<F> {
             self.roster.unstored_reset = Some(number);
         }
         ready.must_sync |= self.stores_commits && ready.hard_state.is_some();
-        let must_sync = ready.must_sync;
-        let out = (self.node.storage().id(), batch);
-        let has_to_wait = self.pipeline.begin(&mut ready, self.now, out, work);
-        self.node.recycle(ready);
-        if has_to_wait {
-            work.written = Some(number);
-        } else if must_sync {
-            self.finish_write(number, work)?;
+        planted!(EarlyMessage => ready.messages.append(&mut ready.messages_after_persist));
+        let write = self
+            .node
+            .take_write(&mut ready)
+            .expect("it is the latest of this node");
+        work.messages.append(&mut ready.messages);
+        work.wants_snapshot |= ready.snapshot_wanted.is_some();
+        if !ready.committed_entries.is_empty() {
+            let mut runs = Vec::new();
+            append(&mut runs, &mut ready.committed_entries);
+            work.tasks.push(Task::Apply(runs));
         }
+        if let Some(it) = write {
+            let group = self.node.storage().id();
+            let has_data = add_to_batch(batch, group, it.snapshot(), &it.entries, it.hard_state);
+            let has_to_wait = has_data || !self.pipeline.is_empty();
+            // The node uses this memory again.
+            ready.entries = it.entries;
+            self.pipeline.begin(number, it.ticket, self.now);
+            match has_to_wait {
+                true => work.written = Some(number),
+                false => self.finish_write(number, work)?,
+            }
+        }
+        self.node.recycle(ready);
         Ok(())
     }
 
@@ -126,12 +141,11 @@ impl<F: Files> Group<F> {
         let may_use_lease = self.now >= self.leases_from;
         planted!(SleepLease => let may_use_lease = true);
         let node = &mut self.node;
-        self.reads.request(|number, needs_majority| {
-            let context = number.to_le_bytes().to_vec();
+        self.reads.request(|context, needs_majority| {
             if may_use_lease && !needs_majority {
-                node.lease_read(context).is_ok()
+                node.lease_read(context)
             } else {
-                node.read_index(context).is_ok()
+                node.read_index(context)
             }
         });
     }
@@ -159,10 +173,13 @@ impl<F: Files> Group<F> {
         number: u64,
         work: &mut Work,
     ) -> Result<(), Halted> {
-        // This can only fail because the node has halted, since the number comes from a `Ready`.
-        drop(self.node.persisted(number));
+        while let Some(ticket) = self.pipeline.take_written(number) {
+            // This can only fail because the node has halted, since its tickets return in order.
+            let snapshot = self.node.written(ticket, &mut work.messages);
+            work.tasks
+                .extend(snapshot.ok().flatten().map(Task::Restore));
+        }
         self.roster.unstored_reset.take_if(|it| *it <= number);
-        self.pipeline.written(number, work);
         self.halted()
     }
 
