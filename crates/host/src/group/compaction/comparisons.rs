@@ -67,7 +67,7 @@ impl Comparisons {
                 Some(_) | None => break,
             };
             let Some(planned) = queue.pop_front() else {
-                break queue.shrink_to_fit();
+                return queue.shrink_to_fit();
             };
             self.begin(planned, groups, may_wake, is_finalized);
         }
