@@ -19,6 +19,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::applied::Applied;
 use crate::membership::{ChangeForm, ConfState, MemberChange, MembershipChange, Transition};
+use crate::multi::GroupId;
 use crate::types::{HardState, LogId, LogIndex, NodeId, Term};
 
 /// Implements the serde traits for a type. The struct or enum `$form` describes its format.
@@ -65,7 +66,7 @@ macro_rules! as_number {
     )*};
 }
 
-as_number!(Term, LogIndex);
+as_number!(Term, LogIndex, GroupId);
 
 impl Serialize for NodeId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

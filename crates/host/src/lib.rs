@@ -14,8 +14,8 @@
 //!
 #![doc = include_str!("../README.md")]
 
-#[macro_use]
-mod planted;
+#[macro_use(planted)]
+extern crate almadia_wal;
 
 mod api;
 mod backup;
@@ -24,7 +24,6 @@ mod cluster;
 mod error;
 mod escape;
 mod event_log;
-mod files;
 mod flow;
 mod group;
 mod health;
@@ -35,6 +34,7 @@ pub mod log;
 mod machine;
 mod membership;
 mod placement;
+mod planted;
 mod recovery;
 mod runtime;
 mod service;
@@ -48,6 +48,8 @@ mod storage;
 mod testing;
 mod transport;
 mod tuning;
+
+use almadia_wal::internal::files;
 
 #[doc(no_inline)]
 pub use almadia::LogIndex;

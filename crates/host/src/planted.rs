@@ -3,36 +3,9 @@
 //!
 //! In every other build, each fault is off: the compiler checks the faulty code
 //! and then removes it. The switch is not in the published package. `xtask/src/host_bugs/faults.rs`
-//! says what each fault does and what finds it.
+//! says what each fault does and what finds it. `almadia-wal` defines the macro `planted!`.
 
 #![allow(unexpected_cfgs, reason = "only xtask sets `almadia_planted`")]
-
-/// Plants a fault beside the correct code, so that the correct code can be read without it.
-///
-/// * `planted!(Name => statement)` runs the statement if the fault is on.
-/// * `planted!(Name => let x = value)` then replaces the value of the variable `x`.
-/// * `planted!(Name => value, else correct)` is `value` if the fault is on, and otherwise
-///   `correct`.
-macro_rules! planted {
-    ($fault:ident => let mut $name:ident = $value:expr $(;)?) => {
-        let mut $name = planted!($fault => $value, else $name);
-    };
-    ($fault:ident => let $name:ident = $value:expr $(;)?) => {
-        let $name = planted!($fault => $value, else $name);
-    };
-    ($fault:ident => $value:expr, else $correct:expr) => {
-        if $crate::planted::is_on($crate::planted::Fault::$fault) {
-            $value
-        } else {
-            $correct
-        }
-    };
-    ($fault:ident => $code:expr) => {
-        if $crate::planted::is_on($crate::planted::Fault::$fault) {
-            $code;
-        }
-    };
-}
 
 #[cfg(not(almadia_planted))]
 #[inline(always)]
@@ -95,15 +68,11 @@ pub(crate) enum Fault {
     ListUnsynced,
     SnapshotUnsynced,
     SnapshotLog,
-    KeptUnsynced,
-    CopyOutdated,
-    DamagedEnd,
     DamagedSnapshotStays,
     DamagedLogStays,
     ReadErrorIsDamage,
     DamagedHistoryReplaced,
     RemainsDropped,
-    IdleDiskUnprobed,
     EngineReadsLog,
     TransferUnchecked,
     OtherOwner,

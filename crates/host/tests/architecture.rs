@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tokio::task::yield_now;
 
-/// Names that only the files, the runtime and the handles may use.
+/// Names that only the runtime and the handles may use.
 const OUTSIDE_WORLD: [&str; 13] = [
     "std::thread",
     "thread::",
@@ -26,7 +26,7 @@ const OUTSIDE_WORLD: [&str; 13] = [
 
 /// The modules at the top of the crate, and the exports for the simulator. Each one uses only those
 /// before it.
-const LAYERS: [&str; 30] = [
+const LAYERS: [&str; 29] = [
     "planted",
     "situations",
     "small",
@@ -34,7 +34,6 @@ const LAYERS: [&str; 30] = [
     "clock",
     "jobs",
     "tuning",
-    "files",
     "log",
     "snapshots",
     "membership",
@@ -96,12 +95,9 @@ fn is_in(module: &str, outer: &str) -> bool {
 }
 
 #[test]
-fn only_the_files_the_runtime_and_the_handles_name_the_outside_world() {
+fn only_the_runtime_and_the_handles_name_the_outside_world() {
     for (module, text) in sources() {
-        if !["files", "runtime", "api"]
-            .iter()
-            .any(|it| is_in(&module, it))
-        {
+        if !["runtime", "api"].iter().any(|it| is_in(&module, it)) {
             let line = code(&text).find(|line| OUTSIDE_WORLD.iter().any(|it| line.contains(it)));
             assert_eq!(line, None, "in {module}");
         }

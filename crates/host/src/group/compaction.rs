@@ -44,7 +44,7 @@ use super::groups::{GroupOutput, Groups, GroupsView};
 use crate::clock::Tick;
 use crate::event_log::LogLine;
 use crate::jobs::{Jobs, Queue, TypedJob};
-use crate::log::{GroupId, NeededEntries};
+use crate::log::{GroupId, NO_GROUP, NeededEntries};
 use crate::machine::{SaveReason, SaveReport, TrialEncoding};
 use crate::membership::{ReplicaKey, Split};
 use crate::settings::Settings;
@@ -202,7 +202,7 @@ impl Compaction {
             let (snapshot, content) = replica.copy()?;
             // The receiver learns up to which child group the splits may have removed data from
             // this state.
-            let last_child = replica.split().map_or(GroupId::NONE, Split::last_child);
+            let last_child = replica.split().map_or(NO_GROUP, Split::last_child);
             Ok((
                 StreamHead {
                     snapshot,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::trailing::serialize_trailing;
 use super::weight::Weight;
 use super::{MoveReason, Policy};
-use crate::log::GroupId;
+use crate::log::{GroupId, NO_GROUP};
 use crate::membership::{HostId, ROUTE, ReplicaId, Target, next_recovery_term, recovery_term_of};
 use crate::storage::{EntryId, RecoveryFreeze};
 
@@ -44,7 +44,7 @@ impl RestoreOrigin {
     /// The origin of an inert group that names no backup.
     pub(crate) const INERT: Self = Self {
         backup: 0,
-        group: GroupId::NONE,
+        group: NO_GROUP,
         is_inert: true,
     };
 }

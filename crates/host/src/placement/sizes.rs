@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::kinds::Kind;
 use crate::clock::Tick;
 use crate::jobs::TypedJob;
-use crate::log::GroupId;
+use crate::log::{GroupId, NO_GROUP};
 use crate::machine::AnyReplica;
 use crate::small::SortedMap;
 use crate::tuning::{MAX_HANGING_CALLS, MEASURE_TICKS};
@@ -93,7 +93,7 @@ impl<T> Sizes<T> {
             number,
             waiters: mem::take(&mut self.waiting),
             current: Arc::clone(&current),
-            seen: GroupId::NONE,
+            seen: NO_GROUP,
             seen_since: now,
         });
         Some(TypedJob::background(move || {

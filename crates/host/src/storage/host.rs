@@ -257,6 +257,10 @@ fn decode<T: DeserializeOwned + Default>(log: &Log<AnyFiles>, key: u8) -> io::Re
 /// Fails if a value cannot be decoded. With a default in its place, the host could admit lost hosts
 /// or old copies of directories.
 fn check_values(log: &Log<AnyFiles>) -> io::Result<()> {
+    if crate::log::is_of_wal(log) {
+        let text = "it contains the log of a `Wal`. Give the host a directory of its own";
+        return Err(io::Error::other(text));
+    }
     decode::<Starts>(log, STARTS)?;
     decode::<SortedMap<HostId, Features>>(log, FEATURES)?;
     decode::<u64>(log, ACTED_INDEX)?;

@@ -20,7 +20,7 @@ use super::streams::{CHUNK_WRITTEN, UNKNOWN_SIZE, take_chunks};
 use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame, report_undecodable, snapshot_id};
 use super::{TransferJobResult, TransportJob, job};
 use crate::files::{AnyFiles, is_disk_full};
-use crate::log::GroupId;
+use crate::log::{GroupId, NO_GROUP};
 use crate::membership::{CATALOG, HostId};
 use crate::small::SortedMap;
 use crate::snapshots::{Partial, Snapshots, damaged};
@@ -201,7 +201,7 @@ impl Receiving {
             };
             let announcement = Announcement {
                 group: identity.group,
-                last_child: transfer.take_last_child().unwrap_or(GroupId::NONE),
+                last_child: transfer.take_last_child().unwrap_or(NO_GROUP),
                 arriving: self.groups(),
             };
             if !accepts(&announcement) {

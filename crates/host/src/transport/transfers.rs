@@ -5,7 +5,7 @@ use almadia::{LogId, Message, NodeId};
 use super::sending::OutgoingSnapshot;
 use super::streams::Capture;
 use super::{Frame, Transport, TransportEvent};
-use crate::log::GroupId;
+use crate::log::{GroupId, NO_GROUP};
 use crate::membership::{ReplicaId, ReplicaKey};
 use crate::status::SnapshotTransfer;
 use crate::tuning::TRANSFER_BACKOFF;
@@ -40,7 +40,7 @@ impl Transport {
             key,
             host: self.host_of(message.to),
             message,
-            last_child: GroupId::NONE,
+            last_child: NO_GROUP,
             stream: Some(id),
         });
         is_new

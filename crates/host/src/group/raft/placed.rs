@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::Group;
 use crate::clock::Tick;
-use crate::log::{Files, GroupId};
+use crate::log::{Files, GroupId, NO_GROUP};
 use crate::machine::LogCommand;
 use crate::membership::{
     Directed, Directive, Goal, HostId, Liveness, ReplicaId, Split, Step, Target,
@@ -119,7 +119,7 @@ impl<F: Files> Group<F> {
 
     /// Returns the highest id that a child can have whose data this replica has dropped, or 0.
     pub(crate) fn last_child(&self) -> GroupId {
-        self.split().map_or(GroupId::NONE, Split::last_child)
+        self.split().map_or(NO_GROUP, Split::last_child)
     }
 
     /// Returns the host of a replica of this group. In a group on all hosts, both have the same id,

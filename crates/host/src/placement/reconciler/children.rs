@@ -15,7 +15,7 @@
 use super::{Reconciler, ReconcilerContext, ReplicaStage};
 use crate::clock::Tick;
 use crate::group::{Groups, GroupsView, RunningGroup};
-use crate::log::GroupId;
+use crate::log::{GroupId, NO_GROUP};
 use crate::membership::RESERVED;
 use crate::placement::copy::CatalogCopy;
 use crate::placement::record::Record;
@@ -198,7 +198,7 @@ impl Reconciler {
         let own = Some(id).filter(|it| RESERVED.contains(it));
         let known = group
             .split()
-            .map_or(GroupId::NONE, |it| it.last_child())
+            .map_or(NO_GROUP, |it| it.last_child())
             .max(own.unwrap_or(RESERVED.start));
         let begins_here = |it: &Record| it.begins_on(storage.me());
         // The snapshot waits if it follows a split that this replica has missed, and the catalog or

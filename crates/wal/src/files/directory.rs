@@ -11,7 +11,8 @@ use std::{fs, io};
 
 use tempfile::NamedTempFile;
 
-pub(crate) use self::system::{Lock, private_permissions, read_at};
+#[doc(hidden)]
+pub use self::system::{Lock, private_permissions, read_at};
 use self::system::{OpenDirectory, is_unsupported};
 #[cfg(unix)]
 use self::unix as system;
@@ -108,8 +109,9 @@ impl Directory {
         )?)))
     }
 
-    /// Locks the directory. Returns `None` if another host has locked it.
-    pub(crate) fn lock(&self) -> io::Result<Option<Lock>> {
+    /// Locks the directory. Returns `None` if another process or handle has locked it.
+    #[doc(hidden)]
+    pub fn lock(&self) -> io::Result<Option<Lock>> {
         self.0.lock()
     }
 }

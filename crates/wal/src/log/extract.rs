@@ -7,7 +7,7 @@ use std::sync::Arc;
 use almadia::{EntriesRequest, LogIndex, Purpose};
 
 use super::record::{Batch, RUN_BYTES};
-use super::{GroupId, GroupLog, Log, LogError, SharedLog};
+use super::{GroupId, GroupLog, Log, LogError, SharedIndex};
 use crate::files::Files;
 
 /// Entries that are copied out of an old file are written whenever they reach this size, in bytes.
@@ -16,7 +16,7 @@ const MOVED_BYTES: usize = 1024 * 1024;
 pub(super) struct Extract<F: Files> {
     /// The number under which the index refers to the file.
     pub(super) from: u64,
-    shared: Arc<SharedLog<F::File>>,
+    shared: Arc<SharedIndex<F::File>>,
     /// Adjacent runs are joined only up to this size.
     max_run_bytes: u64,
 }
@@ -30,7 +30,7 @@ impl<F: Files> Log<F> {
         groups: impl IntoIterator<Item = GroupId>,
     ) -> Extract<F> {
         let file = Arc::clone(&self.shared.segments.read()[&from]);
-        let shared = Arc::new(SharedLog::new([(from, file)].into()));
+        let shared = Arc::new(SharedIndex::new([(from, file)].into()));
         for id in groups {
             let index = self.shared.group(id);
             shared.group(id).write().runs = index.read().runs_in(from).copied().collect();

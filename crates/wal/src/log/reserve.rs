@@ -1,7 +1,7 @@
 //! Reserved disk space, which the log uses when the disk is full.
 //!
 //! The reserve is a file with the size of a log file. If the disk has no space for the next log
-//! file, the reserve becomes this file. So a host with a full disk can still store its votes and
+//! file, the reserve becomes this file. So a node with a full disk can still store its votes and
 //! compact its log.
 
 use std::io;
@@ -54,7 +54,8 @@ impl<F: Files> Log<F> {
 
     /// Returns the number of bytes that the log can write without further disk space, and without a
     /// reserve file.
-    pub(crate) fn left_bytes(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn left_bytes(&self) -> u64 {
         let open = self.open.as_ref();
         open.map_or(0, |it| it.allocated.saturating_sub(it.end))
     }
@@ -62,7 +63,8 @@ impl<F: Files> Log<F> {
     /// On a full disk, appends zeros to the current log file if its allocated space is nearly used
     /// up. Otherwise snapshots would take all the space that the removal of old log files has
     /// freed. A failed write is ignored.
-    pub(crate) fn extend_on_full_disk(&mut self) {
+    #[doc(hidden)]
+    pub fn extend_on_full_disk(&mut self) {
         let wanted = REFILL_BYTES.min(self.reserve_bytes() / 4);
         let lacking = wanted.saturating_sub(self.left_bytes());
         if lacking == 0 || !self.is_disk_full() {
@@ -85,7 +87,7 @@ impl<F: Files> Log<F> {
             let file = self.files.open(RESERVE)?;
             self.has_reserve = file.size_bytes()? == self.reserve_bytes();
             // A sparse copy has the size of the reserve, but not its space. On some file systems,
-            // each reserve looks so. A failure must not keep such a host from starting.
+            // each reserve looks so. A failure must not keep such a log from opening.
             if self.has_reserve && file.is_sparse() {
                 let allocated = file.allocate(self.reserve_bytes());
                 drop(allocated.and_then(|()| file.sync()));
@@ -94,7 +96,8 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
-    pub(crate) const fn reserve_bytes(&self) -> u64 {
+    #[doc(hidden)]
+    pub const fn reserve_bytes(&self) -> u64 {
         self.options.segment_bytes
     }
 

@@ -14,7 +14,7 @@ use super::ownership::{self, number_in};
 use super::reuse::{Reuse, is_unused};
 use super::segment::{FrameReader, HEADER_BYTES, NextFrame, SegmentHeader, VERSION};
 use super::{
-    ActiveSegment, END_FILE, KEPT, Log, LogError, NEW, NEW_KEPT, NUMBER_BITS, Options, SharedLog,
+    ActiveSegment, END_FILE, KEPT, Log, LogError, NEW, NEW_KEPT, NUMBER_BITS, Options, SharedIndex,
     io_error, io_error_of, name_of,
 };
 use crate::files::{File, Files};
@@ -40,10 +40,19 @@ impl<F: Files> Log<F> {
     /// a file of another program has a name that the log needs. In all these cases, the log files
     /// stay unchanged.
     pub fn open(files: F, options: Options) -> Result<Self, LogError> {
+        Self::open_if(files, options, |_| Ok(()))
+    }
+
+    /// Like [`open`](Self::open). `accept` sees the content before anything is written.
+    pub(crate) fn open_if<E: From<LogError>>(
+        files: F,
+        options: Options,
+        accept: impl FnOnce(&Self) -> Result<(), E>,
+    ) -> Result<Self, E> {
         let mut log = Self {
             files,
             options,
-            shared: Arc::new(SharedLog::new(SortedMap::new())),
+            shared: Arc::new(SharedIndex::new(SortedMap::new())),
             open: None,
             next_number: 1,
             next_sequence: 1,
@@ -71,6 +80,7 @@ impl<F: Files> Log<F> {
         }
         log.check_end(last.as_ref())?;
         log.check_for_gaps()?;
+        accept(&log)?;
         // The reserve is a file that keeps space for a full disk. If it is missing and cannot be
         // created, the disk counts as full.
         log.find_reserve().map_err(io_error_of("."))?;

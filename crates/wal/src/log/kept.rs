@@ -208,7 +208,8 @@ impl<F: Files> Log<F> {
     }
 
     /// Returns the groups that have entries outside the shared log, once for each kept file.
-    pub(crate) fn kept_needs(&self) -> Vec<NeededEntries> {
+    #[doc(hidden)]
+    pub fn kept_needs(&self) -> Vec<NeededEntries> {
         let all = self.kept.values().map(|kept| self.users_of_kept(kept));
         all.flat_map(|(users, _)| users).collect()
     }

@@ -13,14 +13,14 @@ use parking_lot::RwLock;
 
 use super::index::{EntryRun, GroupIndex};
 use super::record::decode_entry;
-use super::{Directory, FileId, GroupId, LogError, SharedLog, io_error};
+use super::{Directory, FileId, GroupId, LogError, SharedIndex, io_error};
 use crate::files::{File, Files};
 
 /// A reader for the log of one group. Clones are cheap. The reader sees a change as soon as the
 /// change is durable.
 pub struct GroupLog<F: Files = Directory> {
     id: GroupId,
-    shared: Arc<SharedLog<F::File>>,
+    shared: Arc<SharedIndex<F::File>>,
     index: Arc<RwLock<GroupIndex>>,
 }
 
@@ -46,7 +46,7 @@ impl<F: Files> fmt::Debug for GroupLog<F> {
 
 impl<F: Files> GroupLog<F> {
     /// Creates a reader. Adds an empty index for the group if the log has none yet.
-    pub(super) fn new(id: GroupId, shared: Arc<SharedLog<F::File>>) -> Self {
+    pub(super) fn new(id: GroupId, shared: Arc<SharedIndex<F::File>>) -> Self {
         let index = shared.group(id);
         Self { id, shared, index }
     }
@@ -64,7 +64,8 @@ impl<F: Files> GroupLog<F> {
     }
 
     /// Returns a reader for the group that follows this id. Its log can be empty.
-    pub(crate) fn after(&self, id: GroupId) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn after(&self, id: GroupId) -> Option<Self> {
         let groups = self.shared.groups.read();
         let (&id, index) = groups.iter_from(GroupId(id.0.checked_add(1)?)).next()?;
         let shared = Arc::clone(&self.shared);
@@ -73,12 +74,14 @@ impl<F: Files> GroupLog<F> {
     }
 
     /// Returns the number of groups for which the log keeps an index in memory.
-    pub(crate) fn indexed_groups(&self) -> usize {
+    #[doc(hidden)]
+    pub fn indexed_groups(&self) -> usize {
         self.shared.groups.read().len()
     }
 
     /// Returns whether the log still uses a file.
-    pub(crate) fn has_file(&self, id: FileId) -> bool {
+    #[doc(hidden)]
+    pub fn has_file(&self, id: FileId) -> bool {
         self.shared.segments.read().contains_key(&id.0)
     }
 
@@ -88,8 +91,8 @@ impl<F: Files> GroupLog<F> {
         self.shared.groups()
     }
 
-    /// Returns the sequence number of the last durable write to the log, which all groups of the
-    /// host share. The number increases with each write of any group, also after a restart.
+    /// Returns the sequence number of the last durable write to the log, which all groups
+    /// share. The number increases with each write of any group, also after a restart.
     #[must_use]
     pub fn last_write(&self) -> u64 {
         self.shared.last_write.load(Ordering::Relaxed)
@@ -138,7 +141,8 @@ impl<F: Files> GroupLog<F> {
 
     /// Returns the index of an entry that is about `bytes` bytes after the entry `first`. Returns
     /// `None` if the log ends earlier.
-    pub(crate) fn index_after(&self, first: LogIndex, bytes: u64) -> Option<LogIndex> {
+    #[doc(hidden)]
+    pub fn index_after(&self, first: LogIndex, bytes: u64) -> Option<LogIndex> {
         let group = self.index.read();
         let mut sum = 0;
         let mut runs = group.runs.range(group.position(first)?..);
@@ -151,7 +155,8 @@ impl<F: Files> GroupLog<F> {
 
     /// Returns about the size of the entries that follow `after`, up to and including `last`. Only
     /// those that the log contains count.
-    pub(crate) fn bytes_between(&self, after: LogIndex, last: LogIndex) -> u64 {
+    #[doc(hidden)]
+    pub fn bytes_between(&self, after: LogIndex, last: LogIndex) -> u64 {
         let group = self.index.read();
         let start = group.runs.partition_point(|run| run.last() <= after);
         let runs = group.runs.range(start..);
@@ -167,7 +172,8 @@ impl<F: Files> GroupLog<F> {
     /// Returns about the size of the entries that a request reads, without reading them. Ignores
     /// `request.last`. At the size limit, returns at least the average size of an entry in the last
     /// run, because a read returns at least one entry.
-    pub(crate) fn size_of(&self, request: &EntriesRequest) -> u64 {
+    #[doc(hidden)]
+    pub fn size_of(&self, request: &EntriesRequest) -> u64 {
         let group = self.index.read();
         let mut sum = 0;
         for run in group

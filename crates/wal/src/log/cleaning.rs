@@ -21,16 +21,17 @@ use crate::small::sort_by_key;
 
 /// One cleaning of the log. It is interrupted for each kept file, so that the writers need not wait
 /// for the copy.
-pub(crate) struct Cleaning<F: Files> {
+#[doc(hidden)]
+pub struct Cleaning<F: Files> {
     /// Cleaning does not wait for these groups, but moves their entries into kept files.
-    pub(crate) stuck: BTreeSet<GroupId>,
+    pub stuck: BTreeSet<GroupId>,
     /// The files that have to be replaced.
-    pub(crate) damaged: BTreeSet<FileId>,
+    pub damaged: BTreeSet<FileId>,
     /// Whether entries are copied for this. The last attempt may have failed a moment ago.
-    pub(crate) copies_damaged: bool,
+    pub copies_damaged: bool,
     /// The limit to which the log has grown, and the size to which it is cleaned.
-    pub(crate) grown_bytes: u64,
-    pub(crate) target_bytes: u64,
+    pub grown_bytes: u64,
+    pub target_bytes: u64,
     /// No further kept file begins after this number of bytes.
     remaining_bytes: u64,
     /// The first log file that has begun during this cleaning.
@@ -41,7 +42,8 @@ pub(crate) struct Cleaning<F: Files> {
 impl<F: Files> Cleaning<F> {
     /// Begins a cleaning that starts no further kept file after it has moved `max_kept_bytes` of
     /// the `stuck` groups.
-    pub(crate) const fn new(stuck: BTreeSet<GroupId>, max_kept_bytes: u64) -> Self {
+    #[doc(hidden)]
+    pub const fn new(stuck: BTreeSet<GroupId>, max_kept_bytes: u64) -> Self {
         Self {
             stuck,
             damaged: BTreeSet::new(),
@@ -61,12 +63,14 @@ impl<F: Files> Cleaning<F> {
     }
 
     /// Returns whether a kept file has to be written before the cleaning can continue.
-    pub(crate) const fn is_interrupted(&self) -> bool {
+    #[doc(hidden)]
+    pub const fn is_interrupted(&self) -> bool {
         self.draft.is_some()
     }
 
     /// Writes the kept file for which the cleaning was interrupted.
-    pub(crate) fn copy(&mut self) {
+    #[doc(hidden)]
+    pub fn copy(&mut self) {
         self.draft.iter_mut().for_each(KeptFileDraft::prepare);
     }
 }
@@ -93,7 +97,8 @@ impl<F: Files> Log<F> {
 
     /// Like [`clean`](Self::clean), with another limit. If the cleaning is interrupted, call
     /// [`Cleaning::copy`], and then this method again.
-    pub(crate) fn clean_to(
+    #[doc(hidden)]
+    pub fn clean_to(
         &mut self,
         max_bytes: u64,
         cleaning: &mut Cleaning<F>,
@@ -115,11 +120,8 @@ impl<F: Files> Log<F> {
     /// are the groups with entries in the oldest log file, because the cleaning may have been
     /// unable to copy them. The list is empty unless a log file is known to be damaged, or `error`
     /// reports damage while the log exceeds its limit.
-    pub(crate) fn blocking_after(
-        &self,
-        error: &LogError,
-        cleaning: &Cleaning<F>,
-    ) -> Vec<NeededEntries> {
+    #[doc(hidden)]
+    pub fn blocking_after(&self, error: &LogError, cleaning: &Cleaning<F>) -> Vec<NeededEntries> {
         let is_damaged = matches!(error, LogError::Damaged { .. });
         let oldest = self.sizes.keys().next().filter(|&&it| {
             cleaning.has_damage_from(it) || is_damaged && self.size_bytes() > self.max_bytes()
@@ -181,6 +183,22 @@ impl<F: Files> Log<F> {
             entries.copy(|batch| self.write(batch))?;
         }
         Ok(Vec::new())
+    }
+
+    /// Returns the groups that have entries in the oldest log file.
+    pub(crate) fn users_of_oldest(&self) -> Vec<NeededEntries> {
+        let oldest = self.sizes.keys().next();
+        oldest.map(|&it| self.users_of(it)).unwrap_or_default()
+    }
+
+    /// Frees the memory that the indexes no longer need after a compaction.
+    pub(crate) fn shrink_indexes(&self) {
+        for index in self.shared.groups.read().values() {
+            let runs = &mut index.write().runs;
+            if runs.capacity() / 4 > runs.len() {
+                runs.shrink_to(2 * runs.len());
+            }
+        }
     }
 
     /// Returns the groups that have entries in a log file. The group with the most data comes

@@ -46,16 +46,18 @@ pub(super) fn create_directory(path: &Path, is_private: bool) -> io::Result<()> 
 }
 
 /// Returns the permissions for a new file with data, if the system has such permissions.
-pub(crate) fn private_permissions() -> Option<fs::Permissions> {
+#[doc(hidden)]
+pub fn private_permissions() -> Option<fs::Permissions> {
     Some(fs::Permissions::from_mode(FILE_MODE.into()))
 }
 
 #[derive(Debug)]
 pub(super) struct OpenDirectory(fs::File);
 
-/// Keeps other hosts out of a directory until it is dropped, or until the process ends for any
+/// Keeps other users out of a directory until it is dropped, or until the process ends for any
 /// reason.
-pub(crate) struct Lock([fs::File; 2]);
+#[doc(hidden)]
+pub struct Lock([fs::File; 2]);
 
 impl OpenDirectory {
     pub(super) fn new(path: &Path) -> io::Result<Self> {
@@ -128,7 +130,8 @@ impl Drop for Lock {
 }
 
 /// Reads some bytes from `offset` on, and returns their number.
-pub(crate) fn read_at(file: &fs::File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+#[doc(hidden)]
+pub fn read_at(file: &fs::File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     file.read_at(buffer, offset)
 }
 

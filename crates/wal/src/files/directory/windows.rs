@@ -34,7 +34,8 @@ pub(super) fn create_directory(path: &Path, _is_private: bool) -> io::Result<()>
 }
 
 /// A new file inherits the access rights of its directory.
-pub(crate) fn private_permissions() -> Option<fs::Permissions> {
+#[doc(hidden)]
+pub fn private_permissions() -> Option<fs::Permissions> {
     None
 }
 
@@ -46,7 +47,8 @@ pub(super) struct OpenDirectory {
 
 /// Keeps other hosts out of a directory until it is dropped, or until the process ends for any
 /// reason.
-pub(crate) struct Lock {
+#[doc(hidden)]
+pub struct Lock {
     _file: fs::File,
 }
 
@@ -110,7 +112,8 @@ impl OpenDirectory {
 
 /// Reads some bytes from `offset` on, and returns their number. This moves the cursor of the file,
 /// which no caller uses.
-pub(crate) fn read_at(file: &fs::File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+#[doc(hidden)]
+pub fn read_at(file: &fs::File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     file.seek_read(buffer, offset)
 }
 

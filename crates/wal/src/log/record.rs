@@ -71,8 +71,22 @@ pub(super) enum LogRecord {
 }
 
 impl Batch {
-    #[cfg(test)]
-    pub(crate) fn bytes(&self) -> &[u8] {
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        Self {
+            bytes: Vec::with_capacity(bytes),
+        }
+    }
+
+    /// Like [`append_batch`](Self::append_batch), but an empty batch copies nothing.
+    pub(crate) fn join(&mut self, other: Self) {
+        match self.is_empty() {
+            true => *self = other,
+            false => self.append_batch(&other),
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
@@ -96,7 +110,8 @@ impl Batch {
 
     /// Removes and returns all changes. The next ones probably have a similar size, so there is
     /// memory for them. The memory that is reserved for them is at most 1 MiB.
-    pub(crate) fn take(&mut self) -> Self {
+    #[doc(hidden)]
+    pub fn take(&mut self) -> Self {
         let next = Vec::with_capacity(self.bytes.len().min(1 << 20).next_power_of_two());
         Self {
             bytes: std::mem::replace(&mut self.bytes, next),

@@ -12,7 +12,8 @@ use std::io;
 
 use crate::files::{File, Files, remove_if_exists};
 
-pub(crate) const NAME: &str = "end";
+#[doc(hidden)]
+pub const NAME: &str = "end";
 /// The distance between the slots, in bytes. They are in different sectors.
 const SLOT_BYTES: u64 = 512;
 const CONTENT_BYTES: usize = 32;

@@ -21,7 +21,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 const CHUNK: usize = 64;
 
 #[derive(Clone)]
-pub(crate) struct SortedMap<K, V> {
+pub struct SortedMap<K, V> {
     /// The keys rise from the first chunk to the last one. A chunk can be empty only if it is the
     /// only one.
     chunks: Vec<Vec<(K, V)>>,
@@ -37,23 +37,23 @@ struct KeyPosition {
 }
 
 impl<K, V> SortedMap<K, V> {
-    pub(crate) const fn new() -> Self {
+    pub const fn new() -> Self {
         Self {
             chunks: Vec::new(),
             len: 0,
         }
     }
 
-    pub(crate) const fn len(&self) -> usize {
+    pub const fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Keeps the memory of one chunk.
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.chunks.truncate(1);
         self.chunks.iter_mut().for_each(Vec::clear);
         self.len = 0;
@@ -75,7 +75,7 @@ impl<K, V> SortedMap<K, V> {
         }
     }
 
-    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
@@ -87,7 +87,7 @@ impl<K, V> SortedMap<K, V> {
         }
     }
 
-    pub(crate) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
     {
@@ -99,14 +99,14 @@ impl<K, V> SortedMap<K, V> {
         }
     }
 
-    pub(crate) fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
+    pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
     {
         self.find(key).is_occupied
     }
 
-    pub(crate) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {
@@ -118,7 +118,7 @@ impl<K, V> SortedMap<K, V> {
         }
     }
 
-    pub(crate) fn pop_first(&mut self) -> Option<(K, V)> {
+    pub fn pop_first(&mut self) -> Option<(K, V)> {
         (!self.is_empty()).then(|| self.remove_at(0, 0))
     }
 
@@ -154,7 +154,7 @@ impl<K, V> SortedMap<K, V> {
         &mut pairs[at.offset].1
     }
 
-    pub(crate) fn retain(&mut self, mut keeps: impl FnMut(&K, &mut V) -> bool) {
+    pub fn retain(&mut self, mut keeps: impl FnMut(&K, &mut V) -> bool) {
         if !self.is_empty() {
             self.retain_with(&mut keeps);
         }
@@ -172,16 +172,16 @@ impl<K, V> SortedMap<K, V> {
         });
     }
 
-    pub(crate) fn first_key_value(&self) -> Option<(&K, &V)> {
+    pub fn first_key_value(&self) -> Option<(&K, &V)> {
         self.iter().next()
     }
 
-    pub(crate) fn last_key_value(&self) -> Option<(&K, &V)> {
+    pub fn last_key_value(&self) -> Option<(&K, &V)> {
         let (key, value) = self.chunks.last()?.last()?;
         Some((key, value))
     }
 
-    pub(crate) fn iter(&self) -> Iter<'_, K, V> {
+    pub fn iter(&self) -> Iter<'_, K, V> {
         Iter {
             pairs: [].iter(),
             chunks: self.chunks.iter(),
@@ -189,7 +189,7 @@ impl<K, V> SortedMap<K, V> {
     }
 
     /// Returns the pairs from the key `first` on.
-    pub(crate) fn iter_from(&self, first: &K) -> Iter<'_, K, V>
+    pub fn iter_from(&self, first: &K) -> Iter<'_, K, V>
     where
         K: Ord,
     {
@@ -199,36 +199,36 @@ impl<K, V> SortedMap<K, V> {
         Iter { pairs, chunks }
     }
 
-    pub(crate) fn iter_mut(&mut self) -> IterMut<'_, K, V> {
+    pub fn iter_mut(&mut self) -> IterMut<'_, K, V> {
         IterMut {
             pairs: [].iter_mut(),
             chunks: self.chunks.iter_mut(),
         }
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> + Clone {
+    pub fn keys(&self) -> impl Iterator<Item = &K> + Clone {
         self.iter().map(|(key, _)| key)
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &V> + Clone {
+    pub fn values(&self) -> impl Iterator<Item = &V> + Clone {
         self.iter().map(|(_, value)| value)
     }
 
-    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.iter_mut().map(|(_, value)| value)
     }
 
-    pub(crate) fn into_keys(self) -> impl Iterator<Item = K> {
+    pub fn into_keys(self) -> impl Iterator<Item = K> {
         self.into_iter().map(|(key, _)| key)
     }
 
-    pub(crate) fn into_values(self) -> impl Iterator<Item = V> {
+    pub fn into_values(self) -> impl Iterator<Item = V> {
         self.into_iter().map(|(_, value)| value)
     }
 }
 
 impl<K: Ord, V> SortedMap<K, V> {
-    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.find(&key) {
             at if at.is_occupied => {
                 Some(mem::replace(&mut self.chunks[at.chunk][at.offset].1, value))
@@ -240,28 +240,28 @@ impl<K: Ord, V> SortedMap<K, V> {
         }
     }
 
-    pub(crate) fn entry(&mut self, key: K) -> MapEntry<'_, K, V> {
+    pub fn entry(&mut self, key: K) -> MapEntry<'_, K, V> {
         let at = self.find(&key);
         MapEntry { map: self, at, key }
     }
 }
 
 /// A key that can be missing in its map.
-pub(crate) struct MapEntry<'a, K, V> {
+pub struct MapEntry<'a, K, V> {
     map: &'a mut SortedMap<K, V>,
     at: KeyPosition,
     key: K,
 }
 
 impl<'a, K, V> MapEntry<'a, K, V> {
-    pub(crate) fn and_modify(self, change: impl FnOnce(&mut V)) -> Self {
+    pub fn and_modify(self, change: impl FnOnce(&mut V)) -> Self {
         if self.at.is_occupied {
             change(&mut self.map.chunks[self.at.chunk][self.at.offset].1);
         }
         self
     }
 
-    pub(crate) fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
+    pub fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
         let Self { map, at, key } = self;
         if at.is_occupied {
             &mut map.chunks[at.chunk][at.offset].1
@@ -270,11 +270,11 @@ impl<'a, K, V> MapEntry<'a, K, V> {
         }
     }
 
-    pub(crate) fn or_insert(self, value: V) -> &'a mut V {
+    pub fn or_insert(self, value: V) -> &'a mut V {
         self.or_insert_with(|| value)
     }
 
-    pub(crate) fn or_default(self) -> &'a mut V
+    pub fn or_default(self) -> &'a mut V
     where
         V: Default,
     {
@@ -282,7 +282,7 @@ impl<'a, K, V> MapEntry<'a, K, V> {
     }
 }
 
-pub(crate) struct Iter<'a, K, V> {
+pub struct Iter<'a, K, V> {
     pairs: slice::Iter<'a, (K, V)>,
     /// The chunks after `pairs`.
     chunks: slice::Iter<'a, Vec<(K, V)>>,
@@ -309,7 +309,7 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
     }
 }
 
-pub(crate) struct IterMut<'a, K, V> {
+pub struct IterMut<'a, K, V> {
     pairs: slice::IterMut<'a, (K, V)>,
     /// The chunks after `pairs`.
     chunks: slice::IterMut<'a, Vec<(K, V)>>,

@@ -52,7 +52,8 @@ pub(super) fn is_unused(name: &str) -> bool {
 impl<F: Files> Log<F> {
     /// Lets cleaning leave files for their reuse if the log is busy and the disk has much space.
     /// Otherwise removes them.
-    pub(crate) fn plan_reuse(&mut self) {
+    #[doc(hidden)]
+    pub fn plan_reuse(&mut self) {
         let has_space = |(free_bytes, _total_bytes)| free_bytes / FREE_LOGS >= self.max_bytes();
         self.reuse.is_allowed = self.reuse.quiet_reviews < QUIET_REVIEWS
             && !self.is_disk_full()
@@ -64,7 +65,8 @@ impl<F: Files> Log<F> {
 
     /// Counts the consecutive calls between which the log has written less than 1/64 of a file.
     /// Then decides again whether files are reused. Call this regularly.
-    pub(crate) fn review_reuse(&mut self) {
+    #[doc(hidden)]
+    pub fn review_reuse(&mut self) {
         let is_quiet =
             std::mem::take(&mut self.reuse.written_bytes) < self.options.segment_bytes / 64;
         self.reuse.quiet_reviews = if is_quiet {
@@ -76,7 +78,8 @@ impl<F: Files> Log<F> {
     }
 
     /// Removes all files that wait for their reuse, and ignores errors.
-    pub(crate) fn remove_unused_files(&mut self) {
+    #[doc(hidden)]
+    pub fn remove_unused_files(&mut self) {
         for unused in self.reuse.files.drain(..) {
             // The next start tries it again.
             drop(self.files.remove(&unused.name));

@@ -1,7 +1,6 @@
-//! The file operations that a host needs. `directory` performs them on real files.
+//! The file operations that the log needs. `directory` performs them on real files.
 //!
-//! The runtime implements the traits [`Files`] and [`File`] for a real directory, and the simulator
-//! for a simulated disk.
+//! The simulator implements the traits [`Files`] and [`File`] for a simulated disk.
 
 pub(crate) mod directory;
 
@@ -10,13 +9,15 @@ use std::{fmt, io};
 
 /// Returns whether this error means that the disk is full, or that the user's disk quota is used
 /// up.
-pub(crate) fn is_disk_full(error: &io::Error) -> bool {
+#[doc(hidden)]
+pub fn is_disk_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded)
 }
 
 /// Removes a file. A file that does not exist is no error.
-pub(crate) fn remove_if_exists(files: &impl Files, name: &str) -> io::Result<()> {
+#[doc(hidden)]
+pub fn remove_if_exists(files: &impl Files, name: &str) -> io::Result<()> {
     match files.remove(name) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
@@ -124,8 +125,7 @@ pub trait File: Send + Sync + 'static {
     fn drop_cache(&self) {}
 }
 
-/// A directory of any type. With it, the engine and the handles are the same code for real and for
-/// simulated disks.
+/// A directory of any type. With it, the same code runs on real and on simulated disks.
 #[derive(Clone)]
 pub struct AnyFiles(Arc<dyn DynFiles>);
 

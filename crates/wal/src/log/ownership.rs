@@ -19,7 +19,8 @@ pub(super) fn number_in(name: &str, kind: u64) -> Option<u64> {
 }
 
 /// Returns whether a directory with these files has a log.
-pub(crate) fn has_log(names: &[String]) -> bool {
+#[doc(hidden)]
+pub fn has_log(names: &[String]) -> bool {
     names.iter().any(|it| number_in(it, 0).is_some())
 }
 

@@ -9,11 +9,11 @@ use std::ops::Index;
 
 use rustc_hash::{FxBuildHasher, FxHashMap};
 
-pub(crate) trait Id: Copy {
+pub trait Id: Copy {
     fn number(self) -> u64;
 }
 
-pub(crate) struct IdMap<K, V> {
+pub struct IdMap<K, V> {
     /// No page is empty.
     pages: FxHashMap<u64, Page<K, V>>,
     /// The numbers of all pages.
@@ -34,15 +34,15 @@ fn page_and_bit(id: impl Id) -> (u64, u64) {
 
 /// A set that needs a few bits for each of many consecutive ids.
 #[derive(Default)]
-pub(crate) struct IdSet(FxHashMap<u64, u64>);
+pub struct IdSet(FxHashMap<u64, u64>);
 
 impl IdSet {
-    pub(crate) fn insert(&mut self, id: impl Id) {
+    pub fn insert(&mut self, id: impl Id) {
         let (page, bit) = page_and_bit(id);
         *self.0.entry(page).or_default() |= bit;
     }
 
-    pub(crate) fn contains(&self, id: impl Id) -> bool {
+    pub fn contains(&self, id: impl Id) -> bool {
         let (page, bit) = page_and_bit(id);
         self.0.get(&page).is_some_and(|it| it & bit != 0)
     }
@@ -66,7 +66,7 @@ impl<K, V> Page<K, V> {
 }
 
 impl<K: Id, V> IdMap<K, V> {
-    pub(crate) const fn new() -> Self {
+    pub const fn new() -> Self {
         Self {
             pages: FxHashMap::with_hasher(FxBuildHasher),
             order: BTreeSet::new(),
@@ -74,32 +74,32 @@ impl<K: Id, V> IdMap<K, V> {
         }
     }
 
-    pub(crate) const fn len(&self) -> usize {
+    pub const fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn contains_key(&self, id: &K) -> bool {
+    pub fn contains_key(&self, id: &K) -> bool {
         self.get(id).is_some()
     }
 
-    pub(crate) fn get_key_value(&self, id: &K) -> Option<(&K, &V)> {
+    pub fn get_key_value(&self, id: &K) -> Option<(&K, &V)> {
         let (page, bit) = page_and_bit(*id);
         let page = self.pages.get(&page)?;
         let (id, value) = &page.pairs[page.find(bit)?];
         Some((id, value))
     }
 
-    pub(crate) fn get(&self, id: &K) -> Option<&V> {
+    pub fn get(&self, id: &K) -> Option<&V> {
         self.get_key_value(id).map(|(_, value)| value)
     }
 
-    pub(crate) fn get_mut(&mut self, id: &K) -> Option<&mut V> {
+    pub fn get_mut(&mut self, id: &K) -> Option<&mut V> {
         let (page, bit) = page_and_bit(*id);
         let page = self.pages.get_mut(&page)?;
         page.find(bit).map(|at| &mut page.pairs[at].1)
     }
 
-    pub(crate) fn get_or_insert_with(&mut self, id: K, make: impl FnOnce() -> V) -> &mut V {
+    pub fn get_or_insert_with(&mut self, id: K, make: impl FnOnce() -> V) -> &mut V {
         let (page, bit) = page_and_bit(id);
         let page = self.pages.entry(page).or_insert_with(|| {
             self.order.insert(page);
@@ -116,12 +116,12 @@ impl<K: Id, V> IdMap<K, V> {
         &mut page.pairs[at].1
     }
 
-    pub(crate) fn insert(&mut self, id: K, value: V) {
+    pub fn insert(&mut self, id: K, value: V) {
         self.remove(&id);
         self.get_or_insert_with(id, || value);
     }
 
-    pub(crate) fn remove(&mut self, id: &K) -> Option<V> {
+    pub fn remove(&mut self, id: &K) -> Option<V> {
         let (number, bit) = page_and_bit(*id);
         let page = self.pages.get_mut(&number)?;
         let (_, value) = page.pairs.remove(page.find(bit)?);
@@ -134,7 +134,7 @@ impl<K: Id, V> IdMap<K, V> {
         Some(value)
     }
 
-    pub(crate) fn retain(&mut self, mut keeps: impl FnMut(&K, &mut V) -> bool) {
+    pub fn retain(&mut self, mut keeps: impl FnMut(&K, &mut V) -> bool) {
         self.order.retain(|number| {
             let Page { bits, pairs } = self
                 .pages
@@ -157,13 +157,13 @@ impl<K: Id, V> IdMap<K, V> {
         });
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         let pairs = self.order.iter().flat_map(|it| &self.pages[it].pairs);
         pairs.map(|(id, value)| (id, value))
     }
 
     /// Returns the pairs from the id `first` on.
-    pub(crate) fn iter_from(&self, first: K) -> impl Iterator<Item = (&K, &V)> {
+    pub fn iter_from(&self, first: K) -> impl Iterator<Item = (&K, &V)> {
         let pairs = self
             .order
             .range(page_and_bit(first).0..)
@@ -174,18 +174,18 @@ impl<K: Id, V> IdMap<K, V> {
 
     /// Returns the pairs in the order of their ids. It sorts the pages first, because `order`
     /// cannot lend them mutably one by one.
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         let mut pages = Vec::from_iter(self.pages.iter_mut().map(|(number, page)| (*number, page)));
         pages.sort_unstable_by_key(|(number, _)| *number);
         let pairs = pages.into_iter().flat_map(|(_, page)| &mut page.pairs);
         pairs.map(|(id, value)| (&*id, value))
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
+    pub fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }
 
-    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.iter_mut().map(|(_, value)| value)
     }
 }

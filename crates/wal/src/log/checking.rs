@@ -13,10 +13,12 @@ use crate::files::{File, Files};
 
 /// A log file, or one version of a kept file. Log files come first in the order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct FileId(pub(super) u64);
+#[doc(hidden)]
+pub struct FileId(pub(super) u64);
 
 impl FileId {
-    pub(crate) fn name(self) -> String {
+    #[doc(hidden)]
+    pub fn name(self) -> String {
         name_of(self.0)
     }
 
@@ -34,8 +36,9 @@ struct FrameCursor {
 }
 
 /// The check of one file, which can take many steps.
-pub(crate) struct FileCheck {
-    pub(crate) id: FileId,
+#[doc(hidden)]
+pub struct FileCheck {
+    pub id: FileId,
     /// `None` before the header was read.
     next: Option<FrameCursor>,
     /// The sequence number after the last durable frame. A kept file ends with an empty frame
@@ -46,7 +49,8 @@ pub(crate) struct FileCheck {
 impl FileCheck {
     /// Reads about `max_bytes` further bytes, and adds their number to `read_bytes`. Returns
     /// whether the file has ended. A frame that is invalid or out of sequence causes an error.
-    pub(crate) fn step(
+    #[doc(hidden)]
+    pub fn step(
         &mut self,
         files: &impl Files,
         max_bytes: u64,
@@ -110,7 +114,8 @@ fn damaged(offset: u64) -> io::Error {
 impl<F: Files> Log<F> {
     /// Begins the check of the first file after this one. It covers the writes that are durable
     /// now.
-    pub(crate) fn check_after(&self, after: FileId) -> Option<FileCheck> {
+    #[doc(hidden)]
+    pub fn check_after(&self, after: FileId) -> Option<FileCheck> {
         let segments = self.shared.segments.read();
         let (&id, _) = segments.iter_from(&(after.0 + 1)).next()?;
         let successor = self.first_sequences.get(&(id + 1));
@@ -124,19 +129,22 @@ impl<F: Files> Log<F> {
 
     /// Returns the names of a few files that exist. If none of them can be read, the cause is not
     /// the damage of one file.
-    pub(crate) fn some_names(&self) -> [String; 3] {
+    #[doc(hidden)]
+    pub fn some_names(&self) -> [String; 3] {
         let oldest = self.first_number;
         let newest = self.next_number - 1;
         [end::NAME.to_owned(), name_of(oldest), name_of(newest)]
     }
 
     /// Checks that the file `end` contains the latest record.
-    pub(crate) fn check_end_file(&self) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn check_end_file(&self) -> io::Result<()> {
         self.end.check(&self.files)
     }
 
     /// Creates the file `end` again from memory, to repair a damaged one.
-    pub(crate) fn replace_end_file(&mut self) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn replace_end_file(&mut self) -> io::Result<()> {
         self.end = End::missing();
         self.record_end()
     }
