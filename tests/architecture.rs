@@ -194,6 +194,7 @@ fn every_file_of_tests_is_in_a_test_program() {
         ("harness/tests", "main"),
         ("crates/host/tests", "main"),
         ("crates/store/tests", "main"),
+        ("crates/wal/tests", "main"),
     ] {
         let folder = root().join(folder);
         let program = folder.join(root_module).with_extension("rs");

@@ -28,10 +28,20 @@ fn first_word(text: &str) -> &str {
 #[test]
 fn the_page_names_each_variant() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = ["docs/errors.md", "docs/host-errors.md"]
-        .map(|it| fs::read_to_string(root.join(it)).unwrap())
-        .join("\n");
-    let folders = ["src", "proto/src", "crates/host/src", "crates/http/src"];
+    let page = [
+        "docs/errors.md",
+        "docs/host-errors.md",
+        "crates/wal/README.md",
+    ]
+    .map(|it| fs::read_to_string(root.join(it)).unwrap())
+    .join("\n");
+    let folders = [
+        "src",
+        "proto/src",
+        "crates/wal/src",
+        "crates/host/src",
+        "crates/http/src",
+    ];
     let code = folders.map(|it| code(&root.join(it))).concat();
     let (mut count, mut missing) = (0, Vec::new());
     for item in code.split("\npub enum ").skip(1) {

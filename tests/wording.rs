@@ -4,13 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders of the published libraries.
-const LIBRARIES: [&str; 6] = [
+const LIBRARIES: [&str; 7] = [
     "src",
     "proto/src",
     "harness/src",
     "crates/host/src",
     "crates/http/src",
     "crates/raft/src",
+    "crates/wal/src",
 ];
 
 /// The folders of the programs and examples. Only their messages are checked, not their comments.

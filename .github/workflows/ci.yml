@@ -40,7 +40,7 @@ jobs:
       matrix:
         include:
           - rust: "1.85"
-            packages: -p almadia -p almadia-proto -p almadia-host -p almadia-http -p almadia-raft -p almadia-harness
+            packages: -p almadia -p almadia-proto -p almadia-wal -p almadia-host -p almadia-http -p almadia-raft -p almadia-harness
           - rust: "1.90"
             packages: -p almadia-store
     steps:

@@ -96,6 +96,9 @@
 //! * [`Suite::errors`] makes reads and writes fail. The store must report these errors, and a node
 //!   must stop without damaging data.
 //!
+//! A log for many groups implements [`SharedLog`](almadia::multi::SharedLog). To test one, implement
+//! [`SharedSubject`], and run [`Suite::shared_log`]. It uses the same places.
+//!
 //! A [`Failure`] contains the test case, the violated rule ([`Clause`]), the expected and the
 //! actual result, and all steps. A [`Report`] contains the number of executed tests of each kind.
 //! Check these numbers once. If [`Report::crashes_midway`] is zero, your place does not simulate
@@ -120,6 +123,7 @@ mod place;
 mod plan;
 mod sequence;
 mod session;
+mod shared_log;
 mod sim_disk;
 mod suite;
 
@@ -137,6 +141,7 @@ pub use self::failing::FailingReads;
 pub use self::failure::{Failure, Failures, Report};
 pub use self::memory::{MemStore, MemSubject};
 pub use self::place::{Crash, Faults, Place, Shared, Unsynced};
+pub use self::shared_log::SharedSubject;
 pub use self::sim_disk::{SimDisk, SimFile};
 pub use self::suite::Suite;
 

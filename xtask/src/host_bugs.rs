@@ -1,5 +1,5 @@
 //! `cargo xtask host-bugs`: checks that the simulator and the tests find the faults that are
-//! planted in `almadia-host`.
+//! planted in `almadia-host` and its log.
 //!
 //! One build below `target/host-bugs` contains all faults, and an environment variable enables one
 //! of them. `host_bugs/faults.rs` lists the faults.
@@ -206,13 +206,18 @@ mod tests {
 
     #[test]
     fn the_list_has_exactly_the_faults_of_the_host() {
-        let source = include_str!("../../crates/host/src/planted.rs");
-        let (_, variants) = source.split_once("enum Fault {").unwrap();
-        let variants = variants
-            .lines()
-            .filter_map(|it| it.trim().strip_suffix(','));
-        let listed: Vec<String> = FAULTS.iter().map(|it| name_of(it.0)).collect();
-        assert_eq!(variants.collect::<Vec<_>>(), listed);
+        let sources = [
+            include_str!("../../crates/host/src/planted.rs"),
+            include_str!("../../crates/wal/src/planted.rs"),
+        ];
+        let lines = sources
+            .iter()
+            .flat_map(|it| it.split_once("enum Fault {").unwrap().1.lines());
+        let mut variants = Vec::from_iter(lines.filter_map(|it| it.trim().strip_suffix(',')));
+        let mut listed: Vec<String> = FAULTS.iter().map(|it| name_of(it.0)).collect();
+        variants.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(variants, listed);
     }
 
     #[test]

@@ -342,14 +342,12 @@ impl Settings {
     /// space is freed by removing whole files. `salt` is the random number by which the log tells
     /// its own frames from the data of entries.
     pub(crate) fn log_options(&self, salt: u64) -> Options {
-        let default = Options::default();
-        let segment_bytes = default.segment_bytes.min(self.max_log_bytes / 4);
-        Options {
-            segment_bytes,
-            max_bytes: self.max_log_bytes,
-            allocation_bytes: self.limits.allocation_bytes.min(segment_bytes / 4),
-            salt,
-        }
+        let mut options = Options::default();
+        options.segment_bytes = options.segment_bytes.min(self.max_log_bytes / 4);
+        options.max_bytes = self.max_log_bytes;
+        options.allocation_bytes = self.limits.allocation_bytes.min(options.segment_bytes / 4);
+        options.salt = salt;
+        options
     }
 
     /// Returns the size of the entries in one message, in bytes. A follower accepts whole messages,

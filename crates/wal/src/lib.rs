@@ -1,4 +1,4 @@
-//! A write-ahead log that many Raft groups share.
+#![doc = include_str!("../README.md")]
 
 #[macro_use]
 mod planted;

@@ -128,6 +128,8 @@ impl Writer {
                 self.cleaner.tend(&mut self.log);
                 self.review();
                 self.report(0);
+            } else {
+                self.cleaner.abandon();
             }
         }
         self.cleaner.abandon();

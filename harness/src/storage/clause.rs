@@ -1,7 +1,7 @@
 //! The rules for a log store. A failed test names the rule that was violated.
 //!
 //! Owns the list of rules. Their texts are copied from the documentation of `Storage`,
-//! `EntriesRequest` and `Ready`, and a test compares both. Must not depend on how violations are
+//! `Ready`, `SharedLog` and their types, and a test compares both. Must not depend on how violations are
 //! found.
 
 use std::fmt;
@@ -66,11 +66,19 @@ pub enum Clause {
     MustSync,
     /// An installed snapshot replaces the stored log.
     Installs,
+    /// A shared log returns a higher number at each start.
+    Start,
+    /// Each group belongs to exactly one of the sets that share a log.
+    Owns,
+    /// A shared log returns the last record of each group of a set, and no others.
+    Records,
+    /// A batch of a set is atomic, and durable when it is complete.
+    Batch,
 }
 
 impl Clause {
     /// All rules.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 30] = [
         Self::NoHole,
         Self::EmptyLog,
         Self::ReflectsWrites,
@@ -97,6 +105,10 @@ impl Clause {
         Self::Atomic,
         Self::MustSync,
         Self::Installs,
+        Self::Start,
+        Self::Owns,
+        Self::Records,
+        Self::Batch,
     ];
 
     /// Returns the name of the item in the crate `almadia` whose documentation contains the rule.
@@ -126,11 +138,16 @@ impl Clause {
             Self::Atomic => "Ready",
             Self::MustSync => "Ready::must_sync",
             Self::Installs => "Ready::snapshot",
+            Self::Start => "multi::SharedLog::start",
+            Self::Owns => "multi::SharedLog::owns",
+            Self::Records => "multi::SharedLog::records",
+            Self::Batch => "multi::Writes",
         }
     }
 
     /// Returns the text of the rule as in the documentation of `almadia`, but without links.
     #[must_use]
+    #[allow(clippy::too_many_lines, reason = "it is a table")]
     pub const fn words(self) -> &'static str {
         match self {
             Self::NoHole => {
@@ -198,6 +215,10 @@ impl Clause {
             }
             Self::MustSync => "Whether the write needs an fsync.",
             Self::Installs => "Replaces the stored log and the state of the state machine.",
+            Self::Start => "higher than at each earlier start, also after a crash",
+            Self::Owns => "each group belongs to one of them, by GroupId::shard",
+            Self::Records => "Returns the last Change::Record of each group of this set.",
+            Self::Batch => "Store the changes in their order, as one atomic write with an fsync",
         }
     }
 }

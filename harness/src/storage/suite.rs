@@ -126,7 +126,7 @@ impl Suite {
         conclude(report, failures)
     }
 
-    fn seeds(&self) -> impl Iterator<Item = u64> + use<> {
+    pub(super) fn seeds(&self) -> impl Iterator<Item = u64> + use<> {
         self.first_seed..self.first_seed.saturating_add(self.sequences)
     }
 
@@ -154,7 +154,7 @@ fn collect(
     }
 }
 
-fn conclude(report: Report, failures: Vec<Failure>) -> Result<Report, Failures> {
+pub(super) fn conclude(report: Report, failures: Vec<Failure>) -> Result<Report, Failures> {
     if failures.is_empty() {
         Ok(report)
     } else {

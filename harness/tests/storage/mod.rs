@@ -12,6 +12,7 @@ mod files;
 mod habits;
 mod lies;
 mod mutants;
+mod shared_log;
 
 use almadia::MemStorage;
 use almadia_harness::storage::{
@@ -75,6 +76,7 @@ fn every_clause_is_a_line_of_the_contract() {
     let sources = [
         include_str!("../../../src/storage.rs"),
         include_str!("../../../src/ready.rs"),
+        include_str!("../../../src/multi/log.rs"),
     ];
     let documentation: Vec<String> = sources.iter().map(|source| plain_text(source)).collect();
     for clause in Clause::ALL {

@@ -1,4 +1,4 @@
-// A part of `crates/host/src/planted.rs`, in builds with `--cfg almadia_planted`.
+// A part of `planted.rs` in `crates/host` and `crates/wal`, in builds with `--cfg almadia_planted`.
 
 /// Returns whether the variable `ALMADIA_FAULT` names this fault.
 pub(crate) fn is_on(fault: Fault) -> bool {
