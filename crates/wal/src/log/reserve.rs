@@ -60,7 +60,7 @@ impl<F: Files> Log<F> {
         open.map_or(0, |it| it.allocated.saturating_sub(it.end))
     }
 
-    /// On a full disk, appends zeros to the current log file if its allocated space is nearly used
+    /// Appends zeros to the current log file if the disk is full, and the file's space is nearly used
     /// up. Otherwise snapshots would take all the space that the removal of old log files has
     /// freed. A failed write is ignored.
     #[doc(hidden)]

@@ -33,7 +33,7 @@ pub(super) fn create_directory(path: &Path, _is_private: bool) -> io::Result<()>
     fs::create_dir(path)
 }
 
-/// A new file inherits the access rights of its directory.
+/// Returns `None`, because a new file inherits the access rights of its directory.
 #[doc(hidden)]
 pub fn private_permissions() -> Option<fs::Permissions> {
     None
