@@ -9,6 +9,7 @@
 //! * [`Trace`] is the record of a run, and [`timeline`](timeline()) creates a page that shows the
 //!   run in a browser. [`Cluster::record`] records a cluster of this crate. A [`TraceRecorder`]
 //!   records any other cluster.
+//! * [`multi`] runs sets of many groups, with splits and moves, also in your own run loop.
 //! * [`storage`] tests any log store. It can also check a store at run time.
 //! * [`recorder`] records all calls on a node, and replays them.
 //! * `service`, with the feature `host`, runs whole services of `almadia-host`. Use it to test your
@@ -35,6 +36,7 @@ mod embedder;
 mod host;
 mod mistake;
 pub mod model;
+pub mod multi;
 mod network;
 mod node;
 mod profile;
