@@ -157,7 +157,7 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
     }
 
     /// Returns whether this set has heard from a machine within an election timeout. It watches
-    /// only the machines with which it has shared a group.
+    /// [`Settings::machines`], and the machines with which it has shared a group.
     #[must_use]
     pub fn is_up(&self, machine: MachineId) -> bool {
         self.shared.links.is_up(machine)

@@ -98,7 +98,8 @@ pub trait Engine {
 
     /// Replaces the whole state of a group, which may have none yet, with an accepted snapshot, and
     /// stores [`Snapshot::applied`]. Also drop the keys that the group no longer owns. After a crash,
-    /// the set admits and restores the same snapshot again, unless the engine has kept it.
+    /// the set admits and restores the same snapshot again, unless the engine has kept it. If the
+    /// group has no state and the snapshot is refused now, the set requests a new one.
     ///
     /// # Errors
     ///

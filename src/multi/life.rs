@@ -112,9 +112,8 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
     /// Returns whether the replica `id` can get its first state: it has neither a later one nor a
     /// successor, and was not removed.
     fn may_begin(&self, group: GroupId, id: NodeId) -> bool {
-        let is_empty = |it: &Replica<_, _>| {
-            it.node.id() == id && !it.has_state() && !self.shared.transfers.is_restoring(group)
-        };
+        // A log begins with a first state or with a snapshot, also if that is not restored yet.
+        let is_empty = |it: &Replica<_, _>| it.node.id() == id && it.node.last_log() == LogId::ZERO;
         let is_unknown = |it: &Absent| it.id == id && matches!(it.reason, Reason::Unknown(_));
         !self.is_buried(group, id)
             && self.running.get(&group).is_none_or(|it| is_empty(it))

@@ -59,9 +59,13 @@ impl Link {
 }
 
 impl Links {
-    pub(super) const fn new(settings: &Settings, start: u32) -> Self {
+    pub(super) fn new(settings: &Settings, start: u32) -> Self {
+        let others = settings
+            .machines
+            .iter()
+            .filter(|&&it| it != settings.machine);
         Self {
-            all: BTreeMap::new(),
+            all: others.map(|&it| (it, Link::default())).collect(),
             cluster: settings.cluster,
             machine: settings.machine,
             start,

@@ -111,7 +111,8 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
             }
             (Phase::Restoring(snapshot), state) => {
                 match self.complete_restore(group, &snapshot, state) {
-                    Ok(applied) => {
+                    Ok(None) => self.start_without_state(group, id, snapshot.conf_state),
+                    Ok(Some(applied)) => {
                         self.shared.note_restored(group, id);
                         self.start(group, id, applied);
                     }
@@ -124,25 +125,36 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         Ok(())
     }
 
-    /// Restores the snapshot with which a log begins, unless the engine has it. Returns the position.
+    /// Starts a replica that keeps its log and its vote, but needs another snapshot.
+    fn start_without_state(&mut self, group: GroupId, id: NodeId, members: ConfState) {
+        self.start(group, id, Applied::empty(members));
+        if let Some(replica) = self.running.get_mut(&group) {
+            // If the node has stopped, its next `ready` says so.
+            drop(replica.node.request_snapshot());
+        }
+    }
+
+    /// Restores the snapshot with which a log begins, unless the engine has it. Returns the position,
+    /// or `None` if the group stays without a state.
     fn complete_restore(
         &mut self,
         group: GroupId,
         snapshot: &Snapshot,
         state: Option<Applied>,
-    ) -> Result<Applied, StorageError> {
-        if let Some(applied) = state.filter(|it| it.index() >= snapshot.last_included.index) {
-            return Ok(applied);
+    ) -> Result<Option<Applied>, StorageError> {
+        let index = state.as_ref().map(Applied::index);
+        if index >= Some(snapshot.last_included.index) {
+            return Ok(state);
         }
         // If an earlier attempt has failed, another group can have taken a part of its range since.
         let Shared {
             engine, settings, ..
         } = &mut self.shared;
         if engine.admit(group, snapshot, settings.machine) != Admission::Accept {
-            return Err(NOT_ADMITTED);
+            return state.map_or(Ok(None), |_| Err(NOT_ADMITTED));
         }
         engine.restore(group, snapshot)?;
-        Ok(snapshot.applied())
+        Ok(Some(snapshot.applied()))
     }
 }
 

@@ -3,6 +3,7 @@
 //! Owns their defaults, and the [`Config`] that each node gets from them.
 
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 use super::ids::{GroupId, MachineId, mix};
 use crate::applied::Applied;
@@ -17,6 +18,12 @@ pub struct Settings {
     pub cluster: u64,
     /// This machine.
     pub machine: MachineId,
+    /// The machines of the cluster at this start. The set exchanges heartbeats with them, and with
+    /// the members of its groups. Default: none.
+    ///
+    /// List them all: a replica that has missed its removal stays until it reaches the leader, which
+    /// can have moved to any machine. Of two machines, only one has to list the other.
+    pub machines: Vec<MachineId>,
     /// The timeouts and the limits of each node. Use the same timeouts on all machines. The set
     /// replaces the id, the position and the incarnation, and mixes the seed with the group.
     ///
@@ -40,6 +47,7 @@ impl Settings {
         Self {
             cluster,
             machine,
+            machines: Vec::new(),
             node,
             link_bytes: 4 << 20,
             wakes_per_tick: 1000,

@@ -145,9 +145,9 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
             return;
         };
         let (node, last) = (&replica.node, snapshot.last_included);
-        let is_needless = message.term < node.current_term()
-            || last.index <= node.commit_index()
-            || node.term(last.index) == Ok(Some(last.term));
+        let is_in_log =
+            last.index <= node.commit_index() || node.term(last.index) == Ok(Some(last.term));
+        let is_needless = message.term < node.current_term() || is_in_log && replica.has_state();
         let admission = match (is_needless, shared.transfers.is_idle()) {
             (true, _) => Admission::Accept,
             (false, true) => shared

@@ -115,8 +115,6 @@ pub(super) struct Store {
     /// The permille of the admissions that are delayed, and of those that are refused.
     pub(super) hesitation: (u64, u64),
     pub(super) halted: BTreeSet<GroupId>,
-    /// The groups whose last restore has failed. Another group can have taken their keys since.
-    pub(super) unrestored: BTreeSet<GroupId>,
     /// The snapshot of the last admission, if that has accepted it.
     accepted: Option<(GroupId, LogId)>,
 }
@@ -314,7 +312,6 @@ impl Engine for Ranges {
             judge.fail(format!("group {group} restores without the last admission"));
         }
         if store.failing == Some(group) {
-            store.unrestored.insert(group);
             return Err(FAULT);
         }
         let shrinks = store.get(group).is_some_and(|it| it.1.keys != part.keys);
@@ -339,9 +336,7 @@ impl Engine for Ranges {
             Situation::MissedRemoval,
         );
         drop(judge);
-        let mut store = self.store.borrow_mut();
-        store.halted.remove(&group);
-        drop(store);
+        self.store.borrow_mut().halted.remove(&group);
         self.commit();
         Ok(())
     }
@@ -356,9 +351,7 @@ impl Engine for Ranges {
         store.halted.insert(group);
         judge.count_if(true, Situation::Halt);
         judge.note(self.machine, Event::Text(format!("{group}: {reason}")));
-        let is_displaced =
-            store.unrestored.contains(&group) && reason.to_string().contains("no longer admits");
-        if reason.error != FAULT && !is_displaced {
+        if reason.error != FAULT {
             judge.fail(format!("group {group} has stopped: {reason}"));
         }
     }

@@ -117,6 +117,7 @@ impl<P: Process> World<P> {
     /// Starts machines without groups. `adjust` changes the default settings of all of them.
     pub fn new(seed: u64, machines: u32, adjust: impl FnOnce(&mut Settings)) -> Self {
         let mut settings = Settings::new(1, id(1));
+        settings.machines = (1..=machines).map(id).collect();
         adjust(&mut settings);
         let machine = |_| Machine {
             process: None,
