@@ -7,6 +7,7 @@
 #[cfg(feature = "host")]
 pub(crate) mod host;
 pub(crate) mod model;
+pub(crate) mod multi;
 pub(crate) mod play;
 pub(crate) mod replay;
 pub(crate) mod scripts;

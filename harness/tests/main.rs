@@ -26,6 +26,7 @@ mod lost_disks;
 mod mistakes;
 mod mixed;
 mod model;
+mod multi;
 mod omitted_duties;
 #[cfg(feature = "cli")]
 mod pages;

@@ -220,18 +220,24 @@ impl Decode for Record {
         const PHASE: u32 = number(2);
         const SNAPSHOT: u32 = delimited(3);
         let mut reader = Reader::new(&bytes, &RECORD);
-        let (mut id, mut phase, mut snapshot) = (None, 0, state::empty_snapshot());
+        let (mut id, mut phase, mut snapshot) = (None, 0, None);
         while let Some(head) = reader.next()? {
             match head {
                 ID => id = NodeId::new(reader.uint()?),
                 PHASE => phase = reader.uint()?,
-                SNAPSHOT => state::read_snapshot(reader.message(&state::SNAPSHOT)?, &mut snapshot)?,
+                SNAPSHOT => {
+                    let snapshot = snapshot.get_or_insert_with(state::empty_snapshot);
+                    state::read_snapshot(reader.message(&state::SNAPSHOT)?, snapshot)?;
+                }
                 _ => reader.skip()?,
             }
         }
         let phase = match phase {
             1 => Phase::Empty,
-            2 => Phase::Restoring(Box::new(snapshot)),
+            2 => {
+                let missing = DecodeError::new("Record.snapshot", 0, Reason::Malformed);
+                Phase::Restoring(Box::new(snapshot.ok_or(missing)?))
+            }
             3 => Phase::Running,
             4 => Phase::Removed,
             _ => {

@@ -79,7 +79,7 @@ pub enum Change {
     HardState(HardState),
     /// Removes all entries, and lets the log continue after this one.
     BeginAfter(LogId),
-    /// Removes the entries up to and including this one.
+    /// Removes the entries up to and including this one. An earlier change can have removed them.
     Compact(LogId),
     /// Replaces the record.
     Record(Record),

@@ -12,6 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::bugs::{BUGS, Bug, MISSES, Patch, SPECIFIED};
+use crate::multi_bugs::{MULTI, MULTI_BUGS};
 use crate::tests::{self, Test, Verdict, run_tests};
 use crate::{spec, tree};
 
@@ -97,7 +98,7 @@ pub(crate) fn run(root: &Path, only: &str, by: &str) -> Outcome<()> {
     );
     let (mut found, mut all) = (0, 0);
     let mut unexpected = Vec::new();
-    for bug in BUGS.iter().filter(|bug| bug.id.contains(only)) {
+    for bug in all_bugs().filter(|bug| bug.id.contains(only)) {
         let mut row = Vec::new();
         if by_runs {
             row.push(("runs", random_runs(bug, &program, &output)?));
@@ -111,7 +112,7 @@ pub(crate) fn run(root: &Path, only: &str, by: &str) -> Outcome<()> {
         all += 1;
         found += u32::from(row.iter().any(|(_, by)| by.is_some()));
         for (tool, by) in &row {
-            if by.is_none() != MISSES.contains(&(bug.id, tool)) {
+            if by.is_none() != may_miss(tool, bug) {
                 let does = if by.is_some() { "finds" } else { "misses" };
                 unexpected.push(format!("{tool} {does} {}", bug.id));
             }
@@ -133,6 +134,23 @@ pub(crate) fn run(root: &Path, only: &str, by: &str) -> Outcome<()> {
         return Ok(());
     }
     Err(format!("against the list in bugs.rs: {}", unexpected.join(", ")).into())
+}
+
+fn all_bugs() -> impl Iterator<Item = &'static Bug> {
+    BUGS.iter().chain(MULTI_BUGS)
+}
+
+fn may_miss(tool: &str, bug: &Bug) -> bool {
+    MISSES.contains(&(bug.id, tool)) || tool == "model" && bug.profile == Some(MULTI)
+}
+
+/// Returns the command for the random runs of a bug, without the seeds.
+fn runs_of(bug: &Bug) -> Vec<&'static str> {
+    match bug.profile {
+        Some(MULTI) => vec![MULTI, "--quick"],
+        Some(profile) => vec!["sim", "--quick", "--profile", profile],
+        None => vec!["sim", "--quick"],
+    }
 }
 
 /// Builds the simulator with all bugs, and returns its path.
@@ -198,7 +216,7 @@ fn first_rejection(id: &str, program: &Path, checker: &Path) -> Outcome<Option<S
 }
 
 fn put_all_in(tree: &Path) -> Outcome<()> {
-    for bug in BUGS {
+    for bug in all_bugs() {
         apply_patches(bug.id, bug.patches, &tree.join("src"))?;
     }
     apply_patches("the checks", UNCHECKED, &tree.join("src"))?;
@@ -229,12 +247,7 @@ fn first_test(bug: &Bug, tests: &[Test], output: &Path) -> Outcome<Option<String
 
 /// Returns the number of seeds after which random runs find the bug, and the violation.
 fn random_runs(bug: &Bug, program: &Path, output: &Path) -> Outcome<Option<String>> {
-    let mut arguments = vec!["sim", "--quick", "--seeds", SEEDS];
-    arguments.extend(
-        bug.profile
-            .iter()
-            .flat_map(|profile| ["--profile", profile]),
-    );
+    let arguments = [runs_of(bug), vec!["--seeds", SEEDS]].concat();
     let Some((text, seconds)) = run_for(bug.id, program, &arguments, RUNS, output)? else {
         let limit = RUNS.as_secs();
         return Err(format!("random runs with {} take longer than {limit} s", bug.id).into());
@@ -263,8 +276,7 @@ fn random_runs(bug: &Bug, program: &Path, output: &Path) -> Outcome<Option<Strin
 /// about the bug.
 fn check_passes_without(bug: &Bug, seed: u64, program: &Path, output: &Path) -> Outcome<()> {
     let seed = seed.to_string();
-    let mut arguments = vec!["sim", "--quick", "--seeds", "1", "--from", &seed];
-    arguments.extend(bug.profile.iter().flat_map(|it| ["--profile", it]));
+    let arguments = [runs_of(bug), vec!["--seeds", "1", "--from", &seed]].concat();
     let (text, _) = run_for("", program, &arguments, RUNS, output)?.unwrap_or_default();
     if text
         .lines()

@@ -13,6 +13,7 @@ mod host_bugs;
 mod hunt;
 mod instructions;
 mod lockstep;
+mod multi_bugs;
 mod mutants;
 mod mutate;
 mod package;

@@ -10,6 +10,7 @@ use almadia::multi::{GroupId, MachineId, Settings};
 use super::engine::KEYS;
 use super::process::{Process, StandardLoop};
 use super::report::{Counts, Event, Violation};
+use super::rest::PATIENCE;
 use super::world::{Call, Faults, Step, TICK, World};
 use crate::Dice;
 
@@ -38,6 +39,12 @@ pub fn run_with<P: Process>(seed: u64) -> Result<Counts, Violation> {
     let mut world = World::<P>::new(seed, machines, |it| draw_settings(it, &mut dice));
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         world.disturb()?;
+        world.heal()?;
+        match world.below(3) {
+            0 => world.disturb_sleep()?,
+            1 => world.depose()?,
+            _ => return Ok(()),
+        }
         world.heal()
     }));
     outcome.unwrap_or_else(|panic| {
@@ -111,20 +118,48 @@ impl<P: Process> World<P> {
             self.advance();
             self.verdict()?;
         }
-        // The last fault meets sleeping groups in some runs, and no later one hides its effect.
-        if self.chance(300) {
-            self.heal()?;
-            self.faults.loss = self.pick(&[0, 500]);
-            for _ in 0..=self.below(3) {
-                self.random_call();
-                self.run(self.below(2))?;
-            }
-            if self.chance(500) {
-                self.random_fault();
-            }
-            self.run(self.below(2 * self.election_ticks()))?;
-        }
         Ok(())
+    }
+
+    /// Lets a few calls and faults meet sleeping groups, so that no later one hides their effect.
+    fn disturb_sleep(&mut self) -> Result<(), Violation> {
+        self.faults.loss = self.pick(&[0, 500]);
+        for _ in 0..=self.below(3) {
+            self.random_call();
+            self.run(self.below(2))?;
+        }
+        if self.chance(500) {
+            self.random_fault();
+        }
+        self.run(self.below(2 * self.election_ticks()))
+    }
+
+    /// Lets the leader of a sleeping group fail for good. The others must replace it without a call.
+    fn depose(&mut self) -> Result<(), Violation> {
+        let group = self.pick(&self.groups());
+        let latest = self.judge.borrow().latest[&group].clone();
+        let has_spare = latest.applied.conf_state().voters.len() > 2;
+        let Some(old) = self.leader(group).filter(|_| has_spare) else {
+            return Ok(());
+        };
+        match self.below(4) {
+            0 => self.crash(old),
+            1 => self.numbers().for_each(|it| self.cut(it, old, true)),
+            2 => self.numbers().for_each(|it| self.cut(old, it, true)),
+            _ => {
+                self.fail(old, group);
+                self.call(old, group, Call::Write(0, 0));
+            }
+        }
+        for _ in 0..PATIENCE * self.election_ticks() {
+            self.run(1)?;
+            if self.leader(group).is_some_and(|it| it != old) {
+                return Ok(());
+            }
+        }
+        let what = format!("group {group} does not replace its leader on machine {old}");
+        self.judge.borrow_mut().fail(what);
+        self.verdict()
     }
 
     fn random_call(&mut self) {

@@ -10,7 +10,7 @@ use super::report::Violation;
 use super::world::{TICK, World, id};
 
 /// The number of election timeouts within which healthy machines must come to rest.
-const PATIENCE: u64 = 100;
+pub(super) const PATIENCE: u64 = 100;
 
 impl<P: Process> World<P> {
     /// Lets time pass.

@@ -1,0 +1,67 @@
+//! `almadia-harness multi`: makes random runs of sets of groups.
+//!
+//! Owns the command-line arguments and the report. The library makes and checks the runs.
+
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+use almadia_harness::multi::{self, Counts};
+
+use super::NOTHING_DONE;
+
+/// Makes one random run for each seed of machines whose key ranges split and move, with faults.
+///
+/// A failed run prints its last events. The report ends with the situations that the runs have
+/// reached.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of runs.
+    #[arg(long, value_name = "N")]
+    seeds: u64,
+    /// The first seed.
+    #[arg(long, value_name = "S", default_value_t = 0)]
+    from: u64,
+    /// Stop after the first failed run.
+    #[arg(long)]
+    quick: bool,
+    /// Print all events of a failed run.
+    #[arg(long)]
+    events: bool,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> ExitCode {
+    let &Arguments { seeds, from, .. } = arguments;
+    if from.checked_add(seeds.saturating_sub(1)).is_none() {
+        eprintln!(
+            "error: the last seed would be too large; reduce `--seeds` ({seeds}) or `--from` ({from})"
+        );
+        return ExitCode::from(NOTHING_DONE);
+    }
+    super::reporting(|out| simulate(arguments, out))
+}
+
+fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> {
+    let (mut total, mut passed, mut failed) = (Counts::default(), 0_u64, 0_u64);
+    for seed in (0..arguments.seeds).map(|run| arguments.from + run) {
+        match multi::run(seed) {
+            Ok(counts) => {
+                total += counts;
+                passed += 1;
+                continue;
+            }
+            Err(violation) if arguments.events => write!(out, "multi: {violation:#}")?,
+            Err(violation) => write!(out, "multi: {violation}")?,
+        }
+        failed += 1;
+        let command = format!("almadia-harness multi --seeds 1 --from {seed} --events");
+        writeln!(out, "  again: {command}")?;
+        if arguments.quick {
+            break;
+        }
+    }
+    writeln!(out, "{total}{passed} passed, {failed} failed")?;
+    Ok(match failed {
+        0 => ExitCode::SUCCESS,
+        _ => ExitCode::FAILURE,
+    })
+}

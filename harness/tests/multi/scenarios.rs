@@ -1,0 +1,192 @@
+//! The sleep of groups, their shared links, and the life of their replicas, step by step.
+
+use std::collections::BTreeSet;
+
+use almadia::multi::{Content, Failure, GroupId, Parcel, Settings};
+use almadia::{Message, MessageKind};
+use almadia_harness::multi::{Call, KEYS, World};
+
+const FIRST: GroupId = GroupId(0);
+const SECOND: GroupId = GroupId(1);
+
+/// Returns four machines at rest. The first three have all groups, and machine 1 leads them.
+fn world(groups: usize, adjust: impl FnOnce(&mut Settings)) -> World {
+    let mut world = World::new(1, 4, adjust);
+    let size = KEYS / groups;
+    for at in 0..groups {
+        world.create(GroupId(at as u64), at * size..(at + 1) * size, &[1, 2, 3]);
+    }
+    world.settle().unwrap();
+    for group in world.groups() {
+        let leader = world.leader(group).unwrap();
+        world.call(leader, group, Call::Transfer(1));
+    }
+    world.settle().unwrap();
+    for group in world.groups() {
+        assert_eq!(world.leader(group), Some(1));
+    }
+    world
+}
+
+fn messages(parcels: &[Parcel]) -> impl Iterator<Item = (GroupId, &Message)> {
+    let contents = parcels.iter().flat_map(|it| &it.contents);
+    contents.filter_map(|(group, content)| match content {
+        Content::Message(message) => Some((*group, message)),
+        Content::Signal(_) => None,
+    })
+}
+
+fn awake(world: &mut World) -> usize {
+    (1..=4).filter_map(|it| Some(world.set(it)?.awake())).sum()
+}
+
+/// Makes a call on the leader, which must succeed.
+fn succeed(world: &mut World, group: GroupId, call: Call) {
+    let leader = world.leader(group).expect("the group has a leader");
+    let number = world.call(leader, group, call);
+    world.run(40).unwrap();
+    assert_eq!(world.result(number), Some(Ok(())), "{call:?}");
+}
+
+#[test]
+fn a_range_is_written_read_split_moved_and_restarted() {
+    let mut world = world(1, |_| {});
+    succeed(&mut world, FIRST, Call::Write(20, 0));
+    succeed(&mut world, FIRST, Call::Split(16));
+    let child = world.groups()[1];
+    succeed(&mut world, child, Call::Move(1, 4));
+    (1..=4).for_each(|it| world.crash(it));
+    (1..=4).for_each(|it| world.start(it));
+    world.settle().unwrap();
+    let (gone, moved) = (Call::Read(20), Call::Read(20));
+    let (gone, moved) = (world.call(1, child, gone), world.call(4, child, moved));
+    world.settle().unwrap();
+    assert_eq!(world.result(gone), Some(Err(Failure::NoReplica)));
+    assert_eq!(world.result(moved), Some(Ok(())));
+}
+
+#[test]
+fn healthy_busy_groups_get_no_ticks_and_send_no_heartbeats() {
+    let mut world = world(4, |_| {});
+    for _ in 0..100 {
+        for group in world.groups() {
+            world.call(1, group, Call::Write(group.0 as usize * 8, 0));
+        }
+        world.run(1).unwrap();
+        assert_eq!(awake(&mut world), 0);
+    }
+    let sent = world.take_sent();
+    let count = sent.iter().map(|it| it.contents.len()).sum::<usize>();
+    let kinds = [
+        MessageKind::AppendEntries,
+        MessageKind::AppendEntriesResponse,
+    ];
+    let appends = messages(&sent).filter(|it| kinds.contains(&it.1.body.kind()));
+    assert_eq!(appends.count(), count);
+    assert!(count >= 4 * 4 * 99, "{count}");
+}
+
+#[test]
+fn groups_sleep_while_one_or_two_machines_are_down() {
+    let mut world = world(4, |_| {});
+    for machine in [1, 2] {
+        world.crash(machine);
+        world.run(60).unwrap();
+        if machine == 1 {
+            succeed(&mut world, FIRST, Call::Write(0, 0));
+        }
+        world.take_sent();
+        world.run(100).unwrap();
+        assert_eq!((awake(&mut world), world.take_sent()), (0, Vec::new()));
+    }
+    (1..=2).for_each(|it| world.start(it));
+    world.settle().unwrap();
+}
+
+#[test]
+fn a_quick_restart_of_a_leader_leads_to_an_election_before_the_timeout() {
+    let mut world = world(8, |_| {});
+    world.crash(1);
+    world.start(1);
+    world.run(8).unwrap();
+    for group in world.groups() {
+        assert!(world.leader(group).is_some(), "group {group}");
+    }
+}
+
+#[test]
+fn waking_is_paced() {
+    let mut world = world(32, |it| it.wakes_per_tick = 1);
+    world.crash(1);
+    let mut woken = BTreeSet::new();
+    for _ in 0..100 {
+        let before = woken.len();
+        world.run(1).unwrap();
+        let contents = world.take_sent().into_iter().flat_map(|it| it.contents);
+        woken.extend(contents.map(|it| it.0));
+        // Two machines each wake one group, and their output can be late.
+        assert!(woken.len() - before <= 4, "{before} to {}", woken.len());
+    }
+    for group in world.groups() {
+        assert!(world.leader(group).is_some(), "group {group}");
+    }
+}
+
+#[test]
+fn groups_take_turns_within_the_budget_of_a_link() {
+    let mut world = world(2, |it| it.link_bytes = 1000);
+    let bulk = Vec::from_iter((0..200).map(|_| world.call(1, FIRST, Call::Write(0, 300))));
+    let small = world.call(1, SECOND, Call::Write(16, 0));
+    world.run(4).unwrap();
+    assert_eq!(world.result(small), Some(Ok(())));
+    assert_eq!(world.result(bulk[50]), None);
+    world.run(200).unwrap();
+    assert_eq!(world.result(bulk[199]), Some(Ok(())));
+    let mut sent = world.take_sent();
+    sent.retain(|it| (it.from.get(), it.to.get()) == (1, 2));
+    for pair in sent.windows(2) {
+        // One entry may exceed the budget.
+        assert!(pair[1].sent_bytes - pair[0].sent_bytes < 1400);
+    }
+}
+
+#[test]
+fn a_halted_group_stops_no_other_and_can_move_away() {
+    let mut world = world(2, |_| {});
+    world.fail(1, FIRST);
+    world.call(1, FIRST, Call::Write(0, 0));
+    world.run(8).unwrap();
+    assert_eq!(Vec::from_iter(world.set(1).unwrap().ids()), [SECOND]);
+    assert_eq!(world.leader(SECOND), Some(1));
+    succeed(&mut world, SECOND, Call::Write(16, 0));
+    succeed(&mut world, FIRST, Call::Move(1, 4));
+    world.settle().unwrap();
+}
+
+#[test]
+fn a_replica_that_was_down_for_its_removal_finds_a_leader_that_it_never_knew() {
+    let mut world = world(1, |_| {});
+    world.crash(3);
+    for call in [Call::Move(3, 4), Call::Remove(2), Call::Remove(1)] {
+        succeed(&mut world, FIRST, call);
+    }
+    (1..=4).for_each(|it| world.crash(it));
+    (1..=4).for_each(|it| world.start(it));
+    world.settle().unwrap();
+    assert_eq!(world.set(3).unwrap().ids().count(), 0);
+}
+
+#[test]
+fn a_replica_whose_failed_snapshot_has_lost_its_keys_gets_a_new_one() {
+    let mut world = world(1, |_| {});
+    world.fail(4, FIRST);
+    world.call(1, FIRST, Call::Add(4));
+    world.run(20).unwrap();
+    // The child gets its snapshot on machine 4, while the parent is stopped there.
+    succeed(&mut world, FIRST, Call::Split(16));
+    let child = world.groups()[1];
+    assert!(!world.set(4).unwrap().machines(child).is_empty());
+    world.crash(4);
+    world.start(4);
+    world.settle().unwrap();
+}
