@@ -10,7 +10,7 @@
 //! |---|---|
 //! | follower | its leader resigns, or the link to that machine fails, restarts or loses a parcel |
 //! | leader | a review finds unfinished work; each call and each change of a link leads to a review |
-//! | replica without a leader | a machine comes up; it sleeps only if it reaches no majority |
+//! | replica without a leader | a machine comes up, and at long intervals; it sleeps only if it reaches no majority |
 //!
 //! Sleep affects no safety: a node may miss any number of ticks.
 
@@ -28,6 +28,10 @@ use crate::types::{LogIndex, NodeId, Term};
 /// A replica without a leader asks all machines after this number of periods, because all members
 /// that it knows may have moved away.
 pub(super) const SEARCH_PERIODS: u64 = 4;
+
+/// A replica that reaches no majority asks again after this number of election timeouts. It can have
+/// been removed, and nothing shows that its question was lost or came too early.
+const RETRY_TIMEOUTS: u64 = 200;
 
 pub(super) struct Sleep {
     /// The term and the leader with which the node has fallen asleep. `None` while it gets ticks.
@@ -103,8 +107,8 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         let shared = &mut self.shared;
         let timeout = shared.settings.election_ticks();
         let changed = shared.links.tick(shared.now, timeout);
-        let has_settled = shared.now == shared.settled_at();
-        if changed.is_empty() && !has_settled {
+        let asks_again = shared.now % (RETRY_TIMEOUTS * timeout) == shared.settled_at();
+        if changed.is_empty() && !asks_again {
             return;
         }
         let has_changed = |id| changed.contains(&MachineId::of(id));

@@ -190,3 +190,20 @@ fn a_replica_whose_failed_snapshot_has_lost_its_keys_gets_a_new_one() {
     world.start(4);
     world.settle().unwrap();
 }
+
+#[test]
+fn a_removed_replica_whose_old_peers_are_gone_asks_again() {
+    let mut world = world(1, |_| {});
+    world.crash(3);
+    for call in [Call::Move(3, 4), Call::Remove(2), Call::Remove(1)] {
+        succeed(&mut world, FIRST, call);
+    }
+    (1..=2).for_each(|it| world.crash(it));
+    // Machine 3 does not notice that its first questions are lost.
+    world.cut(3, 4, true);
+    world.start(3);
+    world.run(50).unwrap();
+    world.cut(3, 4, false);
+    world.run(2000).unwrap();
+    assert_eq!(world.set(3).unwrap().ids().count(), 0);
+}
