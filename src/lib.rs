@@ -170,11 +170,6 @@ struct ErrorsPage;
 #[doc = include_str!("../docs/reads.md")]
 struct ReadsPage;
 
-/// Compiles the example of the page about many groups.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/many-groups.md")]
-struct ManyGroupsPage;
-
 mod applied;
 mod buffer;
 mod config;

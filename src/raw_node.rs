@@ -190,7 +190,8 @@ impl<S: Storage> RawNode<S> {
     ///
     /// A program with many groups can skip the calls of `tick` during this time. Before you call
     /// any other method that changes the node, call [`tick_many`](Self::tick_many) with the number
-    /// of skipped ticks.
+    /// of skipped ticks. Afterwards ask again, because each message and each call can change the
+    /// result.
     ///
     /// A node frees its unused buffers in the second consecutive tick without work. So call `tick`
     /// twice before you skip many ticks of an idle node.

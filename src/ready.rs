@@ -236,7 +236,8 @@ impl Hash for Origin {
 ///
 /// Each working node otherwise keeps a `Ready` with its buffers. With thousands of nodes, these are
 /// rarely in the cache of the processor. See
-/// [`RawNode::borrow_buffers`](crate::RawNode::borrow_buffers).
+/// [`RawNode::borrow_buffers`](crate::RawNode::borrow_buffers). Take the parts out of each `Ready`,
+/// and [`recycle`](crate::RawNode::recycle) it at once. [`Groups`](crate::multi::Groups) does this.
 #[derive(Debug, Default)]
 #[expect(clippy::vec_box, reason = "the nodes take and return the boxes")]
 pub struct ReadyPool(Vec<Box<Ready>>);

@@ -28,6 +28,17 @@ impl<S: Storage> RawNode<S> {
     /// further entries stay in the log until you call this again. The leader still sends
     /// heartbeats, snapshots and appends without entries.
     ///
+    /// [`Groups`](crate::multi::Groups) does this for you. In your own loop, keep one budget for each
+    /// peer process, of about 1.5 times the bandwidth-delay product:
+    ///
+    /// 1. Before `ready`, give a leader a part of the free budget, or 0 if other leaders wait.
+    /// 2. Subtract the entries that you send. Queue a leader that has used up its part and has more.
+    /// 3. When the peer acknowledges these bytes, or the connection breaks, add them again. Then give
+    ///    the first waiting leader its turn.
+    ///
+    /// If heartbeats can overtake entries, also enable
+    /// [`Config::empty_repeated_probes`](crate::Config::empty_repeated_probes).
+    ///
     /// The budget applies until the leader steps down. Returns `false` if this node is not the
     /// leader, or has no such peer.
     pub fn set_budget(&mut self, peer: NodeId, bytes: Option<u64>) -> bool {

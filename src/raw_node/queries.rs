@@ -186,7 +186,9 @@ impl<S: Storage> RawNode<S> {
     ///
     /// Stop the ticks only when all running nodes of the group return `true`. Without ticks, the
     /// nodes notice neither that their leader has failed nor that a member has returned. So resume
-    /// the ticks on all nodes then, and for new work. [`Groups`](crate::multi::Groups) does all this.
+    /// the ticks on all nodes then, and for new work. Begin with one [`tick`](Self::tick), and do
+    /// not pass the time of the sleep to `tick_many`. [`Groups`](crate::multi::Groups) lets groups
+    /// sleep for you.
     #[must_use]
     pub fn is_quiescent(&self) -> bool {
         self.raft.is_quiescent()

@@ -12,7 +12,7 @@ use almadia_processes::{Process, free_address};
 use almadia_ranges::{Client, Failed, Result, Route, init};
 use tokio::time::{sleep, timeout};
 
-const KEYS: usize = 260;
+const KEYS: usize = 104;
 const CLUSTER: usize = 1;
 const SPLIT_BYTES: usize = 8000;
 const LOG_BYTES: usize = 1 << 20;
@@ -72,7 +72,7 @@ fn start(directory: &Path, machine: usize, addresses: &[SocketAddr]) -> Result<P
 
 fn pairs(round: &str) -> impl Iterator<Item = (String, String)> {
     let keys = ('a'..='z').cycle().zip(0..KEYS);
-    keys.map(move |(letter, number)| (format!("{letter}{number}"), format!("{round}{number:095}")))
+    keys.map(move |(letter, number)| (format!("{letter}{number}"), format!("{round}{number:0245}")))
 }
 
 async fn load(client: &mut Client, round: &str) -> Result {

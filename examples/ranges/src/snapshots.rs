@@ -49,8 +49,8 @@ pub(crate) struct Snapshots {
     addresses: Vec<SocketAddr>,
     /// The offered snapshots by their names, with the time of their last use.
     views: HashMap<u64, (Range, View, Instant)>,
-    /// The last fetch, with the name of its snapshot. A thread runs one at a time.
-    fetch: Option<(u64, JoinHandle<()>)>,
+    /// The last fetch, with its group and the name of its snapshot. A thread runs one at a time.
+    fetch: Option<(GroupId, u64, JoinHandle<()>)>,
 }
 
 impl Snapshots {
@@ -104,8 +104,11 @@ impl Snapshots {
         let Some(name) = manifest.name else {
             return Admission::Accept;
         };
-        // Look at the task first, because it can complete between these two steps.
-        let last = self.fetch.as_ref().map(|it| (it.0, it.1.is_finished()));
+        let running = self.fetch.as_ref().filter(|it| !it.2.is_finished());
+        // That task can still replace what this group has fetched.
+        if running.is_some_and(|it| it.0 == group) {
+            return Admission::Later;
+        }
         let incoming = || -> Result<_> {
             let table = db.begin_read()?.open_table(INCOMING)?;
             Ok(table.get(group.0)?.map(|it| it.value()))
@@ -113,13 +116,13 @@ impl Snapshots {
         if incoming().is_ok_and(|it| it == Some((name, true))) {
             return Admission::Accept;
         }
-        match (last, address(&self.addresses, from.get())) {
-            (Some((_, false)), _) => Admission::Later,
-            (last, Ok(address)) if last != Some((name, true)) => {
+        match address(&self.addresses, from.get()) {
+            _ if running.is_some() => Admission::Later,
+            Ok(address) if self.fetch.as_ref().is_none_or(|it| it.1 != name) => {
                 let fetch = fetch(db.clone(), group, name, manifest.range.start, address);
                 let report = |error| eprintln!("cannot fetch a snapshot: {error}");
                 let task = tokio::spawn(async move { fetch.await.unwrap_or_else(report) });
-                self.fetch = Some((name, task));
+                self.fetch = Some((group, name, task));
                 Admission::Later
             }
             // The fetch has failed. The leader sends a new snapshot.

@@ -48,7 +48,10 @@ impl Worker {
             states: BTreeMap::new(),
             starts: BTreeMap::new(),
         };
-        let settings = Settings::new(options.cluster, machine);
+        let mut settings = Settings::new(options.cluster, machine);
+        settings
+            .machines
+            .extend((1..=options.addresses.len() as u32).filter_map(MachineId::new));
         let mut groups = Groups::open(settings, store, wal.shard(thread, FIRST_KEYS.len()))?;
         let range = Range {
             start: FIRST_KEYS[thread].into(),

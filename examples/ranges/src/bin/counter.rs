@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 type Result<T = (), E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 
-const CLUSTER: u64 = 0xc0_4e7e; // Choose a random number for each cluster.
+const CLUSTER: u64 = 48_151_623; // Choose a random number for each cluster.
 const TICK: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_FRAME_BYTES: usize = 16 << 20;
@@ -243,7 +243,9 @@ fn main() -> Result {
 
     let (wal, shards) = (Wal::open(directory.join("wal"))?, BTreeMap::new());
     let engine = Counters { directory, shards };
-    let mut groups = Groups::open(Settings::new(CLUSTER, own), engine, wal.shard(0, 1))?;
+    let mut settings = Settings::new(CLUSTER, own);
+    settings.machines = Vec::from_iter(links.keys().copied().filter_map(MachineId::new));
+    let mut groups = Groups::open(settings, engine, wal.shard(0, 1))?;
     let founders = Vec::from_iter((1..=3).filter_map(MachineId::new));
     let (keys, counts) = (0..=u64::MAX, BTreeMap::new());
     groups.create(GroupId(1), &founders, encode(&Shard { keys, counts })?)?;
@@ -257,9 +259,8 @@ fn main() -> Result {
         }
     });
     thread::spawn(move || -> Result {
-        io::stdin()
-            .lines()
-            .try_for_each(|it| Ok(lines.send(Input::Line(it?))?))
+        let mut input = io::stdin().lines();
+        input.try_for_each(|it| Ok(lines.send(Input::Line(it?))?))
     });
 
     let mut next_tick = Instant::now();

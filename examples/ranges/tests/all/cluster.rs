@@ -12,14 +12,14 @@ use tempfile::TempDir;
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-ranges");
 /// Only a test that fails waits this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
-/// Both are small, so that ranges split and logs are compacted all the time.
-const SPLIT_BYTES: u32 = 6000;
+/// It is small, so that the logs are compacted all the time.
 const LOG_BYTES: u32 = 64 << 10;
 
 pub(crate) struct Cluster {
     pub(crate) processes: BTreeMap<u32, Dialogue>,
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) directory: TempDir,
+    split_bytes: u32,
 }
 
 impl Cluster {
@@ -29,11 +29,13 @@ impl Cluster {
             processes: BTreeMap::new(),
             addresses: addresses.collect(),
             directory: tempfile::tempdir().unwrap(),
+            split_bytes: 0,
         }
     }
 
-    pub(crate) fn running(machines: u32) -> Self {
+    pub(crate) fn running(machines: u32, split_bytes: u32) -> Self {
         let mut cluster = Self::new(machines);
+        cluster.split_bytes = split_bytes;
         for machine in 1..=machines {
             init(&cluster.directory.path().join(machine.to_string())).unwrap();
             cluster.start(machine);
@@ -46,7 +48,7 @@ impl Cluster {
         command
             .arg("serve")
             .arg(self.directory.path().join(machine.to_string()));
-        command.args([7, machine, SPLIT_BYTES, LOG_BYTES].map(|it| it.to_string()));
+        command.args([7, machine, self.split_bytes, LOG_BYTES].map(|it| it.to_string()));
         command.args(self.addresses.iter().map(SocketAddr::to_string));
         command
     }
@@ -66,13 +68,13 @@ impl Cluster {
         Client::new(self.addresses.clone())
     }
 
-    /// Takes all new output, and returns a machine that has printed these words.
-    pub(crate) fn printed(&self, words: &str) -> Option<u32> {
-        let mut found = None;
+    /// Takes all new output, and returns the machines that have printed these words.
+    pub(crate) fn printed(&self, words: &str) -> Vec<u32> {
+        let mut found = Vec::new();
         for (&machine, process) in &self.processes {
             while let Ok(line) = process.receive(Duration::ZERO) {
                 println!("machine {machine}: {line}");
-                found = line.contains(words).then_some(machine).or(found);
+                found.extend(line.contains(words).then_some(machine));
             }
         }
         found

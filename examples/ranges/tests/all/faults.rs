@@ -16,6 +16,7 @@ use crate::linearizable::{Event, Verdict, check};
 /// The new keys of `fill` lie around these, so that they pass through many splits.
 const KEYS: [&str; 6] = ["c", "g", "k", "p", "t", "x"];
 const MACHINES: u32 = 4;
+const SPLIT_BYTES: u32 = 6000;
 const ROUNDS: usize = 3;
 
 #[derive(Default)]
@@ -104,9 +105,10 @@ impl Test {
         eventually("writes", async || (writes() >= goal).then_some(())).await;
     }
 
-    /// Waits for new output with these words, and returns its machine.
-    async fn next(&self, words: &str) -> u32 {
-        eventually(words, async || self.cluster.printed(words)).await
+    /// Waits for new output with these words, and returns its machines.
+    async fn next(&self, words: &str) -> Vec<u32> {
+        let printed = async || Some(self.cluster.printed(words)).filter(|it| !it.is_empty());
+        eventually(words, printed).await
     }
 
     /// Kills a machine. It restarts at once, or after the others have continued without it.
@@ -122,7 +124,7 @@ impl Test {
     /// Kills a leader that has just begun to apply a split.
     async fn crash_in_split(&mut self, is_long: bool) {
         self.cluster.printed("");
-        let leader = self.next("splits").await;
+        let leader = self.next("splits").await[0];
         sleep(Duration::from_millis(self.random.random_range(0..10))).await;
         self.crash(leader, is_long).await;
     }
@@ -149,7 +151,7 @@ impl Test {
             (machines.contains(&to) && !machines.contains(&from)).then_some(())
         });
         let crash = async {
-            while self.next("restoring").await != to {}
+            while !self.next("restoring").await.contains(&to) {}
             self.crash(victim, round == 1).await;
         };
         tokio::join!(moved, crash);
@@ -160,7 +162,7 @@ impl Test {
 async fn clients_see_one_copy() {
     let (start, history) = (Instant::now(), Shared::default());
     let mut test = Test {
-        cluster: Cluster::running(MACHINES),
+        cluster: Cluster::running(MACHINES, SPLIT_BYTES),
         history: history.clone(),
         random: SmallRng::seed_from_u64(100),
     };

@@ -45,10 +45,14 @@ async fn a_write_without_a_reply_is_not_retried() {
 
 #[tokio::test]
 async fn large_values_survive_bad_input_a_move_and_a_shutdown() {
-    let mut cluster = Cluster::running(4);
+    let mut cluster = Cluster::running(4, u32::MAX);
     let mut client = cluster.client();
     let largest = "v".repeat((64 << 10) - 1);
-    succeed(async || client.put("a", Some(&largest)).await).await;
+    // Their snapshot has three chunks.
+    let keys = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
+    for key in keys {
+        succeed(async || client.put(key, Some(&largest)).await).await;
+    }
     let refused = [
         client.put("ab", Some(&largest)).await,
         client.move_range("a", 1, 9).await,
@@ -81,6 +85,8 @@ async fn large_values_survive_bad_input_a_move_and_a_shutdown() {
         assert!(status.success());
     }
     [3, 4].into_iter().for_each(|it| cluster.start(it));
-    let mut client = Client::new(cluster.addresses.clone());
-    assert_eq!(succeed(async || client.get("a").await).await, Some(largest));
+    let mut client = Client::new(vec![cluster.addresses[3]; 4]);
+    for key in keys {
+        assert!(succeed(async || client.get(key).await).await.as_ref() == Some(&largest));
+    }
 }
