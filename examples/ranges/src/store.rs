@@ -313,3 +313,6 @@ impl Engine for Store {
         eprintln!("group {group} has halted; restart this process, or move it away: {reason}");
     }
 }
+
+#[cfg(test)]
+mod tests;
