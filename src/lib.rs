@@ -82,7 +82,7 @@
 //!
 //! `drive` waits for the disk. To write in the background, call [`RawNode::ready`] instead:
 //!
-//! 1. Pass each [`Ready`] to [`RawNode::take_write`], and send the [`Write`] to your disk.
+//! 1. Pass each [`Ready`] to [`RawNode::take_write`], and send the [`PendingWrite`] to your disk.
 //! 2. Do the remaining work at once, and report the entries with [`RawNode::applied`].
 //! 3. When the write is durable, return its [`Ticket`] to [`RawNode::written`].
 //!
@@ -243,5 +243,5 @@ pub use crate::storage::{
     Acknowledged, EntriesRequest, InitialState, MemStorage, MemStorageError, Purpose, Storage,
     StorageError,
 };
-pub use crate::ticket::{Ticket, Write};
+pub use crate::ticket::{PendingWrite, Ticket};
 pub use crate::types::{HardState, LogId, LogIndex, NodeId, Term};

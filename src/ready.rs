@@ -88,9 +88,10 @@ use crate::types::{HardState, LogIndex};
 /// [`take_write`](crate::RawNode::take_write), which removes all that has to wait:
 ///
 /// ```
-/// # use almadia::{Applied, MemStorage, Message, Payload, RawNode, Ready, Snapshot, Ticket, Write};
+/// # use almadia::{Applied, MemStorage, Message, Payload, PendingWrite, RawNode, Ready, Snapshot};
+/// # use almadia::Ticket;
 /// # fn send(_: &mut Vec<Message>) {}
-/// # fn begin_write(_: Write) {}
+/// # fn begin_write(_: PendingWrite) {}
 /// # fn restore(_: &Snapshot) {}
 /// # fn apply(_: &almadia::Entry, _: &Applied) {}
 /// # fn process_results(_: &mut Ready) {}

@@ -3,7 +3,7 @@
 //! Owns the rule that decides how a proposal has ended. Does not know the node.
 
 use alloc::collections::VecDeque;
-use core::mem::take;
+use core::mem::{replace, take};
 
 use bytes::Bytes;
 
@@ -41,6 +41,8 @@ pub struct Replies<P, R = P> {
     /// Sorted by their numbers.
     reads: VecDeque<(u64, R)>,
     next_read: u64,
+    /// The last entry that was applied or restored.
+    last: LogId,
 }
 
 impl<P, R> Default for Replies<P, R> {
@@ -57,6 +59,7 @@ impl<P, R> Replies<P, R> {
             proposals: VecDeque::new(),
             reads: VecDeque::new(),
             next_read: 0,
+            last: LogId::ZERO,
         }
     }
 
@@ -92,9 +95,11 @@ impl<P, R> Replies<P, R> {
 
     fn decided_by(&mut self, entry: LogId, own: Outcome) -> impl Iterator<Item = (P, Outcome)> {
         let count = self.proposals.iter().take_while(|it| it.0 <= entry).count();
+        let before = replace(&mut self.last, entry);
         self.proposals.drain(..count).map(move |(id, value)| {
-            // No later entry has an earlier term. Nothing is known about an index before the entry.
-            let outcome = match (id == entry, id.index >= entry.index) {
+            // Terms never fall within a log. Nothing is known about an index between the two entries.
+            let is_replaced = id.index >= entry.index || id > before && id.index <= before.index;
+            let outcome = match (id == entry, is_replaced) {
                 (true, _) => own,
                 (false, true) => Outcome::Dropped,
                 (false, false) => Outcome::Unknown,

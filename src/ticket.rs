@@ -1,6 +1,6 @@
 //! Writes that run in the background, and the tickets that report them.
 //!
-//! Owns [`Write`] and [`Ticket`]. `raft/tickets.rs` creates and redeems them.
+//! Owns [`PendingWrite`] and [`Ticket`]. `raft/tickets.rs` creates and redeems them.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -16,7 +16,7 @@ use crate::types::HardState;
 /// The writes of a node must reach the disk in their order.
 #[derive(Debug)]
 #[must_use = "store the write, and return its ticket; otherwise the node waits forever"]
-pub struct Write {
+pub struct PendingWrite {
     /// Entries to append, as runs of consecutive entries. They replace the existing entries from
     /// the first new index on.
     pub entries: Vec<Entries>,
@@ -26,7 +26,7 @@ pub struct Write {
     pub ticket: Ticket,
 }
 
-impl Write {
+impl PendingWrite {
     /// Returns the snapshot that replaces the whole log, before the entries are appended.
     #[must_use]
     pub fn snapshot(&self) -> Option<&Snapshot> {
@@ -45,7 +45,7 @@ impl Write {
     }
 }
 
-/// The report that one [`Write`] is durable. It is valid only for the node that has made it, and not
+/// The report that one [`PendingWrite`] is durable. It is valid only for the node that has made it, and not
 /// after a restart of that node.
 #[derive(Debug)]
 #[must_use = "return the ticket with `RawNode::written`; otherwise the node waits forever"]

@@ -25,6 +25,7 @@ mod progress;
 mod properties;
 mod quiet;
 mod replication;
+mod replies;
 mod scenarios;
 mod serialization;
 mod steady;

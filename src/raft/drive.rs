@@ -268,7 +268,7 @@ impl<S: Storage> Core<S> {
         syncs_commit: bool,
     ) -> Result<Option<Option<Box<Snapshot>>>, StorageError> {
         let must_sync_hard_state = syncs_commit || self.vote_is_news();
-        let commit_changed = self.commit_is_news();
+        let commit_changed = self.stores_commit();
         let hard_state =
             (must_sync_hard_state || commit_changed).then(|| self.hard_state_to_store());
         let ready = self.next_ready.open(self.origin);
@@ -278,6 +278,7 @@ impl<S: Storage> Core<S> {
         if must_sync || commit_changed {
             if let Some(hard_state) = hard_state {
                 self.handed_out = hard_state.without_marker();
+                self.log.reports.has_deferred_commit = false;
             }
             if must_sync {
                 snapshot = self.log.take_snapshot();

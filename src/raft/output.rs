@@ -61,6 +61,13 @@ impl<S: Storage> Core<S> {
         self.handed_out.commit_index != self.log.commit_index()
     }
 
+    /// Returns whether the next write needs the hard state for its commit index. One that
+    /// `take_write` has kept back causes no write of its own.
+    #[inline(always)]
+    pub(super) fn stores_commit(&self) -> bool {
+        self.commit_is_news() || self.log.reports.has_deferred_commit && self.log.has_unpersisted()
+    }
+
     /// Returns the index up to which the embedder can apply committed entries. Usually, this is the
     /// end of the durable log. The configuration can allow the embedder to apply a number of later
     /// entries before they are durable.
@@ -124,6 +131,7 @@ impl<S: Storage> Core<S> {
     /// Fills `ready` with the state that the embedder must persist: a snapshot, entries, and the
     /// hard state.
     fn take_unpersisted(&mut self, ready: &mut Ready) {
+        let commit_changed = self.stores_commit();
         ready.snapshot = self.log.take_snapshot();
         let snapshot_index = ready
             .snapshot
@@ -139,10 +147,10 @@ impl<S: Storage> Core<S> {
         let log_through = self.log.take_unpersisted(&mut ready.entries);
 
         let must_sync_hard_state = ready.must_sync || self.vote_is_news();
-        let commit_changed = self.commit_is_news();
         if must_sync_hard_state || commit_changed {
             let hard_state = self.hard_state_to_store();
             self.handed_out = hard_state.without_marker();
+            self.log.reports.has_deferred_commit = false;
             ready.hard_state = Some(hard_state);
         }
         if must_sync_hard_state || snapshot_index.is_some() || log_through.is_some() {

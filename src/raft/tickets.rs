@@ -12,7 +12,7 @@ use crate::error::AcknowledgeError;
 use crate::message::Message;
 use crate::ready::Ready;
 use crate::storage::Storage;
-use crate::ticket::{Ticket, Write};
+use crate::ticket::{PendingWrite, Ticket};
 
 impl<S: Storage> Raft<S> {
     /// Removes the write from a `Ready`, and holds the messages that wait for it or for an earlier
@@ -20,7 +20,7 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn take_write(
         &mut self,
         ready: &mut Ready,
-    ) -> Result<Option<Write>, AcknowledgeError> {
+    ) -> Result<Option<PendingWrite>, AcknowledgeError> {
         let number = ready.number;
         if !ready.origin.is_same(self.core.origin) {
             return Err(AcknowledgeError::ForeignReady { number });
@@ -34,20 +34,16 @@ impl<S: Storage> Raft<S> {
         }
         let reports = &mut self.core.log.reports;
         reports.has_separate_writes = true;
-        let mut hard_state = ready.hard_state.take();
+        let hard_state = ready.hard_state.take();
         if !take(&mut ready.must_sync) {
             reports.has_deferred_commit |= hard_state.is_some();
             return Ok(None);
         }
-        if take(&mut reports.has_deferred_commit) && hard_state.is_none() {
-            let last = self.core.handed_out;
-            hard_state = Some(if self.core.config.witness {
-                last.marked_by_witness()
-            } else {
-                last
-            });
+        if ready.snapshot.is_some() {
+            // The restore follows `written`, and no entry to apply comes with a snapshot.
+            ready.applies_to = None;
         }
-        Ok(Some(Write {
+        Ok(Some(PendingWrite {
             entries: take(&mut ready.entries),
             hard_state,
             ticket: Ticket {

@@ -11,7 +11,7 @@ use crate::error::AcknowledgeError;
 use crate::message::Message;
 use crate::ready::Ready;
 use crate::storage::Storage;
-use crate::ticket::{Ticket, Write};
+use crate::ticket::{PendingWrite, Ticket};
 
 impl<S: Storage> RawNode<S> {
     /// Removes the write from the latest `Ready`, with all that has to wait for the disk. You can do
@@ -25,11 +25,14 @@ impl<S: Storage> RawNode<S> {
     /// # Errors
     ///
     /// Returns an error if the `Ready` is not the latest one of this node. It is then unchanged.
-    pub fn take_write(&mut self, ready: &mut Ready) -> Result<Option<Write>, AcknowledgeError> {
+    pub fn take_write(
+        &mut self,
+        ready: &mut Ready,
+    ) -> Result<Option<PendingWrite>, AcknowledgeError> {
         self.raft.take_write(ready)
     }
 
-    /// Reports that a [`Write`] is durable, and that the storage returns it. Return the tickets in
+    /// Reports that a [`PendingWrite`] is durable, and that the storage returns it. Return the tickets in
     /// the order of their writes.
     ///
     /// Adds the messages that have waited for the write to `messages`. If it returns a snapshot,

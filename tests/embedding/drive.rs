@@ -1,26 +1,22 @@
-//! The order in which `drive` calls the duties, and that it does the same as the loop of `ready`
-//! and `advance`.
+//! The order in which `drive` calls the duties.
 
-use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use almadia::{
-    Body, Bytes, Committed, ConfState, Config, DriveError, Duties, Entry, LogId, LogIndex,
-    LogWrite, MemStorage, MemberChange, MembershipChange, Message, RawNode, ReadState, RoleKind,
-    Snapshot, Storage, StorageError, TransferOutcome,
+    Body, Committed, ConfState, Config, DriveError, Duties, Entry, LogId, LogIndex, LogWrite,
+    MemStorage, MemberChange, MembershipChange, Message, RawNode, ReadState, RoleKind, Snapshot,
+    Storage, StorageError, TransferOutcome,
 };
 
-use crate::common::nodes::{
-    Node, append, disk, id, index, leader, message, open, settings, settle,
-};
+use crate::common::nodes::{Node, append, disk, id, index, leader, message, open, settings};
 use crate::common::nodes::{snapshot, state_at, take};
 
 /// Records what it is asked to do, and does it.
 #[derive(Default)]
-struct Recorder {
+pub(super) struct Recorder {
     calls: Vec<&'static str>,
-    messages: Vec<Message>,
-    applied: Vec<Entry>,
+    pub(super) messages: Vec<Message>,
+    pub(super) applied: Vec<Entry>,
     commands: usize,
     memberships: Vec<(LogId, ConfState)>,
     reads: Vec<ReadState>,
@@ -94,7 +90,7 @@ impl Duties<MemStorage> for Recorder {
     }
 }
 
-fn driven(node: &mut Node) -> Recorder {
+pub(super) fn driven(node: &mut Node) -> Recorder {
     let mut recorder = Recorder::default();
     node.drive(&mut recorder).unwrap();
     assert!(!node.has_ready(), "nothing is left to do");
@@ -445,101 +441,6 @@ fn the_run_loop_learns_that_a_snapshot_is_wanted_and_how_a_transfer_ends() {
     node.step(message(3, 1, 9, crate::common::nodes::heartbeat(0)))
         .unwrap();
     assert_eq!(driven(&mut node).transfers.len(), 1);
-}
-
-/// How a cluster does what is due.
-type Loop = fn(&mut Node) -> (Vec<Message>, Vec<Entry>);
-
-fn by_drive(node: &mut Node) -> (Vec<Message>, Vec<Entry>) {
-    let recorder = driven(node);
-    (recorder.messages, recorder.applied)
-}
-
-fn by_ready(node: &mut Node) -> (Vec<Message>, Vec<Entry>) {
-    let output = settle(node);
-    (output.messages, output.applied)
-}
-
-/// Delivers the message, or does something else to the node.
-fn act(node: &mut Node, message: Option<Message>, action: u64, (step, number): (u64, u64)) {
-    match (message, action) {
-        (Some(message), _) => drop(node.step(message)),
-        (None, 0) => drop(node.propose("", Bytes::from(step.to_be_bytes().to_vec()))),
-        (None, 1) => drop(node.read_index("")),
-        (None, 2) if step % 7 == 0 => {
-            let member = id(number);
-            let changes = [
-                MemberChange::AddVoter(member),
-                MemberChange::AddLearner(member),
-                MemberChange::Remove(member),
-            ];
-            let change = changes[(step % 3) as usize];
-            drop(node.propose_conf_change("", MembershipChange::of([change])));
-        }
-        (None, 3) if step % 11 == 0 => drop(node.transfer_leader(id(number))),
-        (None, _) => node.tick().unwrap(),
-    }
-}
-
-/// Both loops send the same, apply the same, and leave the same node and disk behind.
-#[test]
-fn both_run_loops_do_the_same() {
-    let mut compared = 0;
-    for seed in 1..=60 {
-        let mut state = 0x9E37_79B9_7F4A_7C15_u64.wrapping_mul(seed);
-        let mut draw = move |below: u64| {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            state % below
-        };
-        let start = || {
-            let settings = |number| Config::builder(id(number)).seed(seed).incarnation(1);
-            (1..=3).map(move |number| open(settings(number), disk(3, &[])))
-        };
-        let mut clusters: [Vec<Node>; 2] = [start().collect(), start().collect()];
-        let mut mail = VecDeque::new();
-        for step in 0..600_u64 {
-            let at = draw(3) as usize;
-            let action = draw(12);
-            let number = draw(5) + 1;
-            let delivered = match mail.len() {
-                0 => None,
-                waiting if action > 3 => mail.remove(draw(waiting.min(3) as u64) as usize),
-                _ => None,
-            };
-            let outputs: Vec<_> = [by_drive as Loop, by_ready]
-                .iter()
-                .zip(&mut clusters)
-                .map(|(work, nodes)| {
-                    let message: Option<Message> = delivered.clone();
-                    let at = message.as_ref().map_or(at, |it| it.to.get() as usize - 1);
-                    let node = &mut nodes[at];
-                    act(node, message, action, (step, number));
-                    let output = work(node);
-                    let status = node.basic_status();
-                    (
-                        output,
-                        status,
-                        node.storage().clone(),
-                        node.membership().clone(),
-                    )
-                })
-                .collect();
-            let [(one, ..), (other, ..)] = &outputs[..] else {
-                panic!("two clusters")
-            };
-            assert_eq!(
-                one, other,
-                "seed {seed}, step {step}: what is sent and applied"
-            );
-            assert_eq!(outputs[0], outputs[1], "seed {seed}, step {step}");
-            let sent = outputs.into_iter().next().unwrap().0.0;
-            compared += sent.len();
-            mail.extend(sent.into_iter().filter(|it| it.to <= id(3)));
-        }
-    }
-    assert!(compared > 10_000, "{compared} messages");
 }
 
 /// The node was stopped between storing and restoring a snapshot, and receives a newer one before

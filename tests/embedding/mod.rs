@@ -4,11 +4,15 @@
 //! a network that delays or loses messages. Each test reproduces a fault that was found in
 //! practice.
 
+mod background;
 mod changes;
 mod drive;
 mod duties;
 mod elections;
+mod loops;
 mod order;
+mod sleep;
 mod snapshots;
 mod starts;
+mod tickets;
 mod world;
