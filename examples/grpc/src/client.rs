@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
 use tonic::transport::Channel;
 
 use crate::rpc::{Operation, Outcome, Reply, Request, endpoint, store_client::StoreClient};
@@ -12,6 +11,9 @@ const RETRY_TIME: Duration = Duration::from_secs(15);
 /// Sends a request to these nodes in turn, and to the leader that they name. Returns the last
 /// reply if the request has not succeeded in time.
 pub async fn call(addresses: &[String], operation: &Operation) -> Reply {
+    if let Some(error) = addresses.iter().find_map(|it| endpoint(it).err()) {
+        return Reply::failed(Outcome::Invalid, error);
+    }
     let deadline = Instant::now() + RETRY_TIME;
     for address in addresses.iter().cycle() {
         let mut reply = Connection::new(address).call(operation).await;
@@ -42,11 +44,15 @@ impl Connection {
 
     /// Sends a request once.
     pub async fn call(&mut self, operation: &Operation) -> Reply {
+        let request = Request::from(operation.clone());
+        // gRPC would end a call above 4 MiB like one whose connection has failed.
+        if let Err(reply) = request.check() {
+            return reply;
+        }
         let mut client = match self.connect().await {
             Ok(client) => client,
-            Err(error) => return Reply::failed(Outcome::Retry, format!("{error:#}")),
+            Err(reply) => return reply,
         };
-        let request = Request::from(operation.clone());
         let mut reply = match client.call(request).await {
             Ok(reply) => {
                 self.client = Some(client);
@@ -61,11 +67,17 @@ impl Connection {
         reply
     }
 
-    async fn connect(&mut self) -> Result<StoreClient<Channel>> {
+    async fn connect(&mut self) -> Result<StoreClient<Channel>, Reply> {
         if let Some(client) = self.client.take() {
             return Ok(client);
         }
-        let endpoint = endpoint(&self.address)?.timeout(Duration::from_secs(10));
-        Ok(StoreClient::new(endpoint.connect().await?))
+        let endpoint = endpoint(&self.address).map_err(|it| Reply::failed(Outcome::Invalid, it))?;
+        match endpoint.timeout(Duration::from_secs(10)).connect().await {
+            Ok(channel) => Ok(StoreClient::new(channel)),
+            Err(error) => Err(Reply::failed(
+                Outcome::Retry,
+                format!("{:#}", anyhow::Error::new(error)),
+            )),
+        }
     }
 }

@@ -3,7 +3,7 @@
 //! A write takes this way:
 //!
 //! 1. `client` sends it to `server`, which queues it for the run loop in `node`.
-//! 2. The loop proposes it, and keeps the caller in `waiting`.
+//! 2. The loop proposes it, and keeps the caller in its `Replies`.
 //! 3. `transport` sends the entry to the peers, while `writer` stores it in the `log`.
 //! 4. When the entry is committed, the loop applies it to the `state`, and answers the caller.
 
@@ -14,5 +14,4 @@ pub mod rpc;
 pub mod server;
 pub mod state;
 mod transport;
-pub mod waiting;
 mod writer;

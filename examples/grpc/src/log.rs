@@ -30,12 +30,11 @@ const FILE: &str = "log.redb";
 
 /// A change of the log.
 pub enum Write {
-    /// The parts of a `Ready` that must be stored.
+    /// The data of a `PendingWrite` of the node.
     Ready {
         snapshot: Option<Snapshot>,
         entries: Vec<Entries>,
         hard_state: Option<HardState>,
-        must_sync: bool,
     },
     /// Stores a snapshot of this node's own state, and keeps the entries.
     Snapshot(Snapshot),
@@ -55,7 +54,7 @@ impl Log {
     pub fn create(directory: &Path, identity: &[u8], first: &Snapshot) -> Result<()> {
         File::create_new(directory.join(FILE))?;
         let database = Database::create(directory.join(FILE))?;
-        let transaction = database.begin_write()?;
+        let transaction = begin_write(&database)?;
         let mut tables = Tables::open(&transaction)?;
         tables.set("identity", identity)?;
         tables.set("starts", &0_u32.to_be_bytes())?;
@@ -71,13 +70,16 @@ impl Log {
         Ok(())
     }
 
-    /// Opens an existing log. redb locks the file, so a second process fails here.
+    /// Opens an existing log, and fails if it is damaged. redb locks the file, so a second process
+    /// fails too.
     pub fn open(directory: &Path) -> Result<Self> {
         let database = Database::builder()
             .set_cache_size(64 << 20)
+            // By default, redb compares its checksums only after a crash.
+            .set_check_integrity_on_open(true)
             .open(directory.join(FILE))?;
         // This commit also syncs all that an earlier process has left in the cache of the system.
-        let transaction = database.begin_write()?;
+        let transaction = begin_write(&database)?;
         let starts = value(&transaction.open_table(VALUES)?, "starts")?;
         let starts = u32::from_be_bytes(starts[..].try_into()?).wrapping_add(1);
         Tables::open(&transaction)?.set("starts", &starts.to_be_bytes())?;
@@ -95,9 +97,9 @@ impl Log {
         read_snapshot(&self.database.begin_read()?)
     }
 
-    /// Makes these writes in one transaction, with at most one fsync.
+    /// Makes these writes in one transaction.
     pub fn write<'a>(&self, writes: impl IntoIterator<Item = &'a Write>) -> Result<()> {
-        let mut transaction = self.database.begin_write()?;
+        let mut transaction = begin_write(&self.database)?;
         let (mut tables, mut needs_sync) = (Tables::open(&transaction)?, false);
         for write in writes {
             needs_sync |= tables.write(write)?;
@@ -114,6 +116,13 @@ impl Log {
         read(&self.database.begin_read().map_err(StorageError::other)?)
             .map_err(|error| error.downcast().unwrap_or_else(StorageError::other))
     }
+}
+
+fn begin_write(database: &Database) -> Result<WriteTransaction> {
+    let mut transaction = database.begin_write()?;
+    // With one phase, redb takes a damaged last commit for an unfinished one, and silently undoes it.
+    transaction.set_two_phase_commit(true);
+    Ok(transaction)
 }
 
 /// The tables during a write.
@@ -139,7 +148,6 @@ impl<'a> Tables<'a> {
                 snapshot,
                 entries,
                 hard_state,
-                must_sync,
             } => {
                 if let Some(snapshot) = snapshot {
                     self.install_snapshot(snapshot)?;
@@ -148,7 +156,7 @@ impl<'a> Tables<'a> {
                 if let Some(state) = hard_state {
                     self.set("hard_state", &state.encode())?;
                 }
-                Ok(*must_sync)
+                Ok(true)
             }
             // A later snapshot from the leader can be ahead of this one in the queue.
             Write::Snapshot(own) if own.last_included <= snapshot_id(&self.values)? => Ok(false),

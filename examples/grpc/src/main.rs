@@ -8,6 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 use grpc_store::log::Log;
 use grpc_store::rpc::{Member, Operation, Outcome, Put};
+use grpc_store::server::Limits;
 use grpc_store::{client, server};
 
 const USAGE: &str = "usage: grpc-store [COMMAND]
@@ -16,7 +17,7 @@ Without a command, shows a write that survives the loss of the leader.
 
   init DIRECTORY CLUSTER ID ID=ADDRESS...   creates one of the first voters
   join DIRECTORY CLUSTER ID=ADDRESS         creates a node that joins later
-  serve DIRECTORY                           runs a node
+  serve DIRECTORY                           runs a node until Ctrl-C or SIGTERM
   call ADDRESS,... get KEY | put KEY VALUE | delete KEY
   call ADDRESS,... add ID=ADDRESS | promote ID | remove ID";
 
@@ -46,7 +47,7 @@ async fn main() -> Result<()> {
         }
         ["serve", directory] => {
             let log = Log::open(Path::new(directory)).context("cannot open the log")?;
-            server::serve(log.into()).await
+            server::serve(log.into(), Limits::DEFAULT, signal()?).await
         }
         ["call", addresses, ref words @ ..] => {
             let addresses = Vec::from_iter(addresses.split(',').map(String::from));
@@ -58,6 +59,20 @@ async fn main() -> Result<()> {
         }
         _ => bail!(USAGE),
     }
+}
+
+/// Returns a future that ends at Ctrl-C or SIGTERM.
+fn signal() -> Result<impl Future<Output = ()>> {
+    #[cfg(unix)]
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = tokio::signal::windows::ctrl_close()?;
+    Ok(async move {
+        tokio::select! {
+            Ok(()) = tokio::signal::ctrl_c() => {}
+            _ = terminate.recv() => {}
+        }
+    })
 }
 
 fn member(text: &str) -> Result<Member> {

@@ -1,35 +1,35 @@
 //! The run loop. It owns the Raft node and the state, and waits for neither a write nor a peer.
 
+mod ending;
 mod requests;
 
-use std::collections::{HashMap, VecDeque};
-use std::mem::take;
+use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use almadia::{
     Applied, ChangeError, Config, Entry, Event, LogIndex, Message, NodeId, Observer, Payload,
-    RawNode, Ready, Snapshot, SnapshotStatus, StepError,
+    RawNode, Ready, Replies, Snapshot, SnapshotStatus, StepError, Ticket,
 };
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use prost::Message as _;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 
+use self::requests::answer;
 use crate::log::{Log, Write};
 use crate::rpc::{Operation, Outcome, Reply};
-use crate::server::{Identity, node_id};
+use crate::server::{Identity, Limits, node_id};
 use crate::state::State;
 use crate::transport::Transport;
-use crate::waiting::{Caller, Waiting};
 use crate::writer::{self, Writes};
 
 const TICK: Duration = Duration::from_millis(100);
-/// A node stops if no write ends in this number of ticks. Otherwise its queues would grow without
-/// a limit, and as a leader it would block its group.
-const MAX_WRITE_TICKS: u32 = 600;
 /// The least size of the entries between two regular snapshots.
 const MIN_LOG_BYTES: u64 = 1 << 20;
+
+pub type Caller = oneshot::Sender<Reply>;
 
 pub enum Input {
     /// A message, and the address of its sender.
@@ -40,17 +40,23 @@ pub enum Input {
 
 pub struct Node {
     raft: RawNode<Arc<Log>>,
+    limits: Limits,
     state: State,
+    state_bytes: u64,
     /// The last entry that `state` contains, and the members after it.
     applied: Applied,
-    waiting: Waiting,
+    /// The callers of the proposals, and those of the reads with their keys.
+    replies: Replies<Caller, (String, Caller)>,
     transport: Transport,
     /// The addresses that peers have sent with their messages.
     senders: HashMap<NodeId, String>,
     writes: Writes,
-    written: mpsc::UnboundedReceiver<Result<u64>>,
-    /// The `Ready`s that wait for their own write or for an earlier one, oldest first.
-    unfinished: VecDeque<Box<Ready>>,
+    written: mpsc::UnboundedReceiver<Result<Vec<Ticket>>>,
+    /// The number of tickets that the writer has, and the time since it has last reported.
+    unwritten: usize,
+    disk_wait: Duration,
+    /// The time since the request to shut down.
+    shutdown_wait: Option<Duration>,
     /// The last index and the size of the latest snapshot, which may not be written yet.
     snapshot_index: LogIndex,
     snapshot_bytes: u64,
@@ -62,6 +68,7 @@ impl Node {
     pub fn start(
         log: Arc<Log>,
         identity: &Arc<Identity>,
+        limits: Limits,
         inputs: mpsc::Sender<Input>,
     ) -> Result<Self> {
         // The stored snapshot can be one that the previous process has never restored.
@@ -72,47 +79,61 @@ impl Node {
             .build()?;
         let raft = RawNode::with_observer(config, log.clone(), Arc::new(Printer))?;
         let (writes, written) = writer::start(log);
+        let state = State::decode(&*snapshot.data)?;
         Ok(Self {
             raft,
-            state: State::decode(&*snapshot.data)?,
+            limits,
+            state_bytes: state.bytes(),
+            state,
             applied: snapshot.applied(),
             snapshot_index: snapshot.last_included.index,
             snapshot_bytes: snapshot.data.len() as u64,
             log_bytes: 0,
-            waiting: Waiting::default(),
+            replies: Replies::new(),
             transport: Transport::new(identity.clone(), inputs),
             senders: HashMap::new(),
             writes,
             written,
-            unfinished: VecDeque::new(),
+            unwritten: 0,
+            disk_wait: Duration::ZERO,
+            shutdown_wait: None,
         })
     }
 
-    pub async fn run(mut self, mut queue: mpsc::Receiver<Input>) -> Result<()> {
+    pub async fn run(
+        mut self,
+        mut queue: mpsc::Receiver<Input>,
+        shutdown: impl Future<Output = ()>,
+    ) -> Result<()> {
         let mut ticks = tokio::time::interval(TICK);
         // After a pause, a burst of ticks would start a needless election. With leases, drop none.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut inputs, mut durable, mut write_ticks) = (Vec::new(), 0, 0);
-        loop {
+        let (mut inputs, mut shutdown) = (Vec::new(), pin!(shutdown));
+        while !self.has_ended() {
             tokio::select! {
                 // Inputs that arrive together share one `Ready`.
                 _ = queue.recv_many(&mut inputs, 256) => {
                     inputs.drain(..).try_for_each(|input| self.handle(input))?;
                 }
                 result = self.written.recv() => {
-                    durable = result.context("the writer has ended")??;
-                    write_ticks = 0;
+                    self.finish_writes(result.context("the writer has ended")??)?;
                 }
-                _ = ticks.tick() => {
-                    self.raft.tick()?;
-                    self.waiting.forget_abandoned();
-                    write_ticks += u32::from(self.unfinished.iter().any(|it| it.must_sync));
-                    ensure!(write_ticks < MAX_WRITE_TICKS, "the disk does not respond");
+                _ = ticks.tick() => self.tick()?,
+                () = &mut shutdown, if self.shutdown_wait.is_none() => {
+                    self.shutdown_wait = Some(Duration::ZERO);
                 }
             }
-            self.finish_readies(durable)?;
-            self.begin_readies()?;
+            self.handle_readies()?;
         }
+        self.close(queue).await
+    }
+
+    fn tick(&mut self) -> Result<()> {
+        self.raft.tick()?;
+        // A node that is cut off would keep the callers that have left.
+        self.replies
+            .retain(|it| !it.is_closed(), |it| !it.1.is_closed());
+        self.watch()
     }
 
     fn handle(&mut self, input: Input) -> Result<()> {
@@ -140,52 +161,47 @@ impl Node {
         Ok(())
     }
 
-    /// Takes the new work, and does all of it that need not wait for a write.
-    fn begin_readies(&mut self) -> Result<()> {
+    /// Queues each write, and does all other work at once.
+    fn handle_readies(&mut self) -> Result<()> {
         while let Some(mut ready) = self.raft.ready()? {
-            self.send(ready.messages.drain(..));
-            if ready.must_sync || ready.hard_state.is_some() {
-                let write = Write::Ready {
-                    snapshot: ready.snapshot.as_deref().cloned(),
-                    entries: take(&mut ready.entries),
-                    hard_state: ready.hard_state,
-                    must_sync: ready.must_sync,
+            if let Some(write) = self.raft.take_write(&mut ready)? {
+                let data = Write::Ready {
+                    snapshot: write.snapshot().cloned(),
+                    entries: write.entries,
+                    hard_state: write.hard_state,
                 };
-                self.write(ready.number, write);
+                self.write(data, Some(write.ticket));
             }
-            for entry in take(&mut ready.committed_entries).iter().flatten() {
+            self.send(ready.messages.drain(..));
+            for entry in ready.committed_entries.iter().flatten() {
                 self.apply(entry)?;
             }
-            for read in &ready.read_states {
-                self.waiting.answer_read(read, &self.state);
-            }
+            ready.read_states.iter().for_each(|it| self.answer_read(it));
             self.snapshot_if_due(&ready);
-            // This program requests no transfers, so `transfer_outcomes` is empty.
-            self.unfinished.push_back(ready);
-        }
-        Ok(())
-    }
-
-    /// Does the work that has waited for the writes up to the `Ready` with the number `durable`.
-    fn finish_readies(&mut self, durable: u64) -> Result<()> {
-        // A `Ready` without `must_sync` waits only for those before it.
-        let is_finished = |ready: &Ready| ready.number <= durable || !ready.must_sync;
-        while self.unfinished.front().is_some_and(|it| is_finished(it))
-            && let Some(mut ready) = self.unfinished.pop_front()
-        {
-            self.raft.persisted(ready.number)?;
-            self.send(ready.messages_after_persist.drain(..));
-            if let Some(snapshot) = &ready.snapshot {
-                self.restore(snapshot)?;
-            }
+            // `watch` repeats a failed transfer, so it needs no `transfer_outcomes`.
             self.raft.recycle(ready);
         }
         Ok(())
     }
 
-    fn write(&self, number: u64, write: Write) {
+    /// Does the work that has waited for these writes.
+    fn finish_writes(&mut self, tickets: Vec<Ticket>) -> Result<()> {
+        self.unwritten -= tickets.len();
+        self.disk_wait = Duration::ZERO;
+        let mut messages = Vec::new();
+        for ticket in tickets {
+            if let Some(snapshot) = self.raft.written(ticket, &mut messages)? {
+                self.restore(&snapshot)?;
+            }
+        }
+        self.send(messages);
+        Ok(())
+    }
+
+    fn write(&mut self, write: Write, ticket: Option<Ticket>) {
+        self.unwritten += usize::from(ticket.is_some());
         // If the writer has ended, `run` receives the reason.
-        drop(self.writes.send((number, write)));
+        drop(self.writes.send((write, ticket)));
     }
 
     fn address(&self, id: NodeId) -> Option<&String> {
@@ -210,7 +226,7 @@ impl Node {
         let mut reply = Reply::done(None);
         match &entry.payload {
             Payload::Data(data) if data.is_empty() => {} // The first entry of a new leader.
-            Payload::Data(data) => self.state.apply(data)?,
+            Payload::Data(data) => self.state.apply(data, &mut self.state_bytes)?,
             Payload::Change(change) => match self.raft.apply_conf_change(change) {
                 Ok(_) => {
                     self.state.change_members(change)?;
@@ -222,15 +238,20 @@ impl Node {
             },
         }
         self.log_bytes += entry.size_bytes();
-        self.waiting.entry_applied(entry.id, &reply);
+        for (caller, outcome) in self.replies.applied(entry.id) {
+            answer(caller, reply.if_applied(outcome));
+        }
         Ok(self.raft.applied(entry.index())?)
     }
 
     fn restore(&mut self, snapshot: &Snapshot) -> Result<()> {
         self.state = State::decode(&*snapshot.data)?;
+        self.state_bytes = self.state.bytes();
         self.applied = snapshot.applied();
         self.note_snapshot(snapshot);
-        self.waiting.snapshot_restored(self.applied.id());
+        for (caller, outcome) in self.replies.restored(self.applied.id()) {
+            answer(caller, Reply::default().if_applied(outcome));
+        }
         eprintln!("restored a snapshot of {} bytes", snapshot.data.len());
         Ok(self.raft.applied(self.applied.index())?)
     }
@@ -245,9 +266,9 @@ impl Node {
         if is_wanted || self.log_bytes > self.snapshot_bytes.max(MIN_LOG_BYTES) {
             let snapshot = self.applied.snapshot(self.state.encode_to_vec());
             // The entries after the previous snapshot stay, for peers that are a little behind.
-            self.write(ready.number, Write::Compact(self.snapshot_index));
+            self.write(Write::Compact(self.snapshot_index), None);
             self.note_snapshot(&snapshot);
-            self.write(ready.number, Write::Snapshot(snapshot));
+            self.write(Write::Snapshot(snapshot), None);
         }
     }
 

@@ -3,16 +3,32 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use almadia::Bytes;
-use anyhow::{Result, ensure};
+use almadia::{Bytes, LogIndex, ReadDropped};
+use anyhow::{Context, Result, ensure};
+use prost::Message as _;
 use tonic::transport::Endpoint;
 
 include!(concat!(env!("OUT_DIR"), "/store.Store.rs"));
+
+pub const MAX_REQUEST_BYTES: usize = 256 << 10;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
     #[prost(oneof = "Operation", tags = "1, 2, 3, 4, 5")]
     pub operation: Option<Operation>,
+}
+
+impl Request {
+    /// Returns the reply to a request that no node accepts.
+    pub fn check(&self) -> Result<(), Reply> {
+        match self.operation.is_some() && self.encoded_len() <= MAX_REQUEST_BYTES {
+            true => Ok(()),
+            false => Err(Reply::failed(
+                Outcome::Invalid,
+                "the request is empty or too large",
+            )),
+        }
+    }
 }
 
 impl From<Operation> for Request {
@@ -85,6 +101,23 @@ impl Reply {
         }
     }
 
+    /// Returns this result of a proposal, or the reason why there is none.
+    pub fn if_applied(&self, outcome: almadia::Outcome) -> Self {
+        use almadia::Outcome::{Applied, Dropped, Unknown};
+        match outcome {
+            Applied => self.clone(),
+            Dropped => Self::failed(Outcome::Retry, "another leader has replaced the entry"),
+            Unknown => Self::failed(Outcome::Unknown, "a snapshot has replaced the entry"),
+        }
+    }
+
+    pub fn of_read(outcome: Result<LogIndex, ReadDropped>, value: Option<&String>) -> Self {
+        match outcome {
+            Ok(_) => Self::done(value.cloned()),
+            Err(dropped) => Self::failed(Outcome::Retry, dropped),
+        }
+    }
+
     pub fn failed(outcome: Outcome, reason: impl ToString) -> Self {
         Self {
             outcome: outcome.into(),
@@ -112,7 +145,9 @@ pub type Delivered = ();
 
 /// Returns the settings for a connection to an address such as `127.0.0.1:7001`.
 pub fn endpoint(address: &str) -> Result<Endpoint> {
-    let socket: SocketAddr = address.parse()?;
+    let socket: SocketAddr = address
+        .parse()
+        .with_context(|| format!("{address:?} is not an IP address with a port"))?;
     let is_reachable = !socket.ip().is_unspecified() && socket.port() != 0;
     ensure!(is_reachable, "no peer can connect to {address}");
     // Without pings, a stream to a machine that has lost its power would stay open for minutes.

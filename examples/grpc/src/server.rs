@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, mem};
 
 use almadia::{ConfState, LogId, Message, NodeId, Snapshot};
 use almadia_proto::Decode;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::Server;
@@ -20,8 +21,25 @@ use crate::rpc::store_server::{Store, StoreServer};
 use crate::rpc::{Chunk, Delivered, Member, Outcome, Reply, Request, endpoint};
 use crate::state::State;
 
-const MAX_REQUEST_BYTES: usize = 256 << 10;
+/// A message has either the state with its members, or about 1 MiB of entries.
+const EXTRA_MESSAGE_BYTES: u64 = 4 << 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy)]
+pub struct Limits {
+    /// The leader refuses puts above this size of all keys and values. It also limits the snapshots
+    /// that a node receives, so it must be the same on all nodes.
+    pub max_state_bytes: u64,
+    /// A node stops if no write ends in this time. Otherwise its queues would grow without a limit.
+    pub write_timeout: Duration,
+}
+
+impl Limits {
+    pub const DEFAULT: Self = Self {
+        max_state_bytes: 1 << 30,
+        write_timeout: Duration::from_secs(60),
+    };
+}
 
 /// The facts about a node that never change. They are stored in its log.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -76,44 +94,67 @@ pub fn create(
     Log::create(directory, &identity.encode_to_vec(), &first)
 }
 
-/// Runs a node until it fails. The run loop reads from the disk, so await this in `main`, which
-/// has a thread of its own.
-pub async fn serve(log: Arc<Log>) -> Result<()> {
+/// Runs a node until it fails, or until `shutdown` ends. The run loop reads from the disk, so await
+/// this in `main`, which has a thread of its own.
+pub async fn serve(
+    log: Arc<Log>,
+    limits: Limits,
+    shutdown: impl Future<Output = ()>,
+) -> Result<()> {
+    // redb rejects a value above 3 GiB.
+    ensure!(
+        limits.max_state_bytes <= 2 << 30,
+        "max_state_bytes is above 2 GiB"
+    );
     let identity = Arc::new(Identity::decode(log.identity()?)?);
     let (inputs, queue) = mpsc::channel(1024);
-    let node = Node::start(log, &identity, inputs.clone())?;
+    let node = Node::start(log, &identity, limits, inputs.clone())?;
+    let address = identity.address.parse()?;
+    let service = Service {
+        identity,
+        inputs: inputs.clone(),
+        max_message_bytes: limits.max_state_bytes + EXTRA_MESSAGE_BYTES,
+    };
+    let has_ended = async move { inputs.closed().await };
     let server = Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
-        .serve(
-            identity.address.parse()?,
-            StoreServer::new(Service { identity, inputs }),
-        );
-    tokio::select! {
-        result = node.run(queue) => result,
-        result = tokio::spawn(server) => {
+        .serve_with_shutdown(address, StoreServer::new(service), has_ended);
+    let mut server = tokio::spawn(server);
+    let mut run = pin!(node.run(queue, shutdown));
+    let result = tokio::select! {
+        result = &mut run => result,
+        // The server ends without an error only after the loop has closed its queue.
+        result = &mut server => {
             result?.context("cannot listen")?;
-            bail!("the server has ended")
+            return run.await;
         }
-    }
+    };
+    // The last replies are still on their way.
+    drop(tokio::time::timeout(Duration::from_secs(1), &mut server).await);
+    server.abort();
+    result
 }
 
 struct Service {
     identity: Arc<Identity>,
     inputs: mpsc::Sender<Input>,
+    max_message_bytes: u64,
 }
 
 #[tonic::async_trait]
 impl Store for Service {
     async fn call(&self, request: tonic::Request<Request>) -> Result<Response<Reply>, Status> {
-        let fits = request.get_ref().encoded_len() <= MAX_REQUEST_BYTES;
-        let Some(operation) = request.into_inner().operation.filter(|_| fits) else {
-            let reason = "the request is empty or too large";
-            return Ok(Reply::failed(Outcome::Invalid, reason).into());
-        };
+        let request = request.into_inner();
+        if let Err(reply) = request.check() {
+            return Ok(reply.into());
+        }
+        let operation = request.operation.expect("it is checked");
         let (caller, reply) = oneshot::channel();
         let input = Input::Request(operation, caller);
         if self.inputs.try_send(input).is_err() {
-            return Ok(Reply::failed(Outcome::Retry, "the node is overloaded").into());
+            return Ok(
+                Reply::failed(Outcome::Retry, "the node is overloaded or has stopped").into(),
+            );
         }
         // A replaced leader may never learn what has become of its entries.
         let reply = match tokio::time::timeout(REQUEST_TIMEOUT, reply).await {
@@ -128,13 +169,22 @@ impl Store for Service {
         request: tonic::Request<Streaming<Chunk>>,
     ) -> Result<Response<Delivered>, Status> {
         let (mut chunks, mut bytes) = (request.into_inner(), Vec::new());
-        while let Some(chunk) = chunks.message().await? {
+        let stopped = || Status::unavailable("the node has stopped");
+        while let Some(chunk) = tokio::select! {
+            chunk = chunks.message() => chunk?,
+            () = self.inputs.closed() => return Err(stopped()),
+        } {
             if chunk.cluster != self.identity.cluster {
                 eprintln!(
                     "{} belongs to the cluster {:?}",
                     chunk.sender, chunk.cluster
                 );
                 return Err(Status::permission_denied("this is another cluster"));
+            }
+            if (bytes.len() + chunk.bytes.len()) as u64 > self.max_message_bytes {
+                return Err(Status::resource_exhausted(
+                    "the message is above max_state_bytes",
+                ));
             }
             bytes.extend_from_slice(&chunk.bytes);
             // A stream can end at any point, so only this mark shows that a message is complete.
@@ -143,7 +193,7 @@ impl Store for Service {
                     .map_err(|error| Status::invalid_argument(error.to_string()))?;
                 let input = Input::Message(message, chunk.sender);
                 let queued = self.inputs.send(input).await;
-                queued.map_err(|_| Status::unavailable("the node has stopped"))?;
+                queued.map_err(|_| stopped())?;
             }
         }
         match bytes.is_empty() {

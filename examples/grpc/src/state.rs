@@ -21,18 +21,31 @@ pub struct State {
     pub removed: Vec<u64>,
 }
 
+/// Returns a bound for the size of a key and its value in a snapshot.
+pub fn pair_bytes(key: &str, value: &str) -> u64 {
+    (key.len() + value.len() + 12) as u64
+}
+
 impl State {
-    /// Applies a committed command. An error stops the node: if it skipped a command that its
-    /// peers understand, its state would differ from theirs.
-    pub fn apply(&mut self, command: &Bytes) -> Result<()> {
+    /// Returns the sum of `pair_bytes`.
+    pub fn bytes(&self) -> u64 {
+        self.values.iter().map(|it| pair_bytes(it.0, it.1)).sum()
+    }
+
+    /// Applies a committed command, and updates the result of `bytes`. An error stops the node: if
+    /// it skipped a command that its peers understand, its state would differ from theirs.
+    pub fn apply(&mut self, command: &Bytes, bytes: &mut u64) -> Result<()> {
         let Some(Operation::Put(Put { key, value })) = Request::decode(&**command)?.operation
         else {
             bail!("the log contains an unknown command");
         };
-        match value {
-            Some(value) => self.values.insert(key, value),
-            None => self.values.remove(&key),
-        };
+        if let Some(old) = self.values.remove(&key) {
+            *bytes -= pair_bytes(&key, &old);
+        }
+        if let Some(value) = value {
+            *bytes += pair_bytes(&key, &value);
+            self.values.insert(key, value);
+        }
         Ok(())
     }
 

@@ -1,12 +1,12 @@
 //! Checks the requests of clients, and passes them to the Raft node.
 
-use almadia::{LogId, MemberChange, MembershipChange, NodeId, ProposeError, RoleKind};
+use almadia::{LogId, MemberChange, MembershipChange, NodeId, ProposeError, ReadState, RoleKind};
 use prost::Message;
 
-use super::Node;
+use super::{Caller, Node};
 use crate::rpc::Outcome::{Invalid, Retry};
-use crate::rpc::{Operation, Reply, Request, endpoint};
-use crate::waiting::{Caller, answer};
+use crate::rpc::{MAX_REQUEST_BYTES, Operation, Put, Reply, Request, endpoint};
+use crate::state::pair_bytes;
 
 /// Limits the queue of a leader whose disk is slower than those of its followers.
 const MAX_UNAPPLIED_ENTRIES: u64 = 1024;
@@ -15,15 +15,18 @@ const MAX_LAG_ENTRIES: u64 = 100;
 
 impl Node {
     pub(super) fn request(&mut self, operation: Operation, caller: Caller) {
+        if let Some(reason) = self.refusal() {
+            return answer(caller, Reply::failed(Retry, reason));
+        }
         let proposed = match operation {
             Operation::Get(key) => return self.read(key, caller),
-            Operation::Put(_) => self.propose(operation),
+            Operation::Put(put) => self.propose(put),
             Operation::AddLearner(it) => self.change(MemberChange::AddLearner, it.id, it.address),
             Operation::Promote(id) => self.change(MemberChange::AddVoter, id, String::new()),
             Operation::Remove(id) => self.change(MemberChange::Remove, id, String::new()),
         };
         match proposed {
-            Ok(id) => self.waiting.add_proposal(id, caller),
+            Ok(id) => self.replies.add_proposal(id, caller),
             Err(reply) => {
                 let leader = self.raft.leader().and_then(|it| self.address(it)).cloned();
                 answer(caller, Reply { leader, ..reply });
@@ -32,20 +35,45 @@ impl Node {
     }
 
     fn read(&mut self, key: String, caller: Caller) {
-        let context = self.waiting.next_context();
-        match self.raft.read_index(context.clone()) {
-            Ok(()) => self.waiting.add_read(context, key, caller),
-            Err(error) => answer(caller, Reply::failed(Retry, error)),
+        let request = |context| self.raft.read_index(context);
+        if let Err(((_, caller), error)) = self.replies.add_read((key, caller), request) {
+            answer(caller, Reply::failed(Retry, error));
         }
     }
 
-    fn propose(&mut self, operation: Operation) -> Result<LogId, Reply> {
-        if self.raft.last_log().index.since(self.applied.index()) >= MAX_UNAPPLIED_ENTRIES {
+    pub(super) fn answer_read(&mut self, read: &ReadState) {
+        if let Some((key, caller)) = self.replies.take_read(&read.context) {
+            answer(
+                caller,
+                Reply::of_read(read.outcome, self.state.values.get(&key)),
+            );
+        }
+    }
+
+    fn propose(&mut self, put: Put) -> Result<LogId, Reply> {
+        let unapplied = self.raft.last_log().index.since(self.applied.index());
+        if unapplied >= MAX_UNAPPLIED_ENTRIES {
             return Err(Reply::failed(Retry, "the node is overloaded"));
         }
+        if self.raft.role() == RoleKind::Leader {
+            self.check_room(&put, unapplied)?;
+        }
         // With its operation, a request is never empty, unlike the first entry of a leader.
-        let command = Request::from(operation).encode_to_vec();
+        let command = Request::from(Operation::Put(put)).encode_to_vec();
         self.raft.propose("", command).map_err(rejected)
+    }
+
+    /// Keeps the state small enough for a snapshot. Each unapplied entry can be the largest put.
+    fn check_room(&self, put: &Put, unapplied: u64) -> Result<(), Reply> {
+        let Some(value) = &put.value else {
+            return Ok(());
+        };
+        let most = unapplied * (MAX_REQUEST_BYTES as u64 + pair_bytes("", ""));
+        if self.state_bytes + most + pair_bytes(&put.key, value) <= self.limits.max_state_bytes {
+            return Ok(());
+        }
+        let outcome = if unapplied == 0 { Invalid } else { Retry };
+        Err(Reply::failed(outcome, "the store is full"))
     }
 
     fn change(
@@ -97,6 +125,11 @@ impl Node {
         };
         Err(Reply::failed(outcome, reason))
     }
+}
+
+/// Sends the reply, unless the caller has left.
+pub(super) fn answer(caller: Caller, reply: Reply) {
+    drop(caller.send(reply));
 }
 
 /// A rejected proposal is not in the log.

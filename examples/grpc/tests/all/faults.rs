@@ -1,6 +1,5 @@
 //! Kills, pauses and replaces processes under load, and checks that the history is linearizable.
 
-use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -9,7 +8,7 @@ use grpc_store::rpc::{Operation, Outcome};
 
 use crate::cluster::{Cluster, eventually, put};
 use crate::linearizable::Operation::{Read, Write};
-use crate::linearizable::{Event, Verdict, check};
+use crate::linearizable::{Event, is_linearizable};
 
 const KEYS: usize = 3;
 /// These values together exceed the 4 MiB that gRPC allows in a message.
@@ -37,8 +36,8 @@ async fn load(address: String, client: u64, start: Instant, history: Arc<Mutex<H
         let reply = connection.call(&operation).await;
         let (outcome, ended) = (reply.outcome(), start.elapsed());
         let event = match (outcome, is_writer) {
-            (Outcome::Done, true) => Some((Write(Some(value)), Some(ended))),
-            (Outcome::Unknown, true) => Some((Write(Some(value)), None)),
+            (Outcome::Done, true) => Some((Write(value), Some(ended))),
+            (Outcome::Unknown, true) => Some((Write(value), None)),
             (Outcome::Done, false) => {
                 Some((Read(reply.text.map(|it| it.parse().unwrap())), Some(ended)))
             }
@@ -61,21 +60,6 @@ async fn load(address: String, client: u64, start: Instant, history: Arc<Mutex<H
         let pause = if outcome == Outcome::Done { 10 } else { 50 };
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
-}
-
-fn verdict(mut events: Vec<Event>) -> Verdict {
-    // A write without a reply that no read has seen can count as lost. This keeps the search small.
-    let seen: HashSet<_> = events
-        .iter()
-        .filter_map(|it| match it.operation {
-            Read(value) => value,
-            _ => None,
-        })
-        .collect();
-    events.retain(|it| {
-        it.ended.is_some() || matches!(it.operation, Write(Some(value)) if seen.contains(&value))
-    });
-    check(events, Duration::from_secs(120))
 }
 
 fn large_value(number: usize) -> String {
@@ -165,7 +149,7 @@ async fn clients_see_one_copy() {
             .iter()
             .filter(|it| matches!(it.operation, Read(Some(_))));
         assert!(reads.count() > 10);
-        assert_eq!(verdict(events.clone()), Verdict::Linearizable);
+        assert!(is_linearizable(events));
         println!("{} operations are linearizable", events.len());
 
         // The same history with one stale read shows that the check can fail.
@@ -175,9 +159,6 @@ async fn clients_see_one_copy() {
             began: now,
             ended: Some(now),
         };
-        assert_eq!(
-            verdict([events, &[stale][..]].concat()),
-            Verdict::Impossible
-        );
+        assert!(!is_linearizable(&[events, &[stale][..]].concat()));
     }
 }

@@ -1,23 +1,21 @@
 //! Single rules of the store, each with one or two nodes.
 
-use std::sync::{Arc, mpsc};
 use std::time::Duration;
-use std::{iter, thread};
 
 use almadia::{Body, ConfState, LogId, Message, NodeId, Snapshot, Term};
 use almadia_proto::Encode;
 use grpc_store::client::{self, Connection};
-use grpc_store::log::{Log, Write};
+use grpc_store::log::Log;
 use grpc_store::rpc::store_client::StoreClient;
 use grpc_store::rpc::{Chunk, Member, Operation, Outcome, Put, endpoint};
-use grpc_store::server;
+use grpc_store::server::Limits;
 use grpc_store::state::State;
 use prost::Message as _;
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::Code;
 
 use crate::cluster::{Cluster, eventually, put};
+use crate::limits::Local;
 use crate::log::ready;
 
 #[tokio::test]
@@ -153,24 +151,15 @@ async fn a_leader_without_a_quorum_answers_unknown() {
 #[tokio::test]
 async fn a_write_waits_for_the_disks_of_the_leader_and_of_the_follower() {
     let cluster = Cluster::create(2);
-    let logs = [1, 2].map(|id| Arc::new(Log::open(&cluster.directory(id)).unwrap()));
-    for log in &logs {
-        tokio::spawn(server::serve(log.clone()));
-    }
+    let nodes = [1, 2].map(|id| Local::start(&cluster, id, Limits::DEFAULT));
     let addresses = [1, 2].map(|id| cluster.addresses[&id].clone());
     let write = async || {
         let reply = client::call(&addresses, &put("key", "value")).await;
         (reply.outcome() == Outcome::Done).then_some(())
     };
-    for log in logs {
+    for node in &nodes {
         eventually("a write", write).await;
-        // redb allows one writing transaction. This one stays open until `release` is dropped.
-        let (release, released) = mpsc::channel::<&Write>();
-        let (report, is_open) = oneshot::channel();
-        thread::spawn(move || {
-            log.write(iter::once_with(|| report.send(())).flat_map(|_| &released))
-        });
-        is_open.await.unwrap();
+        let release = node.stall().await;
         let result = timeout(Duration::from_secs(1), write()).await;
         assert_ne!(result, Ok(Some(())));
         drop(release);

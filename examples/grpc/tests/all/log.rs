@@ -1,6 +1,6 @@
 //! The storage suite of `almadia-harness`, and the rules of the log that it does not check.
 
-use std::slice;
+use std::{fs, slice};
 
 use almadia::{
     ConfState, Entry, HardState, LogId, LogIndex, NodeId, Payload, Snapshot, Storage, Term,
@@ -35,7 +35,6 @@ impl Subject for Redb {
             snapshot: write.snapshot,
             entries: write.entries,
             hard_state: write.hard_state,
-            must_sync: write.must_sync,
         });
         Ok(log.write(&Vec::from_iter(writes))?)
     }
@@ -76,7 +75,6 @@ pub fn ready(snapshot: Option<Snapshot>, entries: Vec<Entry>, commit: u64) -> Wr
         snapshot,
         entries: vec![entries.into()],
         hard_state: Some(hard_state),
-        must_sync: true,
     }
 }
 
@@ -123,4 +121,53 @@ fn each_start_has_another_number_also_after_a_crash() {
         Log::open(crash.place.path()).unwrap().starts,
         log.starts + 1
     );
+}
+
+/// redb must neither return the changed value, nor go back to the commit before it.
+#[test]
+fn a_log_with_a_damaged_write_does_not_open() {
+    for (damaged, has_crashed) in [
+        ("first", true),
+        ("last", true),
+        ("first", false),
+        ("last", false),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("log.redb");
+        Log::create(directory.path(), b"", &snapshot(1)).unwrap();
+        let log = Log::open(directory.path()).unwrap();
+        for (index, name) in [(2, "first"), (3, "last")] {
+            let entry = Entry {
+                id: LogId::new(1, index),
+                payload: Payload::Data(format!("{name} command").into()),
+                context: "".into(),
+            };
+            log.write([&ready(None, vec![entry], 1)]).unwrap();
+        }
+        let at_crash = fs::read(&file).unwrap();
+        drop(log);
+        let mut bytes = if has_crashed {
+            at_crash
+        } else {
+            fs::read(&file).unwrap()
+        };
+        fs::write(&file, &bytes).unwrap();
+        assert_eq!(
+            Log::open(directory.path()).unwrap().last_index(),
+            Ok(LogIndex(3))
+        );
+
+        let text = format!("{damaged} command");
+        while let Some(at) = bytes
+            .windows(text.len())
+            .position(|it| it == text.as_bytes())
+        {
+            bytes[at] ^= 1;
+        }
+        fs::write(&file, &bytes).unwrap();
+        let error = Log::open(directory.path())
+            .err()
+            .expect("the damage is found");
+        assert!(error.to_string().contains("corrupted"), "{error}");
+    }
 }
