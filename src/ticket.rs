@@ -45,8 +45,8 @@ impl PendingWrite {
     }
 }
 
-/// The report that one [`PendingWrite`] is durable. It is valid only for the node that has made it, and not
-/// after a restart of that node.
+/// The report that one [`PendingWrite`] is durable. It is valid only for the node that has made it,
+/// and not after a restart of that node.
 #[derive(Debug)]
 #[must_use = "return the ticket with `RawNode::written`; otherwise the node waits forever"]
 pub struct Ticket {

@@ -13,6 +13,7 @@
 //! * Write 1 is acknowledged. But write 2 will still replace A with B on the disk. So the entry at
 //!   index 5 is durable only after write 3.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
@@ -76,19 +77,48 @@ impl Hash for Samples {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
+/// What waits for a write. Boxed to save memory, because an idle node has nothing of it.
+#[derive(Clone, Debug, Default, Eq)]
+struct Waiting(Option<Box<Waiters>>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Waiters {
+    /// Messages that wait for the write of the `Ready` with this number.
+    messages: VecDeque<(u64, Message)>,
+    /// The index of the last membership change that has waited for a write.
+    change: LogIndex,
+}
+
+impl Waiting {
+    /// Returns the content, unless the box is only kept for its memory.
+    fn content(&self) -> Option<&Waiters> {
+        let is_used = |it: &&Waiters| !it.messages.is_empty() || it.change != LogIndex::ZERO;
+        self.0.as_deref().filter(is_used)
+    }
+}
+
+impl PartialEq for Waiting {
+    fn eq(&self, other: &Self) -> bool {
+        self.content() == other.content()
+    }
+}
+
+impl Hash for Waiting {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.content().hash(state);
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Durability {
     writes: VecDeque<Write>,
-    /// Messages that wait for the write of the `Ready` with this number.
-    held: VecDeque<(u64, Message)>,
+    waiting: Waiting,
     last_number: u64,
     /// The current log is durable up to this index.
     log: LogIndex,
     vote: Vote,
     /// After a crash, the stored commit index is at least this value.
     commit_index: LogIndex,
-    /// The index of the last membership change that has waited for a write.
-    awaited_change: LogIndex,
 }
 
 impl Durability {
@@ -97,12 +127,11 @@ impl Durability {
     pub(crate) const fn at_start(log: LogIndex, vote: Vote, commit_index: LogIndex) -> Self {
         Self {
             writes: VecDeque::new(),
-            held: VecDeque::new(),
+            waiting: Waiting(None),
             last_number: 0,
             log,
             vote,
             commit_index,
-            awaited_change: LogIndex::ZERO,
         }
     }
 
@@ -136,14 +165,17 @@ impl Durability {
 
     /// Notes that the change at this index waits until [`change_limit`](Self::change_limit) reaches
     /// it.
-    pub(crate) const fn withhold_change(&mut self, index: LogIndex) {
-        self.awaited_change = index;
+    pub(crate) fn withhold_change(&mut self, index: LogIndex) {
+        self.waiting.0.get_or_insert_default().change = index;
     }
 
     /// Returns whether a change waits for a write.
     #[inline]
     pub(crate) fn withholds_change(&self, config: &Config) -> bool {
-        self.commit_index < self.awaited_change && self.change_limit(config) < self.awaited_change
+        let waiters = self.waiting.0.as_ref();
+        waiters.is_some_and(|it| {
+            self.commit_index < it.change && self.change_limit(config) < it.change
+        })
     }
 
     pub(crate) fn is_writing(&self) -> bool {
@@ -153,31 +185,43 @@ impl Durability {
     /// Frees unused buffer memory.
     pub(crate) fn give_back_buffers(&mut self) {
         give_back_all(&mut self.writes);
-        give_back_all(&mut self.held);
+        if let Some(waiters) = &mut self.waiting.0 {
+            give_back_all(&mut waiters.messages);
+        }
+        if self.waiting.content().is_none() {
+            self.waiting.0 = None;
+        }
     }
 
     /// Takes messages, and keeps them until all current writes are durable. There must be one.
     pub(crate) fn hold(&mut self, messages: &mut Vec<Message>) {
         let number = self.writes.back().map_or(0, |write| write.number);
         for message in messages.drain(..) {
-            if self.held.len() == MAX_HELD_MESSAGES {
-                self.held.pop_front();
-            } else if self.held.capacity() == 0 {
+            let held = &mut self.waiting.0.get_or_insert_default().messages;
+            if held.len() == MAX_HELD_MESSAGES {
+                held.pop_front();
+            } else if held.capacity() == 0 {
                 // Most nodes never have a second one.
-                self.held.reserve_exact(1);
+                held.reserve_exact(1);
             }
-            self.held.push_back((number, message));
+            held.push_back((number, message));
         }
     }
 
     pub(crate) fn holds_messages(&self) -> bool {
-        !self.held.is_empty()
+        self.waiting
+            .0
+            .as_ref()
+            .is_some_and(|it| !it.messages.is_empty())
     }
 
     /// Moves the messages that wait for the writes up to this number into `messages`.
     pub(crate) fn release(&mut self, number: u64, messages: &mut Vec<Message>) {
-        while let Some((_, message)) = pop_front_if(&mut self.held, |it| it.0 <= number) {
-            messages.push(message);
+        if let Some(Waiters { messages: held, .. }) = self.waiting.0.as_deref_mut() {
+            while let Some((_, message)) = pop_front_if(held, |it| it.0 <= number) {
+                messages.push(message);
+            }
+            give_back(held);
         }
     }
 

@@ -16,7 +16,7 @@ use crate::tuning::{
     CHECKSUM_PAUSE_FACTOR, COMPARISON_DELAY_TICKS, COMPARISON_PAUSE_FACTOR, ELECTION_TICKS,
 };
 
-/// The jobs of this host that read data to verify, whoever has asked for them.
+/// The jobs of this host that read data to verify, for any caller.
 #[derive(Default)]
 pub(in crate::group) struct ChecksumJobs {
     pub(in crate::group) running: usize,
