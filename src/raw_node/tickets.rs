@@ -11,7 +11,7 @@ use crate::error::AcknowledgeError;
 use crate::message::Message;
 use crate::ready::Ready;
 use crate::storage::Storage;
-use crate::ticket::{Ticket, Write};
+use crate::ticket::{PendingWrite, Ticket};
 use crate::types::HardState;
 
 impl<S: Storage> RawNode<S> {
@@ -26,7 +26,10 @@ impl<S: Storage> RawNode<S> {
     /// # Errors
     ///
     /// Returns an error if the `Ready` is not the latest one of this node. It is then unchanged.
-    pub fn take_write(&mut self, ready: &mut Ready) -> Result<Option<Write>, AcknowledgeError> {
+    pub fn take_write(
+        &mut self,
+        ready: &mut Ready,
+    ) -> Result<Option<PendingWrite>, AcknowledgeError> {
         self.raft.take_write(ready)
     }
 
@@ -38,7 +41,7 @@ impl<S: Storage> RawNode<S> {
         self.raft.returned_hard_state()
     }
 
-    /// Reports that a [`Write`] is durable, and that the storage returns it. Return the tickets in
+    /// Reports that a [`PendingWrite`] is durable, and that the storage returns it. Return the tickets in
     /// the order of their writes.
     ///
     /// Adds the messages that have waited for the write to `messages`. If it returns a snapshot,

@@ -8,7 +8,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle, ThreadId};
 
 use almadia::multi::{Change, GroupId, Writes};
-use almadia::{ConfState, LogIndex, LogWrite, Snapshot, Ticket, Write};
+use almadia::{ConfState, LogIndex, LogWrite, PendingWrite, Snapshot, Ticket};
 use almadia_proto::Encode;
 
 use crate::files::AnyFiles;
@@ -294,7 +294,7 @@ impl Wal {
     pub fn write_node(
         &self,
         group: GroupId,
-        write: Write,
+        write: PendingWrite,
         done: impl FnOnce(Result<Ticket, WalError>) + Send + 'static,
     ) {
         let batch = values::node_write(group, write.snapshot(), &write.entries, write.hard_state);

@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 
 use almadia::{
-    Applied, ConfState, Config, LogId, LogIndex, NodeId, RawNode, Snapshot, Storage, Write,
+    Applied, ConfState, Config, LogId, LogIndex, NodeId, PendingWrite, RawNode, Snapshot, Storage,
 };
 use almadia_wal::{GroupId, Wal, WalError, WalStorage};
 
@@ -38,7 +38,7 @@ impl Node {
         node
     }
 
-    fn next_write(&mut self) -> Option<Write> {
+    fn next_write(&mut self) -> Option<PendingWrite> {
         let mut write = None;
         while write.is_none() {
             let mut ready = self.raft.ready().unwrap()?;
@@ -62,7 +62,7 @@ impl Node {
         }
     }
 
-    fn propose(&mut self) -> Write {
+    fn propose(&mut self) -> PendingWrite {
         self.raft.propose("", "a command").unwrap();
         self.next_write().unwrap()
     }

@@ -80,6 +80,7 @@ impl<F: Files> Group<F> {
             // The Raft node sees only a command in a reset. Without this commit index, it would ask
             // the lost members for votes after a restart.
             ready.must_sync = true;
+            ready.hard_state = Some(self.node.hard_state_for_compaction());
             self.roster.unstored_reset = Some(number);
         }
         ready.must_sync |= self.stores_commits && ready.hard_state.is_some();
