@@ -98,12 +98,12 @@ pub trait Engine {
 
     /// Replaces the whole state of a group, which may have none yet, with an accepted snapshot, and
     /// stores [`Snapshot::applied`]. Also drop the keys that the group no longer owns. After a crash,
-    /// the set admits and restores the same snapshot again, unless the engine has kept it. If the
-    /// group has no state and the snapshot is refused now, the set requests a new one.
+    /// the set admits and restores the same snapshot again, unless the engine has kept it.
     ///
     /// # Errors
     ///
-    /// If the engine fails.
+    /// If the engine fails. If the group has no state yet, its range stays reserved: no other new
+    /// replica of this set gets a state from a snapshot until a restart, or until this one is removed.
     fn restore(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError>;
 
     /// Deletes the data and the position of a group, which may have none.

@@ -100,7 +100,7 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         let applied = Applied::from_parts_unchecked(CREATED, ConfState::of_voters(voters));
         let (snapshot, shared) = (applied.snapshot(data), &mut self.shared);
         // A group that has run for long without this machine can have split meanwhile.
-        if shared.transfers.is_idle()
+        if shared.transfers.may_admit(false)
             && shared.engine.admit(group, &snapshot, machine) == Admission::Accept
         {
             shared.engine.restore(group, &snapshot)?;
@@ -217,7 +217,11 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
 
     /// Stops a replica until the next start.
     pub(super) fn stop(&mut self, group: GroupId, reason: Halted) {
+        let is_restoring = self.shared.transfers.is_restoring(group);
         if let Some(replica) = self.take_running(group) {
+            if is_restoring && !replica.has_state() {
+                self.shared.transfers.unrestored.insert(group);
+            }
             self.note_halted(group, replica.node.id(), &reason);
         }
     }
@@ -251,6 +255,7 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         let Some(id) = running.or(self.absent.get(&group).map(|it| it.id)) else {
             return;
         };
+        self.shared.transfers.unrestored.remove(&group);
         let writes = &mut self.shared.writes;
         writes.add(group, Change::Clear);
         writes.record(group, id, Phase::Removed);

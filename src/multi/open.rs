@@ -110,13 +110,18 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
                 self.begin_with(group, id, (applied, voted), false);
             }
             (Phase::Restoring(snapshot), state) => {
+                let has_state = state.is_some();
                 match self.complete_restore(group, &snapshot, state) {
-                    Ok(None) => self.start_without_state(group, id, snapshot.conf_state),
-                    Ok(Some(applied)) => {
+                    Ok(applied) => {
                         self.shared.note_restored(group, id);
                         self.start(group, id, applied);
                     }
-                    Err(error) => self.note_halted(group, id, &halt(error)),
+                    Err(error) => {
+                        if !has_state {
+                            self.shared.transfers.unrestored.insert(group);
+                        }
+                        self.note_halted(group, id, &halt(error));
+                    }
                 }
             }
             (Phase::Running, Some(applied)) => self.start(group, id, applied),
@@ -125,36 +130,24 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         Ok(())
     }
 
-    /// Starts a replica that keeps its log and its vote, but needs another snapshot.
-    fn start_without_state(&mut self, group: GroupId, id: NodeId, members: ConfState) {
-        self.start(group, id, Applied::empty(members));
-        if let Some(replica) = self.running.get_mut(&group) {
-            // If the node has stopped, its next `ready` says so.
-            drop(replica.node.request_snapshot());
-        }
-    }
-
-    /// Restores the snapshot with which a log begins, unless the engine has it. Returns the position,
-    /// or `None` if the group stays without a state.
+    /// Restores the snapshot with which a log begins, unless the engine has it. Returns the position.
     fn complete_restore(
         &mut self,
         group: GroupId,
         snapshot: &Snapshot,
         state: Option<Applied>,
-    ) -> Result<Option<Applied>, StorageError> {
-        let index = state.as_ref().map(Applied::index);
-        if index >= Some(snapshot.last_included.index) {
-            return Ok(state);
+    ) -> Result<Applied, StorageError> {
+        if let Some(applied) = state.filter(|it| it.index() >= snapshot.last_included.index) {
+            return Ok(applied);
         }
-        // If an earlier attempt has failed, another group can have taken a part of its range since.
         let Shared {
             engine, settings, ..
         } = &mut self.shared;
         if engine.admit(group, snapshot, settings.machine) != Admission::Accept {
-            return state.map_or(Ok(None), |_| Err(NOT_ADMITTED));
+            return Err(NOT_ADMITTED);
         }
         engine.restore(group, snapshot)?;
-        Ok(Some(snapshot.applied()))
+        Ok(snapshot.applied())
     }
 }
 

@@ -116,10 +116,13 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
             Err(AcknowledgeError::ForeignTicket) => return Ok(()),
             written => written.map_err(refused)?,
         };
+        // Without an answer, the leader gives no vote to a learner whose restore has failed.
+        let restored = snapshot.map_or(Ok(()), |it| replica.restore(&it, shared));
+        restored.inspect_err(|_| shared.messages.clear())?;
         for message in shared.messages.drain(..) {
             shared.links.send(group, message);
         }
-        snapshot.map_or(Ok(()), |it| replica.restore(&it, shared))
+        Ok(())
     }
 
     /// Collects all output of a replica. With `turn`, it may use the budget of this link before

@@ -43,7 +43,7 @@ impl<C, S: Storage> Replica<C, S> {
     pub(super) fn new(group: GroupId, node: RawNode<WithSnapshot<S>>, applied: Applied) -> Self {
         Self {
             group,
-            changed_at: node.last_applied(),
+            changed_at: applied.index(),
             applied,
             replies: Replies::new(),
             sleep: Sleep::new(node.current_term()),

@@ -3,10 +3,11 @@
 //! Owns the snapshots that wait for the engine's decision, and the timeouts of their senders.
 //!
 //! Invariant: between the admission of a snapshot and its restore, the engine admits no other one.
-//! So it has to compare a range only with those that it stores.
+//! So it has to compare a range only with those that it stores. If a replica stops before it has
+//! restored its first state, only the replicas that have a state get snapshots: they gain no keys.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::mem::take;
 
@@ -90,15 +91,19 @@ pub(super) struct Transfers {
     offers: BTreeMap<GroupId, Message>,
     /// The group whose accepted snapshot is not restored yet.
     restoring: Option<GroupId>,
-    /// Whether an offer has waited for that restore.
+    /// The stopped replicas without a state whose logs begin with a snapshot. The next start has
+    /// to restore it, but the engine does not know its range.
+    pub(super) unrestored: BTreeSet<GroupId>,
+    /// Whether an offer has waited for a restore.
     has_blocked: bool,
     /// The tick of the last sign that a peer deals with the snapshot of a leader here.
     sent: BTreeMap<(GroupId, NodeId), u64>,
 }
 
 impl Transfers {
-    pub(super) const fn is_idle(&self) -> bool {
-        self.restoring.is_none()
+    /// Returns whether the engine can decide about a snapshot for a replica now.
+    pub(super) fn may_admit(&self, has_state: bool) -> bool {
+        self.restoring.is_none() && (has_state || self.unrestored.is_empty())
     }
 
     pub(super) fn is_restoring(&self, group: GroupId) -> bool {
@@ -145,10 +150,11 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
             return;
         };
         let (node, last) = (&replica.node, snapshot.last_included);
-        let is_in_log =
-            last.index <= node.commit_index() || node.term(last.index) == Ok(Some(last.term));
-        let is_needless = message.term < node.current_term() || is_in_log && replica.has_state();
-        let admission = match (is_needless, shared.transfers.is_idle()) {
+        let is_needless = message.term < node.current_term()
+            || last.index <= node.commit_index()
+            || node.term(last.index) == Ok(Some(last.term));
+        let may_admit = shared.transfers.may_admit(replica.has_state());
+        let admission = match (is_needless, may_admit) {
             (true, _) => Admission::Accept,
             (false, true) => shared
                 .engine
@@ -172,7 +178,7 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
     /// Offers the waiting snapshots again, at a tick or after the restore that has blocked them.
     pub(super) fn retry_offers(&mut self, is_tick: bool) {
         let transfers = &mut self.shared.transfers;
-        if is_tick || transfers.is_idle() && take(&mut transfers.has_blocked) {
+        if is_tick || transfers.restoring.is_none() && take(&mut transfers.has_blocked) {
             for (group, message) in take(&mut transfers.offers) {
                 self.offer(group, message);
             }

@@ -311,7 +311,8 @@ impl Engine for Ranges {
         if store.accepted.take() != Some((group, last)) {
             judge.fail(format!("group {group} restores without the last admission"));
         }
-        if store.failing == Some(group) {
+        // The error of a first state goes to the caller of `create`, who would end the process.
+        if store.failing == Some(group) && last.index.0 > 1 {
             return Err(FAULT);
         }
         let shrinks = store.get(group).is_some_and(|it| it.1.keys != part.keys);

@@ -236,6 +236,10 @@ impl<P: Process> World<P> {
     /// Starts a machine that is down. It cannot know which parcels it has already seen.
     fn restart(&mut self, machine: u32) {
         if self.set(machine).is_none() {
+            // The engine can still fail while the set completes its interrupted steps.
+            if self.chance(self.faults.crash) {
+                self.fail(machine, self.pick(&self.groups()));
+            }
             self.start(machine);
             for bytes in std::mem::take(&mut self.machine(machine).old_parcels) {
                 self.plan(0, machine, Step::Arrive(bytes));

@@ -49,7 +49,7 @@ pub(super) struct Faults {
     /// A copy of a parcel arrives later, or the parcel itself.
     pub(super) duplicate: u64,
     pub(super) delay: u64,
-    /// A machine crashes around the write of a record.
+    /// A machine crashes around the write of a record, or starts with a failing engine.
     pub(super) crash: u64,
 }
 
@@ -226,7 +226,7 @@ impl<P: Process> World<P> {
         }
     }
 
-    /// Lets the engine of a machine fail for one group, until the next start.
+    /// Lets the engine of a machine fail for one group, until its next crash.
     pub fn fail(&mut self, machine: u32, group: GroupId) {
         self.machine(machine).store.borrow_mut().failing = Some(group);
     }

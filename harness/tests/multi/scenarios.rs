@@ -177,18 +177,19 @@ fn a_replica_that_was_down_for_its_removal_finds_a_leader_that_it_never_knew() {
 }
 
 #[test]
-fn a_replica_whose_failed_snapshot_has_lost_its_keys_gets_a_new_one() {
+fn a_learner_whose_restore_has_failed_gets_no_vote_and_keeps_its_range() {
     let mut world = world(1, |_| {});
     world.fail(4, FIRST);
-    world.call(1, FIRST, Call::Add(4));
+    let moved = world.call(1, FIRST, Call::Move(3, 4));
     world.run(20).unwrap();
-    // The child gets its snapshot on machine 4, while the parent is stopped there.
     succeed(&mut world, FIRST, Call::Split(16));
     let child = world.groups()[1];
-    assert!(!world.set(4).unwrap().machines(child).is_empty());
+    assert_eq!(world.result(moved), None);
+    assert_eq!(world.set(4).unwrap().machines(child), []);
     world.crash(4);
     world.start(4);
     world.settle().unwrap();
+    assert_eq!(world.result(moved), Some(Ok(())));
 }
 
 #[test]
