@@ -178,6 +178,11 @@ pub enum Failure {
     /// The call may have had its effect, or may still have it.
     #[error("the outcome of the call is unknown; repeat it only if that is harmless")]
     Unknown,
+    /// The move would change the number of voters.
+    #[error(
+        "the first machine has no replica of the group, or the second one has a voter; see Groups::machines"
+    )]
+    Misplaced,
     /// The leader has rejected the proposal.
     #[error(transparent)]
     Propose(ProposeError),

@@ -75,7 +75,7 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
     /// # Errors
     ///
     /// If the id is 2^63 or higher, because splits use these. Also if the group belongs to another
-    /// thread, or if the engine fails.
+    /// thread, if its state is [not admitted](OpenError::NotAdmitted) now, or if the engine fails.
     pub fn create(
         &mut self,
         group: GroupId,
@@ -99,13 +99,13 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         };
         let applied = Applied::from_parts_unchecked(CREATED, ConfState::of_voters(voters));
         let (snapshot, shared) = (applied.snapshot(data), &mut self.shared);
-        // A group that has run for long without this machine can have split meanwhile.
-        if shared.transfers.may_admit(false)
-            && shared.engine.admit(group, &snapshot, machine) == Admission::Accept
+        if !shared.transfers.may_admit(false)
+            || shared.engine.admit(group, &snapshot, machine) != Admission::Accept
         {
-            shared.engine.restore(group, &snapshot)?;
-            self.begin(group, id, applied, false);
+            return Err(OpenError::NotAdmitted(group));
         }
+        shared.engine.restore(group, &snapshot)?;
+        self.begin(group, id, applied, false);
         Ok(())
     }
 

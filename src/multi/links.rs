@@ -134,6 +134,13 @@ impl Links {
         }
     }
 
+    /// Returns whether a snapshot may go to a peer now. Snapshots can use a second budget, so that
+    /// entries do not keep them out.
+    pub(super) fn takes_snapshot(&self, peer: NodeId) -> bool {
+        let link = self.all.get(&MachineId::of(peer));
+        link.is_none_or(|it| it.free_bytes(self.budget_bytes.saturating_mul(2)) > 0)
+    }
+
     /// Lets a leader wait for its turn to send further entries to a peer.
     pub(super) fn wait(&mut self, group: GroupId, peer: NodeId) {
         self.to(peer).waiting.insert(group);

@@ -53,6 +53,12 @@ pub enum OpenError {
     /// [`Groups::create`] cannot use this id.
     #[error("the id {0} is not below 2^63, or belongs to another thread; see GroupId::shard")]
     GroupId(GroupId),
+    /// The engine has not accepted the first state of this group, or a snapshot has to be restored
+    /// first.
+    #[error(
+        "the first state of group {0} is not admitted now; give it a range of its own, or try again after the current snapshot"
+    )]
+    NotAdmitted(GroupId),
 }
 
 impl<E: Engine, L: SharedLog> Groups<E, L> {

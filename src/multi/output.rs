@@ -62,9 +62,12 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
             next.number = shared.writes.number + 1;
             replace(&mut shared.writes, next)
         });
-        shared
-            .links
-            .note_writes(shared.writes.number - 1, shared.written);
+        // Without a receipt, the senders stop before their snapshots fill the memory.
+        if shared.transfers.blocked_bytes() <= shared.settings.link_bytes {
+            shared
+                .links
+                .note_writes(shared.writes.number - 1, shared.written);
+        }
         shared.links.flush(send);
         Ok(writes)
     }
@@ -164,8 +167,12 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
     /// Compacts the logs that keep old files alive.
     pub(super) fn compact_crowded(&mut self) {
         for (group, wanted) in self.log.take_crowded() {
-            // The hard state may name only entries that are in a batch.
-            self.process(group, None);
+            let is_catching_up = self.shared.transfers.is_catching_up(group);
+            let wanted = if is_catching_up {
+                LogIndex::ZERO
+            } else {
+                wanted
+            };
             let replica = self.running.get(&group);
             let replica = replica.filter(|_| !self.shared.transfers.is_restoring(group));
             if let Some((replica, last)) =
@@ -174,9 +181,10 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
                 let shared = &mut self.shared;
                 // The engine must not fall behind the start of the log in a crash.
                 shared.needs_flush = true;
-                shared
-                    .writes
-                    .add(group, Change::HardState(replica.node.hard_state()));
+                shared.writes.add(
+                    group,
+                    Change::HardState(replica.node.hard_state_for_compaction()),
+                );
                 shared.writes.add(group, Change::Compact(last));
             }
         }

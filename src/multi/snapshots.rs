@@ -22,10 +22,10 @@ use crate::entry::{Entries, Snapshot};
 use crate::error::Halted;
 use crate::membership::ConfState;
 use crate::message::{Body, Message};
-use crate::progress::ProgressState;
+use crate::progress::{Progress, ProgressState};
 use crate::raw_node::SnapshotStatus;
 use crate::replies::Outcome;
-use crate::storage::{Acknowledged, EntriesRequest, InitialState, Storage, StorageError};
+use crate::storage::{Acknowledged, EntriesRequest, InitialState, Purpose, Storage, StorageError};
 use crate::types::{LogIndex, NodeId, Term};
 
 /// The [`Storage`] of a node in a set: its log, and the snapshot that it is about to send.
@@ -84,6 +84,10 @@ impl<S: Storage> Storage for WithSnapshot<S> {
     }
 }
 
+/// For this number of election timeouts after a snapshot, its leader keeps the entries that follow it.
+/// Otherwise a slow transfer under load would need one snapshot after the other.
+const CATCH_UP_TIMEOUTS: u64 = 600;
+
 /// The snapshots on their way to and from this set.
 #[derive(Default)]
 pub(super) struct Transfers {
@@ -98,6 +102,8 @@ pub(super) struct Transfers {
     has_blocked: bool,
     /// The tick of the last sign that a peer deals with the snapshot of a leader here.
     sent: BTreeMap<(GroupId, NodeId), u64>,
+    /// The tick at which each leader has last sent a snapshot, for `CATCH_UP_TIMEOUTS`.
+    catching_up: BTreeMap<GroupId, u64>,
 }
 
 impl Transfers {
@@ -117,11 +123,32 @@ impl Transfers {
     /// Drops the snapshots for a replica whose node is gone.
     pub(super) fn forget(&mut self, group: GroupId) {
         self.offers.remove(&group);
+        self.catching_up.remove(&group);
         self.restoring.take_if(|it| *it == group);
     }
 
     pub(super) fn note_sent(&mut self, group: GroupId, peer: NodeId, now: u64) {
         self.sent.insert((group, peer), now);
+        self.catching_up.insert(group, now);
+    }
+
+    pub(super) fn is_catching_up(&self, group: GroupId) -> bool {
+        self.catching_up.contains_key(&group)
+    }
+
+    /// Returns the size of the snapshots that wait in memory for the restore of another one.
+    pub(super) fn blocked_bytes(&self) -> u64 {
+        let blocked = self
+            .offers
+            .values()
+            .take_while(|_| self.has_blocked && self.restoring.is_some());
+        let size = |message: &Message| {
+            let Body::InstallSnapshot(snapshot) = &message.body else {
+                return 0;
+            };
+            snapshot.data.len() as u64
+        };
+        blocked.map(size).sum()
     }
 
     pub(super) fn note_fetching(&mut self, group: GroupId, peer: NodeId, now: u64) {
@@ -197,6 +224,11 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
             }
         }
         let (now, patience) = (shared.now, 2 * shared.settings.election_ticks());
+        let kept_ticks = CATCH_UP_TIMEOUTS * shared.settings.election_ticks();
+        shared
+            .transfers
+            .catching_up
+            .retain(|_, since| now - *since < kept_ticks);
         shared.transfers.sent.retain(|&(group, peer), heard_at| {
             let Some(node) = self.running.get_mut(&group).map(|it| &mut it.node) else {
                 return false;
@@ -217,11 +249,17 @@ impl<C, S: Storage> Replica<C, S> {
         wanted: LogIndex,
         shared: &mut Shared<E>,
     ) -> Result<(), Halted> {
-        if self.is_leader() && self.applied.index() >= wanted {
+        let mut receivers = self.peers();
+        let waits = |peer| self.node.progress(peer).is_some_and(Progress::is_fetching);
+        // The others ask again with their next answer.
+        receivers.retain(|&peer| waits(peer) && shared.links.takes_snapshot(peer));
+        if !receivers.is_empty() && self.applied.index() >= wanted {
             let data = shared.engine.snapshot(self.group).map_err(halt)?;
             self.node.storage_mut().snapshot = Some(Box::new(self.applied.snapshot(data)));
-            // The node asks its storage again when the peer answers.
-            self.node.ping();
+            // The node sends it at once, so the next group finds it in the budget.
+            for peer in receivers {
+                self.node.on_entries_fetched(Purpose::Send(peer));
+            }
             self.wake(shared);
         }
         Ok(())

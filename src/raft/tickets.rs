@@ -55,11 +55,15 @@ impl<S: Storage> Raft<S> {
         }))
     }
 
-    /// Returns the latest hard state of any `Ready`.
-    pub(crate) const fn returned_hard_state(&self) -> HardState {
+    /// Returns the latest hard state of any `Ready`. Before the first one, the state machine can be
+    /// ahead of its commit index.
+    pub(crate) fn hard_state_for_compaction(&self) -> HardState {
+        let (mut hard_state, log) = (self.core.handed_out, &self.core.log);
+        let applied = log.last_applied().min(log.commit_index());
+        hard_state.commit_index = hard_state.commit_index.max(applied);
         match self.core.config.witness {
-            true => self.core.handed_out.marked_by_witness(),
-            false => self.core.handed_out,
+            true => hard_state.marked_by_witness(),
+            false => hard_state,
         }
     }
 

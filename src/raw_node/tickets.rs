@@ -37,8 +37,8 @@ impl<S: Storage> RawNode<S> {
     /// back. To compact beyond [`needed_log_start`](Self::needed_log_start), store it together with
     /// the compaction, after all earlier writes. It covers all applied entries.
     #[must_use]
-    pub const fn hard_state_for_compaction(&self) -> HardState {
-        self.raft.returned_hard_state()
+    pub fn hard_state_for_compaction(&self) -> HardState {
+        self.raft.hard_state_for_compaction()
     }
 
     /// Reports that a [`PendingWrite`] is durable, and that the storage returns it. Return the tickets in

@@ -193,6 +193,18 @@ fn a_deferred_commit_index_reaches_the_write_of_another_loop() {
     }
 }
 
+#[test]
+fn the_hard_state_for_a_compaction_covers_the_applied_entries_also_at_the_start() {
+    let node = with_a_deferred_commit(false);
+    let members = node.membership().to_conf_state();
+    let applied = almadia::Applied::from_parts_unchecked(node.last_log(), members);
+    let config = settings(1).applied(applied).build().unwrap();
+    let restarted = Node::new(config, node.storage().clone()).unwrap();
+    for node in [node, restarted] {
+        assert_eq!(node.hard_state_for_compaction().commit_index, index(1));
+    }
+}
+
 #[track_caller]
 fn assert_rejects(node: &mut Node, ticket: Ticket, error: AcknowledgeError) {
     let (before, mut messages) = (node.clone(), vec![acknowledgement(9)]);

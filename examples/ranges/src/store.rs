@@ -213,6 +213,7 @@ impl Engine for Store {
             Ok(()) => Reply::Done,
             Err(failure) if failure.may_be_applied() => Reply::Unknown,
             Err(Failure::Propose(ProposeError::Membership(it))) => Reply::Invalid(it.to_string()),
+            Err(failure @ Failure::Misplaced) => Reply::Invalid(failure.to_string()),
             Err(_) => Reply::Retry(None),
         });
     }

@@ -208,3 +208,49 @@ fn a_removed_replica_whose_old_peers_are_gone_asks_again() {
     world.run(2000).unwrap();
     assert_eq!(world.set(3).unwrap().ids().count(), 0);
 }
+
+#[test]
+fn a_move_never_changes_the_number_of_voters() {
+    let mut world = world(1, |_| {});
+    succeed(&mut world, FIRST, Call::Move(3, 4));
+    // The repetition of a complete move succeeds.
+    succeed(&mut world, FIRST, Call::Move(3, 4));
+    for call in [Call::Move(2, 4), Call::Move(5, 3)] {
+        let number = world.call(1, FIRST, call);
+        world.settle().unwrap();
+        assert_eq!(world.result(number), Some(Err(Failure::Misplaced)));
+        assert_eq!(world.set(1).unwrap().machines(FIRST).len(), 3);
+    }
+}
+
+/// Machine 3 is still a voter for the leader, but the next one commits its removal.
+#[test]
+fn a_change_does_not_succeed_behind_an_undecided_one() {
+    let mut world = world(1, |_| {});
+    (2..=3).for_each(|it| world.cut(it, 1, true));
+    let calls = [Call::Remove(3), Call::Add(3)].map(|it| world.call(1, FIRST, it));
+    world.run(100).unwrap();
+    assert_eq!(
+        calls.map(|it| world.result(it)),
+        [(); 2].map(|()| Some(Err(Failure::Unknown)))
+    );
+}
+
+#[test]
+fn snapshots_keep_to_the_budget_of_their_link() {
+    let mut world = world(8, |it| it.link_bytes = 1);
+    let calls = Vec::from_iter(
+        world
+            .groups()
+            .into_iter()
+            .map(|it| world.call(1, it, Call::Add(4))),
+    );
+    world.run(400).unwrap();
+    assert!(calls.iter().all(|&it| world.result(it) == Some(Ok(()))));
+    let snapshots = |parcel: &Parcel| {
+        let all = messages(std::slice::from_ref(parcel));
+        all.filter(|it| it.1.body.kind() == MessageKind::InstallSnapshot)
+            .count()
+    };
+    assert_eq!(world.take_sent().iter().map(snapshots).max(), Some(1));
+}

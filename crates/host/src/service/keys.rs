@@ -78,13 +78,15 @@ impl IdempotencyKeys {
     /// Returns the lowest bound with which an unknown key is certainly new. The caller of a
     /// releasable key may have released it after a copy of this attempt, which a proxy has made.
     pub(super) fn horizon_for(&self, key: &Key) -> Option<u64> {
-        match key.format {
+        let is_releasable = matches!(
+            key.format,
             KeyFormat::Kept {
                 is_releasable: true,
                 ..
-            } => self.horizon().max(self.released_horizon()),
-            _ => self.horizon(),
-        }
+            }
+        );
+        self.horizon()
+            .max(self.released_horizon().filter(|_| is_releasable))
     }
 
     /// Starts to track the horizon, unless it is tracked already.
