@@ -16,6 +16,7 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::fmt;
 use core::hash::{Hash, Hasher};
 
 use crate::buffer::{give_back, give_back_all, pop_front_if};
@@ -78,7 +79,7 @@ impl Hash for Samples {
 }
 
 /// What waits for a write. Boxed to save memory, because an idle node has nothing of it.
-#[derive(Clone, Debug, Default, Eq)]
+#[derive(Clone, Default, Eq)]
 struct Waiting(Option<Box<Waiters>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -94,6 +95,12 @@ impl Waiting {
     fn content(&self) -> Option<&Waiters> {
         let is_used = |it: &&Waiters| !it.messages.is_empty() || it.change != LogIndex::ZERO;
         self.0.as_deref().filter(is_used)
+    }
+}
+
+impl fmt::Debug for Waiting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.content().fmt(f)
     }
 }
 

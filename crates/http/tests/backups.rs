@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use almadia_host::{Host, Policy, Served};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -88,23 +87,4 @@ fn the_backup_of_another_cluster_is_replaced_only_on_request() {
         new.path("nightly").metadata().unwrap().mode() & 0o777,
         0o664
     );
-}
-
-#[test]
-fn a_restore_needs_a_flag_to_omit_the_cluster_wide_groups() {
-    let cluster = Cluster::new("a");
-    let old = Host::builder(cluster.path("old")).min_free_bytes(0);
-    let old = old.kind("wallet", |_| Served::new(Wallet::default()));
-    let old = old.serve(Wallet::default()).unwrap();
-    let (runtime, placement) = (Runtime::new().unwrap(), old.placement());
-    runtime.block_on(placement.enable()).unwrap();
-    let created = placement.create::<Served<Wallet>>("wallet", "acme", Policy::replicas(1));
-    runtime.block_on(created).unwrap();
-    old.admin().backup().save(cluster.path("whole")).unwrap();
-    let (code, _, messages) = cluster.try_ctl("a", "restore whole");
-    assert!(
-        code != 0 && messages.contains("--omit-cluster-wide-groups"),
-        "{messages}"
-    );
-    cluster.ctl("a", "restore whole --omit-cluster-wide-groups");
 }

@@ -212,40 +212,6 @@ fn a_partial_backup_starts_a_cluster_only_if_its_loss_is_accepted() {
 }
 
 #[test]
-fn a_restore_into_another_cluster_omits_no_group_silently() {
-    for (has_first, has_second) in [(false, false), (true, false), (false, true)] {
-        let root = TempDir::new().unwrap();
-        let (file, old) = (root.path().join("file"), with_kinds(&root, "old"));
-        let old = if has_first {
-            old.open(Counter::default()).unwrap().admin()
-        } else {
-            let host = old.open(()).unwrap();
-            if has_second {
-                host.group_blocking(2, Counter::default()).unwrap();
-            }
-            host.admin()
-        };
-        let placement = old.placement();
-        block_on(placement.enable()).unwrap();
-        block_on(placement.create::<Counter>("counter", "a", Policy::replicas(1))).unwrap();
-        old.backup().save(&file).unwrap();
-        let backup = BackupFile::open(file).unwrap();
-        // The cluster of the backup has the other groups itself.
-        block_on(placement.delete("a")).unwrap();
-        block_on(old.restore(&backup).run()).unwrap();
-
-        let new = with_kinds(&root, "new").open(()).unwrap().admin();
-        let mut restore = new.restore(&backup);
-        if has_first || has_second {
-            assert_refused(block_on(restore.run()), "`cluster_restore`");
-            block_on(new.restore(&backup).group_as("a", "b").run()).unwrap();
-            restore = new.restore(&backup).omit_cluster_wide_groups();
-        }
-        assert_eq!(block_on(restore.run()).unwrap().restored, ["a"]);
-    }
-}
-
-#[test]
 fn a_backup_of_unknown_origin_is_inert_and_so_is_no_cluster_wide_group() {
     let root = TempDir::new().unwrap();
     let host = with_kinds(&root, "host").open(()).unwrap();

@@ -51,7 +51,6 @@ pub(super) struct RestoreJob<'a> {
     skips: bool,
     is_inert: bool,
     only_continues: bool,
-    omits_cluster_wide: bool,
     /// The descriptions of the groups. The options above no longer change when these are needed.
     groups: OnceLock<Arc<[Description]>>,
 }
@@ -204,14 +203,6 @@ impl<'a> Restore<'a> {
         self
     }
 
-    /// Restores the placed groups of another cluster, although its backup also has groups on all
-    /// hosts. **Their data is not restored.** A first group with the state machine `()` does not
-    /// count.
-    pub const fn omit_cluster_wide_groups(mut self) -> Self {
-        self.job.omits_cluster_wide = true;
-        self
-    }
-
     /// Calls `report` after each group.
     pub fn on_progress(mut self, report: impl FnMut(BackupProgress) + Send + 'a) -> Self {
         self.progress = Box::new(report);
@@ -225,9 +216,8 @@ impl<'a> Restore<'a> {
     /// # Errors
     ///
     /// [`BackupError::Refused`] if a name is in use, if this host lacks a kind, during an upgrade,
-    /// if there is [nothing to continue](Self::only_continue), or if the call would [omit
-    /// groups](Self::omit_cluster_wide_groups). No group has changed then. After any other error,
-    /// the restore can be unfinished.
+    /// or if there is [nothing to continue](Self::only_continue). No group has changed then. After
+    /// any other error, the restore can be unfinished.
     pub async fn run(mut self) -> Result<Restored, BackupError> {
         let timeout = self.client.timeout.take();
         let restore = async { Ok(self.job.run(&self.client, &mut self.progress).await) };
@@ -292,7 +282,6 @@ impl<'a> RestoreJob<'a> {
             skips: false,
             is_inert: false,
             only_continues: false,
-            omits_cluster_wide: false,
             groups: OnceLock::new(),
         }
     }
@@ -363,7 +352,6 @@ impl<'a> RestoreJob<'a> {
             })?;
         }
         let purpose = self.prepare(client, &groups).await.map_err(refused)?;
-        self.check_omissions(client).await?;
         self.check_formats(client).await?;
         let skipped = self.reserve(client, purpose).await?;
         self.fill(client, &skipped, progress).await?;
@@ -387,28 +375,6 @@ impl<'a> RestoreJob<'a> {
             skipped,
             missing,
         })
-    }
-
-    /// Refuses a restore that would look complete, but lack the groups on all hosts. The cluster of
-    /// the backup has them itself. An unfinished restore has restored them, or has passed this check.
-    async fn check_omissions(&self, client: &Client) -> Result<(), BackupError> {
-        let cluster = client.host.published.hosts.lock().cluster;
-        let is_own = cluster == Some(self.backup.summary().cluster);
-        if is_own || self.only.is_some() || self.only_continues || self.omits_cluster_wide {
-            return Ok(());
-        }
-        let groups = self.groups();
-        // If all groups exist, the call restores nothing.
-        let is_new = client.inspect(move |context| {
-            let mut existing = groups.iter().map(|it| context.view.catalog.named(&it.name));
-            existing.any(|it| it.is_none()) && context.view.why_not_unfinished(&groups).is_some()
-        });
-        if is_new.await.map_err(refused)? && self.backup.archive.has_cluster_wide_data()? {
-            let reason = "the backup of this other cluster also has cluster-wide groups, which this call cannot restore. \
-                Start a new cluster with `cluster_restore`, or go without their data with `omit_cluster_wide_groups`";
-            return Err(BackupError::Refused(reason.to_owned()));
-        }
-        Ok(())
     }
 
     /// Refuses the restore if one of its groups has formats that this cluster does not use yet.

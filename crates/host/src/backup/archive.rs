@@ -13,9 +13,7 @@ use super::format::{ALL_OTHERS, BackupSummary, BackupWriter, GroupFrames, Item, 
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
-use crate::machine::state::ReplicatedState;
 use crate::machine::{Backup, ReplicaBackup};
-use crate::membership::FIRST_GROUP;
 use crate::small::SortedMap;
 use crate::storage::chunks::ChunkReader;
 
@@ -100,24 +98,6 @@ impl Archive {
             .map(|it| it.map(|it| ReplicaBackup::entries(&it)));
         let header = io::Cursor::new(ReplicaBackup::header(frames.state_bytes));
         Ok(Read::chain(header, self.state(frames)).chain(ChunkReader::new(entries)))
-    }
-
-    /// Returns whether the backup has a group on all hosts, apart from a first group with an empty
-    /// snapshot, such as that of `()`.
-    pub(crate) fn has_cluster_wide_data(&self) -> Result<bool, BackupError> {
-        let cluster_wide = self.summary.groups.iter().filter(|it| it.name.is_none());
-        let ids = Vec::from_iter(cluster_wide.map(|it| GroupId(it.id)));
-        if ids != [FIRST_GROUP] {
-            return Ok(!ids.is_empty());
-        }
-        let frames = self.frames(FIRST_GROUP)?;
-        // Only a service can be saved as entries alone.
-        if frames.state_bytes == 0 {
-            return Ok(true);
-        }
-        let (mut snapshot, mut head) = (self.state(frames), ReplicatedState::default());
-        head.read(&mut snapshot).map_err(OpenError::State)?;
-        Ok(snapshot.read(&mut [0])? > 0)
     }
 
     /// Writes the backup again. With an id, it has only that group.

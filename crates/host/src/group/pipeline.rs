@@ -97,7 +97,7 @@ impl Pipeline {
         self.0.is_empty()
     }
 
-    /// Returns whether so many writes have waited for so long that the disk may never answer.
+    /// Returns whether the queue is full and old. The disk may then never answer.
     pub(crate) fn is_clogged(&self, now: Tick) -> bool {
         self.0.len() >= MAX_UNWRITTEN
             && self

@@ -254,7 +254,4 @@ pub(super) struct Restore {
     /// Lets the groups run no timers and no effects until `group activate`
     #[arg(long)]
     pub(super) inert: bool,
-    /// Accepts that the cluster-wide groups of another cluster are not restored
-    #[arg(long)]
-    pub(super) omit_cluster_wide_groups: bool,
 }

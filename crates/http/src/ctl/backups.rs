@@ -231,9 +231,6 @@ pub(super) async fn restore(session: &Session, given: Restore) -> Result<Reply, 
     path.extend(given.group.map(|it| format!("&group={}", escape(&it))));
     path.extend(given.new_name.map(|it| format!("&as={}", escape(&it))));
     path.extend(given.replicas.map(|it| format!("&replicas={it}")));
-    if given.omit_cluster_wide_groups {
-        path += "&omit_cluster_wide_groups=true";
-    }
     let call = Call::new(Method::POST, &path, None).once();
     let restored = session
         .upload(&call, &given.file, move |out| {

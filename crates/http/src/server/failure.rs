@@ -14,7 +14,6 @@ pub(super) const RETRY_SECONDS: &str = "1";
 /// The calls that the messages of the host recommend, and what an operator has in their place.
 const COMMANDS: &[(&str, &str)] = &[
     ("`skip_existing` or `group_as`", "--skip-existing or --as"),
-    ("`omit_cluster_wide_groups`", "--omit-cluster-wide-groups"),
     ("allow a partial backup", "pass --partial"),
     (
         "Continue that one, or give it up",

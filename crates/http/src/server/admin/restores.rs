@@ -58,11 +58,6 @@ pub(super) fn routes(admin: &Arc<Admin>) -> Vec<Route> {
             "boolean",
             "Lets the groups run no timers and no effects",
         )
-        .parameter(
-            ("query", "omit_cluster_wide_groups", false),
-            "boolean",
-            "Accepts that the cluster-wide groups of another cluster are not restored",
-        )
         .takes(BYTES, json!({ "type": "string", "format": "binary" })),
         admin.route(
             (Method::POST, "/admin/restore/abandon"),
@@ -135,7 +130,6 @@ struct Choice {
     replicas: Option<usize>,
     skip_existing: bool,
     inert: bool,
-    omit_cluster_wide_groups: bool,
 }
 
 async fn restore(admin: Arc<Admin>, request: Parts, body: Body) -> Outcome {
@@ -167,9 +161,6 @@ async fn restore_all(admin: Arc<Admin>, given: Choice, body: Body) -> Replied {
         }
         if given.skip_existing {
             restore = restore.skip_existing();
-        }
-        if given.omit_cluster_wide_groups {
-            restore = restore.omit_cluster_wide_groups();
         }
         if given.inert {
             restore = restore.inert();
