@@ -41,6 +41,7 @@ mod segment;
 
 use crate::small::{Id, IdMap, SortedMap};
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::hint::black_box;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -57,7 +58,7 @@ pub use self::group::GroupLog;
 use self::index::{GroupIndex, Place};
 use self::kept::KeptFile;
 pub use self::record::Batch;
-use self::record::read_batch;
+use self::record::{LogRecord, read_batch};
 use self::reuse::Reuse;
 use self::segment::{
     FRAME_HEADER_BYTES, HEADER_BYTES, SegmentHeader, VERSION, VERSION_WITH_KEPT, frame_bytes,
@@ -198,6 +199,9 @@ const PAGE_BYTES: u64 = 4096;
 /// No zeros follow a write of this size.
 const LARGE_WRITE_BYTES: u64 = 64 << 10;
 
+/// The number of changes whose indexes are fetched from memory together.
+const RECORDS_AT_ONCE: usize = 64;
+
 /// The number of a log file has at most this number of bits.
 const NUMBER_BITS: u32 = 40;
 /// Marks the number of a kept file. The bits between this flag and the number distinguish the
@@ -283,13 +287,31 @@ impl<F> SharedIndex<F> {
     /// Updates the index in memory with the changes of a batch, which is durable at `place`.
     /// Returns `None` if the bytes are not a valid batch.
     fn apply(&self, batch: &[u8], place: Place) -> Option<()> {
+        let mut records = Vec::new();
+        let result = read_batch(batch, |id, record| {
+            records.push((id, record));
+            if records.len() == RECORDS_AT_ONCE {
+                self.apply_records(&mut records, place);
+            }
+        });
+        self.apply_records(&mut records, place);
+        result
+    }
+
+    fn apply_records(&self, records: &mut Vec<(GroupId, LogRecord)>, place: Place) {
+        // Without a lock between them, the processor waits for all these cache misses at once.
+        let groups = self.groups.read();
+        for index in records.iter().filter_map(|(id, _)| groups.get(id)) {
+            black_box(Arc::strong_count(index));
+        }
+        drop(groups);
         // The entries of a group are usually followed by its hard state.
         let mut last: Option<(GroupId, Arc<RwLock<GroupIndex>>)> = None;
-        read_batch(batch, |id, record| {
+        for (id, record) in records.drain(..) {
             last.take_if(|(group, _)| *group != id);
             let (_, index) = last.get_or_insert_with(|| (id, self.group(id)));
-            index.write().apply(record, place)
-        })
+            index.write().apply(record, place);
+        }
     }
 }
 

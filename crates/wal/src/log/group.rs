@@ -205,8 +205,7 @@ impl<F: Files> GroupLog<F> {
         if index < group.begins_after.index {
             return Err(StorageError::Compacted);
         }
-        let run = group.position(index).and_then(|at| group.runs.get(at));
-        run.map(|run| run.term).ok_or(StorageError::Unavailable)
+        group.term(index).ok_or(StorageError::Unavailable)
     }
 
     /// Returns the requested entries, as [`Storage::entries`](almadia::Storage::entries) requires

@@ -77,8 +77,17 @@ impl EntryRun {
     }
 }
 
+/// Entries of one term at the end of a log. The first ones may be compacted.
+#[derive(Clone, Copy, Debug, Default)]
+struct LastTerm {
+    term: Term,
+    first: LogIndex,
+    /// The index after the last entry, or zero if nothing is known.
+    next: LogIndex,
+}
+
 /// The index of one group.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct GroupIndex {
     /// The last entry that was removed from the log, or zero if none was removed.
     pub(super) begins_after: LogId,
@@ -87,12 +96,17 @@ pub(super) struct GroupIndex {
     /// The runs of entries, in the order of their indexes. There can be gaps between them only
     /// while the log is being opened.
     pub(super) runs: VecDeque<EntryRun>,
+    /// Saves appends and most requests for a term from reading `runs`. With thousands of groups,
+    /// these are not in the cache of the processor.
+    last_term: LastTerm,
 }
 
 impl GroupIndex {
     /// Returns whether the log contains no data of this group.
     pub(super) fn is_empty(&self) -> bool {
-        *self == Self::default()
+        (self.begins_after, self.hard_state) == Default::default()
+            && self.values.is_empty()
+            && self.runs.is_empty()
     }
 
     /// Updates the index with one change. `place` is the position of the batch that contains the
@@ -100,15 +114,13 @@ impl GroupIndex {
     pub(super) fn apply(&mut self, record: LogRecord, place: Place) {
         let at = |offset: usize| Place::new(place.segment, place.offset + offset as u64);
         match record {
-            LogRecord::Entries { run, offset } => {
-                self.truncate(run.first);
-                grow_queue(&mut self.runs).push_back(EntryRun::new(run, at(offset)));
-            }
+            LogRecord::Entries { run, offset } => self.append(EntryRun::new(run, at(offset))),
             LogRecord::Moved { run, offset } => self.replace(EntryRun::new(run, at(offset))),
             LogRecord::HardState(hard_state) => self.hard_state = hard_state,
             LogRecord::Compact(last) => self.compact(last),
             LogRecord::Begin(last) => {
                 self.runs.clear();
+                self.last_term = LastTerm::default();
                 self.begins_after = last;
             }
             LogRecord::Put { key, value } if value.is_empty() => drop(self.values.remove(&key)),
@@ -117,6 +129,19 @@ impl GroupIndex {
             }
             LogRecord::Remove => *self = Self::default(),
         }
+    }
+
+    /// Adds a run, which replaces the entries from its first index on.
+    fn append(&mut self, run: EntryRun) {
+        let follows = run.first == self.last_term.next && run.first > LogIndex::ZERO;
+        if !follows {
+            self.truncate(run.first);
+        }
+        if !follows || run.term != self.last_term.term {
+            (self.last_term.term, self.last_term.first) = (run.term, run.first);
+        }
+        self.last_term.next = LogIndex(run.first.0.saturating_add(run.count));
+        grow_queue(&mut self.runs).push_back(run);
     }
 
     /// Removes all entries from the index `first` on.
@@ -148,6 +173,7 @@ impl GroupIndex {
         let Some(run) = run.after(self.begins_after.index) else {
             return;
         };
+        self.last_term = LastTerm::default();
         let start = self.runs.partition_point(|it| it.last() < run.first);
         let end = self.runs.partition_point(|it| it.first <= run.last());
         let overlapping: Vec<EntryRun> = self.runs.drain(start..end.max(start)).collect();
@@ -194,10 +220,63 @@ impl GroupIndex {
             .map_or(self.begins_after.index, EntryRun::last)
     }
 
+    /// Returns the term of an entry that is not compacted, or `None` if the log ends before it.
+    pub(super) fn term(&self, index: LogIndex) -> Option<Term> {
+        let LastTerm { term, first, next } = self.last_term;
+        if (first..next).contains(&index) {
+            return Some(term);
+        }
+        Some(self.runs.get(self.position(index)?)?.term)
+    }
+
     /// Returns the position in `runs` of the run that contains the entry at `index`.
     pub(super) fn position(&self, index: LogIndex) -> Option<usize> {
         let position = self.runs.partition_point(|run| run.last() < index);
         let run = self.runs.get(position)?;
         (run.first <= index).then_some(position)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn the_last_term_agrees_with_the_runs() {
+        let (mut group, place) = (GroupIndex::default(), Place::new(1, 0));
+        let mut random = SmallRng::seed_from_u64(1);
+        for _ in 0..20_000 {
+            let (start, last) = (group.begins_after.index.0, group.last_index().0);
+            let id = LogId::new(
+                random.random_range(1..3),
+                random.random_range(start..last + 2),
+            );
+            let run = |first| EntryRun {
+                first: LogIndex(first),
+                count: 2,
+                skipped: 0,
+                term: id.term,
+                place,
+                length: 0,
+                checksum: 0,
+            };
+            match random.random_range(0..20) {
+                0 => group.apply(LogRecord::Remove, place),
+                1 => group.apply(LogRecord::Begin(id), place),
+                2..4 => group.compact(id),
+                4 => group.replace(run(id.index.0)),
+                5..9 => group.append(run(id.index.0.max(start + 1))),
+                _ => group.append(run(last + 1)),
+            }
+            for index in (group.begins_after.index.0 + 1..last + 5).map(LogIndex) {
+                let term = group.position(index).map(|at| group.runs[at].term);
+                assert_eq!(group.term(index), term);
+            }
+            let mut pairs = group.runs.iter().zip(group.runs.iter().skip(1));
+            assert!(pairs.all(|(run, next)| run.last() < next.first));
+        }
     }
 }
