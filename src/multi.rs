@@ -6,7 +6,7 @@
 //!
 //! This file owns the set and its queries. `calls`, `input` and `output` move the work, `sleep`
 //! decides which nodes get ticks, `links` shares the network, and `life`, `moves` and `snapshots`
-//! decide which replicas exist.
+//! decide which replicas exist. `table` and `warm` make the way to a replica short.
 
 mod calls;
 mod engine;
@@ -23,6 +23,8 @@ mod replica;
 mod settings;
 mod sleep;
 mod snapshots;
+mod table;
+mod warm;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -42,6 +44,8 @@ use self::replica::Replica;
 pub use self::settings::Settings;
 use self::snapshots::Transfers;
 pub use self::snapshots::WithSnapshot;
+use self::table::Table;
+use crate::applied::Applied;
 use crate::error::Halted;
 use crate::message::Message;
 use crate::raw_node::RawNode;
@@ -61,7 +65,7 @@ use crate::types::NodeId;
 /// A healthy group gets no ticks and sends no heartbeats, even while it is busy. One heartbeat
 /// between two machines stands for all their groups.
 pub struct Groups<E: Engine, L: SharedLog> {
-    running: BTreeMap<GroupId, Box<ReplicaOf<E, L>>>,
+    running: Table<Box<ReplicaOf<E, L>>>,
     /// The replicas that have no node now. No group is in both maps.
     absent: BTreeMap<GroupId, Absent>,
     /// The id of the last removed replica of each group. It covers all earlier ids.
@@ -99,6 +103,8 @@ struct Shared<E: Engine> {
     reviews: VecDeque<(u64, GroupId)>,
     moves: BTreeMap<GroupId, Move<E::Caller>>,
     transfers: Transfers,
+    /// The position of the last created group. Equal ones share the memory of their members.
+    created: Option<Applied>,
     pool: ReadyPool,
     /// Empty between two calls.
     messages: Vec<Message>,
@@ -134,7 +140,7 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
 
     /// Returns the groups whose replicas run here, including the empty ones.
     pub fn ids(&self) -> impl Iterator<Item = GroupId> {
-        self.running.keys().copied()
+        self.running.keys().into_iter()
     }
 
     /// Returns the node of a group, for queries such as [`RawNode::status`].

@@ -52,11 +52,16 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         if self.shared.halted.is_some() || !self.shared.links.receive(&parcel, self.shared.now) {
             return Ok(());
         }
-        let mut contents = parcel.contents.into_iter().peekable();
+        let mut contents = parcel.contents.into_iter();
         while let Some((group, content)) = contents.next() {
+            self.warm(contents.as_slice().iter().map(|it| it.0));
             self.deliver(group, content);
             // The node is in the cache of the processor now.
-            if contents.peek().is_none_or(|next| next.0 != group) {
+            if contents
+                .as_slice()
+                .first()
+                .is_none_or(|next| next.0 != group)
+            {
                 self.process(group, None);
             }
         }

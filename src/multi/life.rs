@@ -99,6 +99,8 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         };
         let applied = Applied::from_parts_unchecked(CREATED, ConfState::of_voters(voters));
         let (snapshot, shared) = (applied.snapshot(data), &mut self.shared);
+        shared.created.take_if(|it| *it != applied);
+        let applied = shared.created.get_or_insert(applied).clone();
         // A group that has run for long without this machine can have split meanwhile.
         if shared.transfers.may_admit(false)
             && shared.engine.admit(group, &snapshot, machine) == Admission::Accept

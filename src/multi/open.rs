@@ -16,6 +16,7 @@ use super::log::{Phase, Record, SharedLog, Writes};
 use super::replica::halt;
 use super::settings::Settings;
 use super::snapshots::Transfers;
+use super::table::Table;
 use super::{Groups, Shared};
 use crate::applied::Applied;
 use crate::entry::Snapshot;
@@ -72,7 +73,7 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         states.retain(|&group, _| log.owns(group));
         check(settings.machine, &records, &states)?;
         let mut groups = Self {
-            running: BTreeMap::new(),
+            running: Table::new(),
             absent: BTreeMap::new(),
             tombstones: BTreeMap::new(),
             shared: Shared::new(settings, engine, log.start()),
@@ -202,6 +203,7 @@ impl<E: Engine> Shared<E> {
             reviews: VecDeque::new(),
             moves: BTreeMap::new(),
             transfers: Transfers::default(),
+            created: None,
             pool: ReadyPool::default(),
             messages: Vec::new(),
         }

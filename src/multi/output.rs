@@ -42,9 +42,12 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
     pub fn work(&mut self, send: impl FnMut(Parcel)) -> Result<Option<Writes>, Halted> {
         self.shared.halted.clone().map_or(Ok(()), Err)?;
         let mut touched = take(&mut self.shared.touched);
-        for group in touched.drain(..) {
+        let mut rest = touched.iter().copied();
+        while let Some(group) = rest.next() {
+            self.warm(rest.clone());
             self.process(group, None);
         }
+        touched.clear();
         touched.append(&mut self.shared.touched);
         self.shared.touched = touched;
         while let Some((group, machine)) = self.shared.links.next_turn() {
@@ -86,11 +89,16 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         self.shared.written = writes.number;
         // The entries are then no longer shared, so the nodes can move them.
         writes.changes.clear();
-        let mut tickets = writes.tickets.drain(..).peekable();
+        let mut tickets = writes.tickets.drain(..);
         while let Some((group, ticket)) = tickets.next() {
+            self.warm(tickets.as_slice().iter().map(|it| it.0));
             if let Err(halted) = self.redeem(group, ticket) {
                 self.stop(group, halted);
-            } else if tickets.peek().is_none_or(|next| next.0 != group) {
+            } else if tickets
+                .as_slice()
+                .first()
+                .is_none_or(|next| next.0 != group)
+            {
                 self.process(group, None);
             }
         }

@@ -87,6 +87,7 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
             .filter(|it| it.0 <= self.shared.now)
         {
             self.shared.reviews.pop_front();
+            self.warm(self.shared.reviews.iter().map(|it| it.1));
             if let Some(replica) = self.running.get_mut(&group) {
                 replica.review(&mut self.shared);
             }
