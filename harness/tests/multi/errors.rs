@@ -21,6 +21,7 @@ const BROKEN: StorageError = StorageError::Contract("broken");
 struct Positions {
     all: BTreeMap<GroupId, Applied>,
     is_broken: bool,
+    refuses: bool,
 }
 
 impl Engine for Positions {
@@ -55,7 +56,10 @@ impl Engine for Positions {
     }
 
     fn admit(&mut self, _: GroupId, _: &Snapshot, _: MachineId) -> Admission {
-        Admission::Accept
+        match self.refuses {
+            true => Admission::Later,
+            false => Admission::Accept,
+        }
     }
 
     fn restore(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError> {
@@ -160,6 +164,18 @@ fn the_id_of_a_split_or_of_another_thread_creates_no_group() {
         let result = created().create(group, &[machine(1)], "");
         assert_eq!(result, Err(OpenError::GroupId(group)));
     }
+}
+
+#[test]
+fn a_creation_that_the_engine_does_not_admit_fails_and_can_be_repeated() {
+    let mut set = open(1, Positions::default(), &MemLog::new()).unwrap();
+    set.engine_mut().refuses = true;
+    let result = set.create(GROUP, &[machine(1)], "");
+    assert_eq!(result, Err(OpenError::NotAdmitted(GROUP)));
+    assert_eq!(set.ids().count(), 0);
+    set.engine_mut().refuses = false;
+    set.create(GROUP, &[machine(1)], "").unwrap();
+    assert!(set.ids().eq([GROUP]));
 }
 
 #[test]
