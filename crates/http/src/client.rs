@@ -393,11 +393,11 @@ impl<S: Service> RemoteGroup<S> {
             async move {
                 let response = self.client.0.connector.send(at, request).await;
                 // The group could not tell whether this key was released. A retry says that it was not.
-                let response = response.map_err(|error| match error.kind() {
-                    ErrorKind::KeyForgotten if released.is_some() => {
-                        Error::unavailable(error).maybe_applied(true)
+                let response = response.map_err(|error| {
+                    match released.is_some() && error.kind() == ErrorKind::KeyForgotten {
+                        true => Error::unavailable(error).maybe_applied(true),
+                        false => error,
                     }
-                    _ => error,
                 })?;
                 let leader = response.headers().get(LEADER);
                 if let Some(leader) = leader.and_then(|it| id_in(it.as_bytes())) {
