@@ -45,7 +45,7 @@ pub const REPEATED: u8 = 4;
 pub const NOTHING: &[u8] = &[5];
 /// The result of a call whose key has belonged to another command.
 pub const OTHER_COMMAND: &[u8] = &[REPEATED, 6];
-/// The key is unknown, and may have been dropped. The current [`KeyTime`] follows, and the lowest
+/// The key is unknown, and may have been dropped. The current `KeyTime` follows, and the lowest
 /// bound that would do, in 8 bytes.
 pub const FORGOTTEN: u8 = 7;
 /// The result of a call whose key is new, and does not fit into the memory.
