@@ -42,9 +42,10 @@ pub(crate) fn assert_log(wal: &Wal, group: GroupId, last: u64, bytes: usize) {
     }
 }
 
-/// A simulated disk or file. No fsync ends while the test holds the lock.
+/// A simulated disk or file. No fsync ends while the test holds the lock. The lock has the number
+/// of writes to log files that existed before.
 #[derive(Clone, Default)]
-pub(crate) struct Disk<T = SimDisk>(pub(crate) T, pub(crate) Arc<Mutex<()>>);
+pub(crate) struct Disk<T = SimDisk>(pub(crate) T, pub(crate) Arc<Mutex<u64>>, pub(crate) bool);
 
 impl Files for Disk {
     type File = Disk<SimFile>;
@@ -55,11 +56,15 @@ impl Files for Disk {
     }
 
     fn open(&self, name: &str) -> io::Result<Self::File> {
-        Ok(Disk(self.0.open(name)?, self.1.clone()))
+        Ok(Disk(
+            self.0.open(name)?,
+            self.1.clone(),
+            name.ends_with(".log"),
+        ))
     }
 
     fn create(&self, name: &str) -> io::Result<Self::File> {
-        Ok(Disk(self.0.create(name)?, self.1.clone()))
+        Ok(Disk(self.0.create(name)?, self.1.clone(), false))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -88,6 +93,9 @@ impl File for Disk<SimFile> {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        if self.2 {
+            *self.1.lock().unwrap() += 1;
+        }
         self.0.write_at(offset, bytes)
     }
 

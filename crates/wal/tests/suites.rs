@@ -13,7 +13,7 @@ use crate::common::{Disk, limited};
 fn open(disk: &SimDisk) -> Result<Wal, StoreError> {
     let mut options = limited(2048);
     (options.allocation_bytes, options.salt) = (64, 0x5EED);
-    let wal = Wal::open_on(Disk(disk.clone(), Default::default()), options)?;
+    let wal = Wal::open_on(Disk(disk.clone(), Default::default(), false), options)?;
     wal.clean().wait()?;
     Ok(wal)
 }

@@ -77,6 +77,28 @@ fn a_full_disk_is_reported_before_writes_fail() {
     );
 }
 
+/// A write that fails or is interrupted could destroy the frame.
+#[test]
+fn a_start_on_a_full_disk_does_not_write_a_durable_frame_again() {
+    let (disk, group) = (Disk::default(), GroupId(1));
+    let open = || Wal::open_on(disk.clone(), limited(1 << 20)).unwrap();
+    let (wal, mut last) = (open(), 0);
+    disk.0.set_capacity(Some(disk.0.used_bytes()));
+    while wal
+        .write_changes(&[append(group, last + 1, 5000)])
+        .wait()
+        .is_ok()
+    {
+        last += 1;
+    }
+    drop(wal);
+    let before = *disk.1.lock().unwrap();
+    let wal = open();
+    assert!(wal.status().is_disk_full);
+    assert_eq!(*disk.1.lock().unwrap(), before);
+    assert_log(&wal, group, last, 5000);
+}
+
 #[test]
 fn writes_fail_soon_after_their_file_is_deleted() {
     let disk = Disk::default();

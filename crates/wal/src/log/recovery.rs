@@ -88,10 +88,13 @@ impl<F: Files> Log<F> {
         let durable_range = log.end.durable_range;
         // If the file `end` records the last write, that write is durable and need not be repeated.
         let is_recorded = durable_range.is_some_and(|it| it.last_write == log.next_sequence - 1);
-        // On a full disk, the log has to continue in its last file.
-        let last = last.filter(|last| last.may_be_lost && !is_recorded || log.is_disk_full());
         if let Some(last) = last {
-            log.repeat(&last)?;
+            let may_be_lost = last.may_be_lost && !is_recorded;
+            if log.is_disk_full() {
+                log.continue_after(&last, may_be_lost)?;
+            } else if may_be_lost {
+                log.repeat(&last)?;
+            }
         }
         log.publish_last_write();
         Ok(log)
@@ -269,12 +272,8 @@ impl<F: Files> Log<F> {
     /// report success without writing anything.
     ///
     /// The old copy of the batch stays unchanged, because a crash during another write could
-    /// destroy it. But if the disk is full, there is no space for a new file. In this case, the
-    /// batch is written to the same place again.
+    /// destroy it.
     fn repeat(&mut self, last: &LastFrame) -> Result<(), LogError> {
-        if self.is_disk_full() {
-            return self.rewrite(last);
-        }
         // The new file begins at the sequence number of the old copy, so the next start ignores
         // that copy.
         self.next_sequence -= 1;
@@ -283,16 +282,20 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
-    /// Writes the last frame again, at its old position in its file. Later writes to the log
-    /// continue after this frame.
-    fn rewrite(&mut self, last: &LastFrame) -> Result<(), LogError> {
+    /// Lets later writes continue in the last file, because a full disk has no space for a new one.
+    ///
+    /// A frame that may be lost is written again at its old position. A durable one stays untouched,
+    /// because a write that fails or is interrupted could destroy it.
+    fn continue_after(&mut self, last: &LastFrame, may_be_lost: bool) -> Result<(), LogError> {
         let number = last.header.number;
         let Some(file) = self.shared.file(number) else {
             return Ok(());
         };
-        file.write_at(&last.frame, last.start)
-            .and_then(|()| file.sync())
-            .map_err(io_error(number))?;
+        if may_be_lost {
+            file.write_at(&last.frame, last.start)
+                .and_then(|()| file.sync())
+                .map_err(io_error(number))?;
+        }
         self.open = Some(ActiveSegment {
             header: last.header,
             end: last.start + last.frame.len() as u64,

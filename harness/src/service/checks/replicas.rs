@@ -209,6 +209,11 @@ impl Replicas {
             "a destroyed replica comes back on {}: {group:?}",
             name(*machine)
         );
+        // A copy that the operator has started has the replicas of its original, and no others.
+        let original = view.cluster.machines[*machine].copy_of;
+        if original.is_some() && self.homes.get(&key).map(|it| it.0) == original {
+            return;
+        }
         let home = self.homes.insert(key, (*machine, *directory));
         assert!(
             home.is_none_or(|it| it.1 == *directory),
