@@ -6,7 +6,7 @@ use std::thread;
 use almadia::LogId;
 use almadia::multi::{Change, SharedLog};
 use almadia_harness::storage::{Place, RamDirectory};
-use almadia_wal::{GroupId, Wal};
+use almadia_wal::{GroupId, Shard, Wal};
 
 use crate::common::{append, assert_log, limited};
 
@@ -14,6 +14,8 @@ const MAX_BYTES: u64 = 128 << 10;
 const ENTRY_BYTES: usize = 500;
 const ROUNDS: u64 = 400;
 const GROUPS: u64 = 8;
+/// The threads meet after this number of rounds. One that has ended early would compact nothing.
+const STEP: u64 = 5;
 
 fn files(path: &Path, kind: &str) -> usize {
     let names = std::fs::read_dir(path)
@@ -26,10 +28,9 @@ fn files(path: &Path, kind: &str) -> usize {
 
 /// Four threads write about 13 times the limit, and compact some groups when they are asked.
 fn fill(wal: &Wal, compacts: fn(GroupId) -> bool) {
-    let work = |index| {
-        let mut shard = wal.shard(index, 4);
+    let work = |shard: &mut Shard, first: u64| {
         let own = Vec::from_iter((0..GROUPS).map(GroupId).filter(|&it| shard.owns(it)));
-        for round in 1..=ROUNDS {
+        for round in first..first + STEP {
             let mut changes = Vec::from_iter(own.iter().map(|&it| append(it, round, ENTRY_BYTES)));
             for (group, last) in shard.take_crowded() {
                 assert!(own.contains(&group) && last.0 < round);
@@ -46,7 +47,14 @@ fn fill(wal: &Wal, compacts: fn(GroupId) -> bool) {
             }
         }
     };
-    thread::scope(|scope| (0..4).for_each(|index| drop(scope.spawn(move || work(index)))));
+    let mut shards = [0, 1, 2, 3].map(|index| wal.shard(index, 4));
+    for first in (0..ROUNDS / STEP).map(|it| 1 + it * STEP) {
+        thread::scope(|scope| {
+            for shard in &mut shards {
+                scope.spawn(move || work(shard, first));
+            }
+        });
+    }
 }
 
 #[test]

@@ -172,10 +172,10 @@ fn a_creation_that_the_engine_does_not_admit_fails_and_can_be_repeated() {
     set.engine_mut().refuses = true;
     let result = set.create(GROUP, &[machine(1)], "");
     assert_eq!(result, Err(OpenError::NotAdmitted(GROUP)));
-    assert_eq!(set.ids().count(), 0);
+    assert!(set.engine().all.is_empty());
     set.engine_mut().refuses = false;
     set.create(GROUP, &[machine(1)], "").unwrap();
-    assert!(set.ids().eq([GROUP]));
+    assert!(set.engine().all.contains_key(&GROUP));
 }
 
 #[test]

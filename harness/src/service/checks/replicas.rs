@@ -135,7 +135,14 @@ impl Replicas {
                 && self
                     .name(group)
                     .is_none_or(|it| !placed.restored.contains(it));
+        // A later group can take the name only after the deletion of this one.
+        let mut later = placed.known.range(group + 1..);
+        let has_lost_name = !placed.known.contains_key(&group)
+            && self
+                .name(group)
+                .is_some_and(|name| later.any(|it| it.1.name == *name));
         is_born
+            && !has_lost_name
             && !order.is_recovering()
             && !view.operator.is_deleting(group)
             && self

@@ -131,7 +131,9 @@ pub(super) fn steady_groups_send_less_and_miss_no_failure(world: &mut World<'_>)
     world.cluster.config.limits.turns = 1;
     world.cluster.config.has_leases = false;
     let group = world.second_group();
-    let (_, coalesced) = write_steadily(world, group);
+    // One measurement can include traffic that the writes have not caused.
+    let samples = [(); 5].map(|()| write_steadily(world, group).1);
+    let coalesced = samples.iter().sum::<u64>() / 5;
 
     let ([leader, first, second], _) = write_steadily(world, group);
     world.cluster.network.isolate(leader, FOREVER);
@@ -150,7 +152,7 @@ pub(super) fn steady_groups_send_less_and_miss_no_failure(world: &mut World<'_>)
     }
     assert!(
         coalesced < usual * 4 / 5,
-        "a coalesced group sends {coalesced} bytes, and another one {usual}"
+        "a coalesced group sends {samples:?} bytes, and another one {usual}"
     );
 }
 

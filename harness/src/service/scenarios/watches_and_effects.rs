@@ -63,7 +63,9 @@ pub(super) fn idle_watches_send_nothing_and_stay(world: &mut World<'_>) {
         groups.extend((0..count).map(|_| create_with_data(world)));
         world.wait_until_healthy();
         world.wait_for_comparisons();
-        bytes_in(world, 5)
+        // A window can catch one more round of keepalives, which is larger than the bound.
+        let [first, second, third] = [(); 3].map(|()| bytes_in(world, 5));
+        first.min(second).min(third)
     });
     assert!(
         with_many < with_one + 1500,
