@@ -20,7 +20,7 @@ fn a_directory_is_in_use_until_the_last_clone_is_dropped() {
     let (clone, _shard) = (first.clone(), first.shard(0, 1));
     drop(first);
     assert!(matches!(open(&path), Err(WalError::InUse(_))));
-    // Nobody waits for this write, except the drop.
+    // Only the drop waits for this write.
     drop(clone.write_changes(&[append(GroupId(1), 1, 5)]));
     drop(clone);
     let second = open(&path).unwrap();

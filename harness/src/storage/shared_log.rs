@@ -258,7 +258,7 @@ impl<S: SharedSubject> Run<'_, S> {
             self.report.crashes += 1;
             self.report.crashes_midway += u64::from(!crash.is_after);
             let when = |it: Mismatch| it.when(&format!("after a crash: {}", crash.what));
-            // Nobody has seen the number of an interrupted start.
+            // An interrupted start has not returned its number.
             let last_start = (crash.is_after || !changes.is_empty()).then_some(open.start);
             let mut next = self.open(&crash.place, last_start).map_err(when)?;
             let earlier = (!crash.is_after).then_some(before);

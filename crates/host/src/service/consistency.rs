@@ -6,7 +6,7 @@
 //! * `timestamps` gives the commands of a leader their time, from the `clocks` of the hosts.
 //!   `versions` decides when the version of the group rises.
 //! * `stream` compares results and states with each peer. `settling` is a shorter way for equal
-//!   results. `verdicts` decides who has diverged: a replica that differs from a majority that agrees.
+//!   results. `verdicts` marks a replica as diverged if it differs from a majority that agrees.
 //! * `checksums` takes the place of the states if a state machine chooses the data to compare.
 
 mod checksums;

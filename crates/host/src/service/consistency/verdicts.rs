@@ -1,4 +1,4 @@
-//! What follows from the comparisons: who differs, who has diverged, and the result of `verify`.
+//! Decides from the comparisons which replicas differ or have diverged, and the result of `verify`.
 
 use almadia::{Membership, NodeId};
 
