@@ -190,6 +190,9 @@ fn io_error_of(file: &str) -> impl FnOnce(io::Error) -> LogError {
     }
 }
 
+/// A write takes the next waiting batch only while it is smaller than this, in bytes.
+const MAX_WRITE_BYTES: u64 = 16 << 20;
+
 /// The name of a log file that is being created. When it is complete, it gets its final name.
 const NEW: &str = "new";
 /// The same for a kept file.
@@ -491,7 +494,20 @@ impl<F: Files> Log<F> {
             // A new file can take the reserve.
             Err(error) if error.is_disk_full() && self.has_reserve => self.write_once(batch),
             written => written,
+        }?;
+        if self.is_disk_full() {
+            // A start on a full disk writes an unrecorded frame again in its place, and a crash could
+            // then destroy it. After an error, the old record stays true.
+            drop(self.record_end());
         }
+        Ok(())
+    }
+
+    /// Returns the size up to which batches should be joined for one write. On a full disk, a larger
+    /// one would not fit into the reserve.
+    #[doc(hidden)]
+    pub fn max_write_bytes(&self) -> usize {
+        MAX_WRITE_BYTES.min(self.reserve_bytes() / 4) as usize
     }
 
     /// Makes one attempt to write a batch, and updates the index if it succeeds. Begins a new log

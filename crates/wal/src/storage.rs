@@ -46,12 +46,19 @@ impl WalStorage {
 
 impl Storage for WalStorage {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
+        let mut hard_state = self.0.hard_state();
         let conf_state = match self.last_snapshot()? {
-            Some(snapshot) => snapshot.conf_state,
+            Some(snapshot) => {
+                // A new commit index waits for the node's next write, so a compaction can pass the
+                // stored one. The marker of a witness exceeds every index, and stays.
+                let compacted = self.0.begins_after().index;
+                hard_state.commit_index = hard_state.commit_index.max(compacted);
+                snapshot.conf_state
+            }
             None => read(&self.0, MEMBERS)?.unwrap_or_default(),
         };
         Ok(InitialState {
-            hard_state: self.0.hard_state(),
+            hard_state,
             conf_state,
         })
     }

@@ -137,12 +137,5 @@ pub(crate) fn compact<F: Files>(batch: &mut Batch, log: &GroupLog<F>, through: L
     let (true, Ok(term)) = (index >= log.first_index(), log.term(index)) else {
         return;
     };
-    // A new commit index waits for the node's next write, but must not be before the log.
-    let mut hard_state = log.hard_state();
-    if hard_state.committed() < index {
-        // This keeps the marker of a witness.
-        hard_state.commit_index.0 += index.0 - hard_state.committed().0;
-        batch.set_hard_state(log.id(), hard_state);
-    }
     batch.cut(log.id(), LogId { term, index });
 }

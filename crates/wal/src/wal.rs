@@ -324,7 +324,7 @@ impl Wal {
     }
 
     /// Removes the entries up to and including `through`, but only those that the stored snapshot
-    /// contains. Raises the stored commit index if it is behind them.
+    /// contains. They count as committed at the next start, even if the stored commit index is behind them.
     pub fn compact(&self, group: GroupId, through: LogIndex) -> Pending {
         self.edit(group, move |batch, log| {
             values::compact(batch, log, through);

@@ -18,8 +18,6 @@ use crate::files::AnyFiles;
 use crate::log::{Batch, GroupLog, Log};
 use crate::{Status, WalError};
 
-/// No further batch joins a write of this size.
-const MAX_WRITE_BYTES: u64 = 16 << 20;
 /// The time between two checks of the files.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -108,8 +106,7 @@ impl Writer {
 
     /// Works until all senders are gone, and all their jobs are done.
     pub(crate) fn run(mut self, jobs: &Receiver<(Job, Done)>) {
-        // On a full disk, a larger batch would not fit into the reserved space.
-        let max_bytes = MAX_WRITE_BYTES.min(self.log.reserve_bytes() / 4) as usize;
+        let max_bytes = self.log.max_write_bytes();
         loop {
             match jobs.recv_timeout(self.cleaner.pause()) {
                 Ok(first) => {

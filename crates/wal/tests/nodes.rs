@@ -3,7 +3,8 @@
 use std::sync::mpsc;
 
 use almadia::{
-    Applied, ConfState, Config, LogId, LogIndex, NodeId, PendingWrite, RawNode, Snapshot, Storage,
+    Applied, ConfState, Config, HardState, LogId, LogIndex, NodeId, PendingWrite, RawNode,
+    Snapshot, Storage,
 };
 use almadia_wal::{GroupId, Wal, WalError, WalStorage};
 
@@ -164,4 +165,33 @@ fn each_call_sees_the_earlier_ones_that_still_wait() {
         (log.last_snapshot(), wal.groups()),
         (Ok(None), vec![GroupId(5)])
     );
+}
+
+#[test]
+fn a_node_restarts_after_a_write_that_a_compaction_has_overtaken() {
+    let disk = Disk::default();
+    let mut node = Node::lead(open(&disk));
+    let mut first = node.propose();
+    let mut late = node.propose();
+    node.wal
+        .persist(GROUP, &first.as_log_write())
+        .wait()
+        .unwrap();
+    node.raft.written(first.ticket, &mut Vec::new()).unwrap();
+    assert!(node.next_write().is_none());
+    drop(
+        node.wal
+            .save_snapshot(GROUP, &node.applied.snapshot("state")),
+    );
+    node.wal.compact(GROUP, LogIndex::MAX).wait().unwrap();
+    late.hard_state = Some(HardState {
+        commit_index: LogIndex(1),
+        ..node.raft.hard_state()
+    });
+    node.wal
+        .persist(GROUP, &late.as_log_write())
+        .wait()
+        .unwrap();
+    drop(node);
+    assert_eq!(Node::lead(open(&disk)).applied.index().0, 4);
 }

@@ -84,10 +84,9 @@ fn a_start_on_a_full_disk_does_not_write_a_durable_frame_again() {
     let open = || Wal::open_on(disk.clone(), limited(1 << 20)).unwrap();
     let (wal, mut last) = (open(), 0);
     disk.0.set_capacity(Some(disk.0.used_bytes()));
-    while !wal.status().is_disk_full {
+    let write = |index| wal.write_changes(&[append(group, index, 5000)]).wait();
+    while write(last + 1).is_ok() {
         last += 1;
-        let written = wal.write_changes(&[append(group, last, 5000)]);
-        written.wait().unwrap();
     }
     drop(wal);
     let before = *disk.1.lock().unwrap();

@@ -14,9 +14,6 @@ use crate::membership::CATALOG;
 use crate::snapshots::{DiskSpace, Snapshots};
 use crate::tuning::LOW_SPACE_BYTES;
 
-/// A write takes the next waiting batch only while it is smaller than this, in bytes.
-const MAX_WRITE_BYTES: u64 = 16 << 20;
-
 pub(crate) enum LogJob {
     /// Write the waiting batches.
     Write,
@@ -165,8 +162,7 @@ impl LogWriter {
     /// Writes the oldest waiting batches with one fsync. After an error, they stay in the queue for
     /// another attempt. Returns `None` if an earlier job has already written all batches.
     fn write(&self, log: &mut Log<AnyFiles>) -> Option<LogOutcome> {
-        // On a full disk, a larger batch would not fit into the reserved space.
-        let max_bytes = MAX_WRITE_BYTES.min(log.reserve_bytes() / 4) as usize;
+        let max_bytes = log.max_write_bytes();
         let mut waiting = self.waiting.lock();
         let mut bytes = 0;
         let fits = |batch: &&Batch| {

@@ -16,7 +16,7 @@ fn describe_open(group: &RunningGroup) -> OpenReplica {
         members: (group.members_index(), group.members().to_conf_state()),
         commit: group.committed(),
         applied: group.applied,
-        has_disk: group.applier.replica.has_disk(),
+        has_disk: group.has_disk,
         is_working: !group.is_machine_stuck(),
     }
 }
