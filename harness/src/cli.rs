@@ -17,11 +17,40 @@ pub(crate) mod storage;
 pub(crate) mod timeline;
 
 use std::io::{self, ErrorKind, Write};
+use std::ops::Range;
 use std::process::ExitCode;
 
 /// The exit code of a command that could not do its work, for example because an input file is
 /// missing.
 pub(crate) const NOTHING_DONE: u8 = 2;
+
+/// The seeds of the runs of a command.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Seeds {
+    /// The number of runs.
+    #[arg(long = "seeds", value_name = "N")]
+    count: u64,
+    /// The first seed.
+    #[arg(long, value_name = "S", default_value_t = 0)]
+    from: u64,
+}
+
+impl Seeds {
+    /// Like [`reporting`], unless the last seed is too large.
+    fn reporting(
+        &self,
+        run: impl FnOnce(Range<u64>, &mut dyn Write) -> io::Result<ExitCode>,
+    ) -> ExitCode {
+        let Self { count, from } = *self;
+        let Some(end) = from.checked_add(count) else {
+            eprintln!(
+                "error: the last seed would be too large; reduce `--seeds` ({count}) or `--from` ({from})"
+            );
+            return ExitCode::from(NOTHING_DONE);
+        };
+        reporting(|out| run(from..end, out))
+    }
+}
 
 /// Runs a command that writes its report to standard output, and returns its exit code. If the
 /// report cannot be written, returns the result of [`unwritten`].

@@ -32,12 +32,8 @@ use clap::builder::PossibleValuesParser;
     "permanent", "database", "large", "scenario", "collisions", "pairs",
 ]))]
 pub(crate) struct Arguments {
-    /// The number of runs.
-    #[arg(long, value_name = "N")]
-    seeds: u64,
-    /// The first seed.
-    #[arg(long, value_name = "S", default_value_t = 0)]
-    from: u64,
+    #[command(flatten)]
+    seeds: super::Seeds,
     /// Stop after the first block of 64 seeds in which a run fails.
     #[arg(long)]
     quick: bool,
@@ -199,15 +195,10 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
             .without_time()
             .init();
     }
-    super::reporting(|out| simulate(arguments, out))
+    (arguments.seeds).reporting(|seeds, out| simulate(arguments, seeds, out))
 }
 
-fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> {
-    let end = arguments.from.saturating_add(arguments.seeds);
-    if end - arguments.from < arguments.seeds {
-        writeln!(out, "the last seed is {}. Lower `--from`", u64::MAX - 1)?;
-        return Ok(ExitCode::FAILURE);
-    }
+fn simulate(arguments: &Arguments, seeds: Range<u64>, out: &mut dyn Write) -> io::Result<ExitCode> {
     panic::set_hook(Box::new(|info| {
         REASON.with_borrow_mut(|last| *last = info.to_string());
     }));
@@ -218,7 +209,7 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
     let (mut totals, mut pairs) = Summary::default();
     let mut situations: BTreeMap<_, Vec<u64>> = BTreeMap::new();
     let mut reported = Instant::now();
-    let mut next = arguments.from;
+    let (mut next, end) = (seeds.start, seeds.end);
     while next < end && !(arguments.quick && failed > 0) {
         let block = next..end.min(next.saturating_add(BLOCK));
         next = block.end;
@@ -243,7 +234,11 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
         }
         if reported.elapsed() > REPORT {
             reported = Instant::now();
-            eprintln!("{} of {} runs completed", passed + failed, arguments.seeds);
+            eprintln!(
+                "{} of {} runs completed",
+                passed + failed,
+                end - seeds.start
+            );
         }
     }
     drop(panic::take_hook());

@@ -3,11 +3,10 @@
 //! Owns the command-line arguments and the report. The library makes and checks the runs.
 
 use std::io::{self, Write};
+use std::ops::Range;
 use std::process::ExitCode;
 
 use almadia_harness::multi::{self, Counts};
-
-use super::NOTHING_DONE;
 
 /// Makes one random run for each seed of machines whose key ranges split and move, with faults.
 ///
@@ -15,12 +14,8 @@ use super::NOTHING_DONE;
 /// reached.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// The number of runs.
-    #[arg(long, value_name = "N")]
-    seeds: u64,
-    /// The first seed.
-    #[arg(long, value_name = "S", default_value_t = 0)]
-    from: u64,
+    #[command(flatten)]
+    seeds: super::Seeds,
     /// Stop after the first failed run.
     #[arg(long)]
     quick: bool,
@@ -30,19 +25,12 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
-    let &Arguments { seeds, from, .. } = arguments;
-    if from.checked_add(seeds.saturating_sub(1)).is_none() {
-        eprintln!(
-            "error: the last seed would be too large; reduce `--seeds` ({seeds}) or `--from` ({from})"
-        );
-        return ExitCode::from(NOTHING_DONE);
-    }
-    super::reporting(|out| simulate(arguments, out))
+    (arguments.seeds).reporting(|seeds, out| simulate(arguments, seeds, out))
 }
 
-fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> {
+fn simulate(arguments: &Arguments, seeds: Range<u64>, out: &mut dyn Write) -> io::Result<ExitCode> {
     let (mut total, mut passed, mut failed) = (Counts::default(), 0_u64, 0_u64);
-    for seed in (0..arguments.seeds).map(|run| arguments.from + run) {
+    for seed in seeds {
         match multi::run(seed) {
             Ok(counts) => {
                 total += counts;

@@ -9,12 +9,8 @@ use almadia_harness::{Profile, spec_trace};
 /// Prints random runs as actions of the specification. `cargo xtask spec` checks them.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// The number of runs.
-    #[arg(long, value_name = "N")]
-    seeds: usize,
-    /// The first seed.
-    #[arg(long, value_name = "S", default_value_t = 0)]
-    from: u64,
+    #[command(flatten)]
+    seeds: super::Seeds,
     /// Use this profile for all runs.
     #[arg(long, value_name = "NAME", value_parser = profile)]
     profile: Option<Profile>,
@@ -27,8 +23,8 @@ fn profile(name: &str) -> Result<Profile, &'static str> {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
-    super::reporting(|out| {
-        for seed in (arguments.from..=u64::MAX).take(arguments.seeds) {
+    arguments.seeds.reporting(|seeds, out| {
+        for seed in seeds {
             out.write_all(spec_trace(seed, arguments.profile).as_bytes())?;
         }
         Ok(ExitCode::SUCCESS)
