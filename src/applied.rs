@@ -116,6 +116,13 @@ impl Applied {
         Arc::unwrap_or_clone(self.conf_state)
     }
 
+    /// Uses the memory of `other` for the members, if they are equal.
+    pub(crate) fn share_members(&mut self, other: &Self) {
+        if self.conf_state == other.conf_state {
+            self.conf_state = Arc::clone(&other.conf_state);
+        }
+    }
+
     /// Moves the position to the next entry. Call this for every committed entry, before you store
     /// the result of its command. A membership change also changes the membership, unless it is impossible.
     ///

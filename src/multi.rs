@@ -89,6 +89,8 @@ struct Shared<E: Engine> {
     spare_writes: Option<Writes>,
     /// The number of the last batch that has returned.
     written: u64,
+    /// The number of ticks for which a batch has been on its way, and none has returned.
+    unwritten_ticks: u64,
     /// Whether the next batch relies on changes of the engine, which must be durable first.
     needs_flush: bool,
     /// The reason why the whole set has stopped.
@@ -103,8 +105,8 @@ struct Shared<E: Engine> {
     reviews: VecDeque<(u64, GroupId)>,
     moves: BTreeMap<GroupId, Move<E::Caller>>,
     transfers: Transfers,
-    /// The position of the last created group. Equal ones share the memory of their members.
-    created: Option<Applied>,
+    /// The position of the last started replica. Equal members share their memory.
+    started: Option<Applied>,
     pool: ReadyPool,
     /// Empty between two calls.
     messages: Vec<Message>,
@@ -140,7 +142,7 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
 
     /// Returns the groups whose replicas run here, including the empty ones.
     pub fn ids(&self) -> impl Iterator<Item = GroupId> {
-        self.running.keys().into_iter()
+        self.running.select(|_| true).into_iter()
     }
 
     /// Returns the node of a group, for queries such as [`RawNode::status`].

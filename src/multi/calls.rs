@@ -85,6 +85,9 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         let replica = self.running.get_mut(&group);
         let replica = replica.filter(|it| it.has_state() && shared.halted.is_none());
         let replica = replica.ok_or(Failure::NoReplica)?;
+        if shared.is_log_hanging() {
+            return Err(Failure::LogHangs);
+        }
         replica.touch(shared);
         if !replica.is_leader()
             && replica.sleep.is_asleep()

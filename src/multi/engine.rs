@@ -166,12 +166,18 @@ pub enum Admission {
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
-    /// The call needs the leader. The value is its machine, if this replica knows it.
-    #[error("this replica does not lead its group; try the leader")]
+    /// The call needs the leader, or a read needs to know it. The value is its machine, if this
+    /// replica knows it.
+    #[error(
+        "the call has not reached the leader of its group; try the leader, or wait for an election"
+    )]
     NotLeader(Option<MachineId>),
     /// No replica of the group with a state runs here.
     #[error("no replica of the group runs on this machine; try another machine")]
     NoReplica,
+    /// The log has returned no batch for five election timeouts.
+    #[error("the log of this machine stores nothing; try another machine, and check the disk")]
+    LogHangs,
     /// The call had no effect, for example because of a change of the leader.
     #[error("the call had no effect; try again")]
     Dropped,

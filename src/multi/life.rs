@@ -99,8 +99,6 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         };
         let applied = Applied::from_parts_unchecked(CREATED, ConfState::of_voters(voters));
         let (snapshot, shared) = (applied.snapshot(data), &mut self.shared);
-        shared.created.take_if(|it| *it != applied);
-        let applied = shared.created.get_or_insert(applied).clone();
         if !shared.transfers.may_admit(false)
             || shared.engine.admit(group, &snapshot, machine) != Admission::Accept
         {
@@ -201,8 +199,12 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
     }
 
     /// Starts the node of a replica from the log. An error stops only this replica.
-    pub(super) fn start(&mut self, group: GroupId, id: NodeId, applied: Applied) {
+    pub(super) fn start(&mut self, group: GroupId, id: NodeId, mut applied: Applied) {
         let shared = &mut self.shared;
+        if let Some(last) = &shared.started {
+            applied.share_members(last);
+        }
+        shared.started = Some(applied.clone());
         let config = shared
             .settings
             .config(group, id, applied.clone(), shared.links.start());

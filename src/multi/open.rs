@@ -201,6 +201,7 @@ impl<E: Engine> Shared<E> {
             writes: Writes::new(Origin::new()),
             spare_writes: None,
             written: 0,
+            unwritten_ticks: 0,
             needs_flush: false,
             halted: None,
             touched: Vec::new(),
@@ -209,7 +210,7 @@ impl<E: Engine> Shared<E> {
             reviews: VecDeque::new(),
             moves: BTreeMap::new(),
             transfers: Transfers::default(),
-            created: None,
+            started: None,
             pool: ReadyPool::default(),
             messages: Vec::new(),
         }

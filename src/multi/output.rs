@@ -21,6 +21,17 @@ use crate::storage::{Storage, StorageError};
 use crate::ticket::Ticket;
 use crate::types::{LogId, LogIndex};
 
+/// A log hangs if it returns no batch for this number of election timeouts.
+const HANGING_TIMEOUTS: u64 = 5;
+
+impl<E: Engine> Shared<E> {
+    /// Returns whether the log hangs. The set then takes no calls and sends no parcels. So its queue
+    /// stops growing, and the other machines elect new leaders.
+    pub(super) fn is_log_hanging(&self) -> bool {
+        self.unwritten_ticks > HANGING_TIMEOUTS * self.settings.election_ticks()
+    }
+}
+
 /// Turns the refusal of a report into the reason why a replica stops.
 pub(super) fn refused(error: AcknowledgeError) -> Halted {
     if let AcknowledgeError::Halted(halted) = error {
@@ -71,7 +82,10 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
                 .links
                 .note_writes(shared.writes.number - 1, shared.written);
         }
-        shared.links.flush(send);
+        match shared.is_log_hanging() {
+            true => shared.links.flush(drop),
+            false => shared.links.flush(send),
+        }
         Ok(writes)
     }
 
@@ -89,7 +103,7 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
         if writes.number != self.shared.written + 1 {
             return Err(AcknowledgeError::TicketSkipped);
         }
-        self.shared.written = writes.number;
+        (self.shared.written, self.shared.unwritten_ticks) = (writes.number, 0);
         // The entries are then no longer shared, so the nodes can move them.
         writes.changes.clear();
         let mut tickets = writes.tickets.drain(..);

@@ -77,6 +77,7 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
             return;
         }
         self.shared.now += 1;
+        self.shared.unwritten_ticks += u64::from(self.unwritten() > 0);
         self.queue_affected();
         self.tick_awake();
         self.wake_queued();
@@ -113,14 +114,14 @@ impl<E: Engine, L: SharedLog> Groups<E, L> {
             return;
         }
         let has_changed = |id| changed.contains(&MachineId::of(id));
-        for replica in self.running.values_mut() {
-            let is_affected = match replica.sleep.with {
-                None => false,
-                Some((_, None)) => true,
-                Some(_) if replica.is_leader() => replica.node.membership().iter().any(has_changed),
-                Some((_, Some(leader))) => has_changed(leader),
-            };
-            if is_affected {
+        let affected = self.running.select(|replica| match replica.sleep.with {
+            None => false,
+            Some((_, None)) => true,
+            Some(_) if replica.is_leader() => replica.node.membership().iter().any(has_changed),
+            Some((_, Some(leader))) => has_changed(leader),
+        });
+        for group in affected {
+            if let Some(replica) = self.running.get_mut(&group) {
                 replica.queue(shared);
             }
         }

@@ -177,7 +177,7 @@ impl<P: Process> World<P> {
             17..21 => Call::Add(other),
             21..25 if members.len() > 3 || self.chance(400) => Call::Remove(member),
             25..29 => Call::Transfer(member),
-            29..42 => return self.machine(member).log.crowd(group, u64::from(other) - 1),
+            29..42 => return self.crowd(member, group, u64::from(other) - 1),
             42..62 => {
                 machine = self.pick(&[machine, member, other]);
                 Call::Read(key)

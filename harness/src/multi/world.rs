@@ -231,6 +231,16 @@ impl<P: Process> World<P> {
         self.machine(machine).store.borrow_mut().failing = Some(group);
     }
 
+    /// Lets the log of a machine store nothing for this number of ticks.
+    pub fn stall(&mut self, machine: u32, ticks: u64) {
+        self.machine(machine).busy_until = self.now() + ticks * TICK;
+    }
+
+    /// Lets the log of a machine ask for the compaction of all but the last `kept` entries of a group.
+    pub fn crowd(&mut self, machine: u32, group: GroupId, kept: u64) {
+        self.machine(machine).log.crowd(group, kept);
+    }
+
     /// Stops a machine. It loses some of the latest batches, and of the engine's unflushed calls.
     pub fn crash(&mut self, machine: u32) {
         if self.machine(machine).process.take().is_none() {

@@ -254,3 +254,40 @@ fn snapshots_keep_to_the_budget_of_their_link() {
     };
     assert_eq!(world.take_sent().iter().map(snapshots).max(), Some(1));
 }
+
+#[test]
+fn a_leader_keeps_the_entries_after_a_recent_snapshot() {
+    let mut world = world(1, |_| {});
+    for expected in [1, 0] {
+        world.cut(1, 3, true);
+        (0..3).for_each(|_| succeed(&mut world, FIRST, Call::Write(0, 0)));
+        world.crowd(1, FIRST, 0);
+        world.run(5).unwrap();
+        world.take_sent();
+        world.cut(1, 3, false);
+        world.run(40).unwrap();
+        let sent = world.take_sent();
+        let snapshots =
+            messages(&sent).filter(|it| it.1.body.kind() == MessageKind::InstallSnapshot);
+        assert_eq!(snapshots.count(), expected);
+    }
+}
+
+#[test]
+fn a_machine_whose_log_hangs_refuses_calls_and_loses_its_leaderships() {
+    let mut world = world(2, |_| {});
+    world.stall(1, 300);
+    let first = world.call(1, FIRST, Call::Write(0, 0));
+    world.run(100).unwrap();
+    let refused = world.call(1, SECOND, Call::Write(16, 0));
+    for (group, key) in [(FIRST, 0), (SECOND, 16)] {
+        assert_ne!(world.leader(group), Some(1));
+        succeed(&mut world, group, Call::Write(key, 0));
+    }
+    assert_eq!(world.result(refused), Some(Err(Failure::LogHangs)));
+    world.run(200).unwrap();
+    let read = world.call(1, SECOND, Call::Read(16));
+    world.settle().unwrap();
+    assert!(world.result(first).is_some());
+    assert_eq!(world.result(read), Some(Ok(())));
+}
