@@ -26,7 +26,7 @@ pub(crate) const MAX_KEY_BYTES: usize = 1024;
 
 /// The error message of a host that stops because its directory is an old copy.
 pub(crate) const OUTDATED: &str = "this directory is an old copy or the copy of a running host, or a recovery has excluded it. Start the \
-    host with an empty directory, and keep the old one";
+    host with an empty directory, and keep the old one. Beside a running original, it also needs another name";
 
 /// Why a host cannot start, or why it cannot open a group.
 #[derive(Debug, Error)]

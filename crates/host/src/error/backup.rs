@@ -14,7 +14,7 @@ use crate::escape::Escaped;
 pub enum BackupError {
     /// These groups have no leader with a majority, are closed, or do not finish a split. Or none
     /// of their replicas can copy its state.
-    #[error("these groups are unavailable: {}. Check their status, or allow a partial backup", first_few(.0))]
+    #[error("these groups are unavailable: {}. Check their status. If other groups work, allow a partial backup", first_few(.0))]
     Unavailable(Vec<String>),
     /// The hosts have not answered within the time for which writes may wait, or have compacted
     /// their logs too fast.

@@ -186,7 +186,8 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
             stream.ask_for_reports(&self.rules, now, |leader, request| {
                 needs.requests.push((key, leader, request));
             });
-            stream.is_active = !stream.is_idle();
+            // `review` has to see the calls that were shed.
+            stream.is_active = !stream.is_idle() || stream.has_shed_calls();
             stream.is_active
         });
         for leader in self.pools.leaders() {
@@ -195,17 +196,29 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         needs
     }
 
-    /// Forgets the flows that have been idle for long. Returns the groups whose oldest waiting call
-    /// is late, or that have shed calls since the last review.
+    /// Returns the groups whose oldest waiting call is late, or that have shed calls since the last
+    /// review.
     pub(crate) fn review(&mut self, now: Instant) -> Vec<Delay<K>> {
         let mut delays = Vec::new();
-        self.streams.retain(|&key, stream| {
-            delays.extend(stream.take_delay(key, &self.rules, now));
-            stream.look_for_abandoned_reads();
-            stream.forget_idle_flows(&self.rules, now) || stream.is_active
-        });
-        self.pools.forget_idle(&self.rules, now);
+        for &key in &self.active {
+            if let Some(stream) = self.streams.get_mut(&key) {
+                delays.extend(stream.take_delay(key, &self.rules, now));
+                stream.look_for_abandoned_reads();
+            }
+        }
         delays
+    }
+
+    /// Returns the number of the streams that `forget_idle` visits.
+    pub(crate) fn stream_count(&self) -> usize {
+        self.streams.len()
+    }
+
+    /// Forgets the flows and the pools that have been idle for long.
+    pub(crate) fn forget_idle(&mut self, now: Instant) {
+        let rules = &self.rules;
+        (self.streams).retain(|_, it| it.forget_idle_flows(rules, now) || it.is_active);
+        self.pools.forget_idle(rules, now);
     }
 
     /// Returns the numbers of the writes and of the reads that wait.

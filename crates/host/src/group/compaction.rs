@@ -254,7 +254,7 @@ impl Compaction {
 
     /// Looks for the snapshot files that the groups need for their next start.
     fn check_snapshots(&mut self, groups: &GroupsView, storage: &Storage) {
-        let in_memory = groups.all().filter(|it| !it.applier.replica.has_disk());
+        let in_memory = groups.all().filter(|it| !it.has_disk);
         let mut needed: Vec<_> = in_memory
             .filter_map(|it| Some((it.id(), it.last_snapshot()?)))
             .collect();
@@ -273,7 +273,7 @@ impl Compaction {
     fn release_snapshots(&mut self, groups: &GroupsView, transport: &Transport) {
         let in_use: BTreeSet<u64> = transport.transfers().map(|it| it.group).collect();
         let placed = groups.all().filter(|it| it.raft.is_placed());
-        for group in placed.filter(|it| it.applier.replica.has_disk()) {
+        for group in placed.filter(|it| it.has_disk) {
             let is_applied = group
                 .last_snapshot()
                 .is_some_and(|it| it.index <= group.applied);

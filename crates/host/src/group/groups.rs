@@ -335,7 +335,7 @@ impl Groups {
         // The log records once that the state machine has its own disk, with its position and its
         // members.
         let is_unknown = || read_on_disk(&storage.log(id)).is_none() && !storage.is_disk_full();
-        if group.applier.replica.has_disk() && is_unknown() {
+        if group.has_disk && is_unknown() {
             let members = group.raft.node().membership().to_conf_state();
             write_on_disk(storage.report(Written::Nothing), id, applied, &members);
         }

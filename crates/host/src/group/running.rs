@@ -78,10 +78,11 @@ pub(super) struct SaveMarks {
     /// has failed.
     pub(super) is_untried: bool,
     pub(super) is_unsavable: bool,
-    /// Whether commands were applied since the last comparison of the states, and whether the next
-    /// one is planned.
+    /// Whether commands were applied since the last comparison of the states, whether the next one
+    /// is planned, and whether one waits for its turn among the sleeping groups.
     pub(super) is_uncompared: bool,
     pub(super) awaits_comparison: bool,
+    pub(super) awaits_waking: bool,
 }
 
 /// Each tick and each write read the fields before `raft`, of thousands of groups. So they are
@@ -109,6 +110,8 @@ pub(crate) struct RunningGroup {
     /// Whether `checks` needs ticks.
     pub(crate) is_checking: bool,
     pub(crate) is_service: bool,
+    /// Whether the state machine stores its own state.
+    pub(crate) has_disk: bool,
     is_inert: bool,
     pub(super) saving: SaveMarks,
     /// The term and the leader in the status.
@@ -138,6 +141,7 @@ impl RunningGroup {
         Self {
             ticks: TickState::new(raft.node().last_log().index),
             key: applier.key,
+            has_disk: applier.replica.has_disk(),
             handed: applied,
             applied,
             machine: MachinePace {

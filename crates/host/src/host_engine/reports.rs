@@ -86,7 +86,7 @@ impl Engine {
             reply: self.link_to(from).unwrap_or_default(),
             work: &work,
             origin,
-            has_commits: group.applier.replica.has_disk(),
+            has_commits: group.has_disk,
         };
         let now = self.groups.now();
         let report = self.flow.reporter.report((id, from), request, &times, now);

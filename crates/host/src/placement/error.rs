@@ -47,7 +47,7 @@ pub enum PlacementError {
     NoSuchGroup(String),
     /// The policy has no replicas, or more than the cluster can store.
     #[error(
-        "{wanted} replicas are not possible: a group needs at least 1, and {usable} hosts can take one. Such a host knows the kind and its version, has free space, and is neither lost nor being removed"
+        "{wanted} replicas are not possible: a group needs at least 1, and {usable} hosts can take one. Such a host knows the kind and its version, has free space, and is neither lost nor being removed. Add hosts, or choose another number of replicas"
     )]
     #[non_exhaustive]
     Replicas {

@@ -586,6 +586,10 @@ impl<C: Admissible> Stream<C> {
         }
     }
 
+    pub(super) const fn has_shed_calls(&self) -> bool {
+        self.state.shed_calls > 0
+    }
+
     /// Describes the calls that have waited for long, or were shed since the last review.
     pub(super) fn take_delay<K>(
         &mut self,

@@ -32,7 +32,7 @@ struct Planned {
 pub(super) struct Comparisons {
     /// Has each replica at most once. Followers are listed too, because they can lead by then.
     planned: VecDeque<Planned>,
-    /// The leaders that were due while they slept. They are not in `planned`.
+    /// The leaders that were due while they slept, each at most once. A new change plans them again.
     sleeping: VecDeque<Planned>,
     /// The end of the pause.
     next: Tick,
@@ -60,33 +60,42 @@ impl Comparisons {
             return;
         }
         while self.next <= now {
+            // The sleepers go first. Their rate is limited, and busy groups are always due.
             let may_wake = self.sleepers_paid_until <= now + PROMPT_SLEEPERS * SLEEPER_TICKS;
+            let is_sleeper = may_wake && !self.sleeping.is_empty();
             let queue = match self.planned.front() {
+                _ if is_sleeper => &mut self.sleeping,
                 Some(first) if first.due <= now => &mut self.planned,
-                Some(_) | None if may_wake => &mut self.sleeping,
                 Some(_) | None => break,
             };
             let Some(planned) = queue.pop_front() else {
-                return queue.shrink_to_fit();
+                break;
             };
-            self.begin(planned, groups, may_wake, is_finalized);
+            if queue.is_empty() {
+                queue.shrink_to_fit();
+            }
+            let key = planned.key;
+            if let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) {
+                match is_sleeper {
+                    true => group.saving.awaits_waking = false,
+                    false => group.saving.awaits_comparison = false,
+                }
+                self.begin(planned, groups, may_wake, is_finalized);
+            }
         }
     }
 
     /// Begins a comparison that is due, postpones it, or drops it.
     fn begin(&mut self, planned: Planned, groups: &mut Groups, may_wake: bool, is_finalized: bool) {
         let (Planned { key, ticks, .. }, now) = (planned, groups.now());
-        let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
+        let is_needed = |it: &&mut RunningGroup| it.saving.is_uncompared && it.leads_comparisons();
+        let Some(group) = groups.get_mut(key.group).filter(is_needed) else {
             return;
         };
-        let is_needed = group.saving.is_uncompared && group.leads_comparisons();
         let is_asleep = group.raft.is_asleep();
-        if is_needed && is_asleep && !may_wake {
-            return self.sleeping.push_back(planned);
-        }
-        group.saving.awaits_comparison = false;
-        if !is_needed {
-            return;
+        if is_asleep && !may_wake {
+            let is_new = !mem::replace(&mut group.saving.awaits_waking, true);
+            return self.sleeping.extend(is_new.then_some(planned));
         }
         if !group.may_compare_states() || !(group.is_service || is_finalized) {
             // A replica is behind or has another version, which usually passes.
