@@ -45,7 +45,12 @@ pub(crate) fn make_room_behind<T>(queue: &mut VecDeque<T>) {
 
 #[inline(never)]
 fn grow<T>(queue: &mut VecDeque<T>) {
-    queue.reserve(1);
+    if queue.capacity() == 0 {
+        // Of many groups that are seldom used, most never have a second element.
+        queue.reserve_exact(1);
+    } else {
+        queue.reserve(1);
+    }
 }
 
 /// Removes and returns the first element if `goes` returns true for it.

@@ -7,7 +7,7 @@ use core::mem::{replace, take};
 
 use bytes::Bytes;
 
-use crate::buffer::give_back_all;
+use crate::buffer::{give_back_all, make_room_behind};
 use crate::types::LogId;
 
 /// How a proposal has ended.
@@ -71,6 +71,7 @@ impl<P, R> Replies<P, R> {
 
     /// Adds the value for the id that [`propose`](crate::RawNode::propose) has returned.
     pub fn add_proposal(&mut self, id: LogId, value: P) {
+        make_room_behind(&mut self.proposals);
         if self.proposals.back().is_none_or(|last| last.0 < id) {
             return self.proposals.push_back((id, value));
         }

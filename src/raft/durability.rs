@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::hash::{Hash, Hasher};
 
-use crate::buffer::{give_back, give_back_all, pop_front_if};
+use crate::buffer::{give_back, give_back_all, make_room_behind, pop_front_if};
 use crate::config::Config;
 use crate::error::AcknowledgeError;
 use crate::message::Message;
@@ -207,10 +207,8 @@ impl Durability {
             let held = &mut self.waiting.0.get_or_insert_default().messages;
             if held.len() == MAX_HELD_MESSAGES {
                 held.pop_front();
-            } else if held.capacity() == 0 {
-                // Most nodes never have a second one.
-                held.reserve_exact(1);
             }
+            make_room_behind(held);
             held.push_back((number, message));
         }
     }
@@ -241,6 +239,7 @@ impl Durability {
     /// Notes a write that the embedder has received, but has not acknowledged.
     #[inline]
     pub(crate) fn writing(&mut self, write: Write) {
+        make_room_behind(&mut self.writes);
         self.writes.push_back(write);
     }
 
