@@ -17,7 +17,6 @@ pub(crate) mod storage;
 pub(crate) mod timeline;
 
 use std::io::{self, ErrorKind, Write};
-use std::ops::Range;
 use std::process::ExitCode;
 
 /// The exit code of a command that could not do its work, for example because an input file is
@@ -37,18 +36,19 @@ pub(crate) struct Seeds {
 
 impl Seeds {
     /// Like [`reporting`], unless the last seed is too large.
-    fn reporting(
-        &self,
-        run: impl FnOnce(Range<u64>, &mut dyn Write) -> io::Result<ExitCode>,
-    ) -> ExitCode {
+    fn reporting(&self, run: impl FnOnce(&mut dyn Write) -> io::Result<ExitCode>) -> ExitCode {
         let Self { count, from } = *self;
-        let Some(end) = from.checked_add(count) else {
+        if from.checked_add(count.saturating_sub(1)).is_none() {
             eprintln!(
                 "error: the last seed would be too large; reduce `--seeds` ({count}) or `--from` ({from})"
             );
             return ExitCode::from(NOTHING_DONE);
-        };
-        reporting(|out| run(from..end, out))
+        }
+        reporting(run)
+    }
+
+    fn all(&self) -> impl Iterator<Item = u64> {
+        (0..self.count).map(|run| self.from + run)
     }
 }
 

@@ -7,10 +7,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::num::NonZero;
-use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -178,7 +177,7 @@ type Outcome = Result<((Summary, Option<String>), BTreeSet<&'static str>), Strin
 const REPORT: Duration = Duration::from_secs(10);
 /// The number of seeds in a block. The command runs all seeds of a block, and then reports the
 /// failed runs in the order of their seeds.
-const BLOCK: u64 = 64;
+const BLOCK: usize = 64;
 
 thread_local! {
     /// The message of the last panic on this thread.
@@ -195,10 +194,10 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
             .without_time()
             .init();
     }
-    (arguments.seeds).reporting(|seeds, out| simulate(arguments, seeds, out))
+    arguments.seeds.reporting(|out| simulate(arguments, out))
 }
 
-fn simulate(arguments: &Arguments, seeds: Range<u64>, out: &mut dyn Write) -> io::Result<ExitCode> {
+fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> {
     panic::set_hook(Box::new(|info| {
         REASON.with_borrow_mut(|last| *last = info.to_string());
     }));
@@ -209,10 +208,9 @@ fn simulate(arguments: &Arguments, seeds: Range<u64>, out: &mut dyn Write) -> io
     let (mut totals, mut pairs) = Summary::default();
     let mut situations: BTreeMap<_, Vec<u64>> = BTreeMap::new();
     let mut reported = Instant::now();
-    let (mut next, end) = (seeds.start, seeds.end);
-    while next < end && !(arguments.quick && failed > 0) {
-        let block = next..end.min(next.saturating_add(BLOCK));
-        next = block.end;
+    let mut seeds = arguments.seeds.all().peekable();
+    while seeds.peek().is_some() && !(arguments.quick && failed > 0) {
+        let block = Vec::from_iter(seeds.by_ref().take(BLOCK));
         for (seed, outcome) in run_all(&block, arguments) {
             match outcome {
                 Ok(((run, table), reached)) => {
@@ -237,7 +235,7 @@ fn simulate(arguments: &Arguments, seeds: Range<u64>, out: &mut dyn Write) -> io
             eprintln!(
                 "{} of {} runs completed",
                 passed + failed,
-                end - seeds.start
+                arguments.seeds.count
             );
         }
     }
@@ -266,18 +264,17 @@ fn simulate(arguments: &Arguments, seeds: Range<u64>, out: &mut dyn Write) -> io
 
 /// Makes one run for each seed, and uses all processors. Returns the results in the order of the
 /// seeds.
-fn run_all(seeds: &Range<u64>, arguments: &Arguments) -> Vec<(u64, Outcome)> {
+fn run_all(seeds: &[u64], arguments: &Arguments) -> Vec<(u64, Outcome)> {
     let threads = match arguments.log {
         Some(_) => 1,
         None => thread::available_parallelism().map_or(1, NonZero::get),
     };
-    let next = AtomicU64::new(seeds.start);
+    let next = AtomicUsize::new(0);
     let mut outcomes = thread::scope(|scope| {
         let run = |_| {
-            let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
-                .take_while(|it| seeds.contains(it));
+            let own = std::iter::from_fn(|| seeds.get(next.fetch_add(1, Ordering::Relaxed)));
             scope.spawn(move || {
-                own.map(|seed| (seed, run_one(seed, arguments)))
+                own.map(|&seed| (seed, run_one(seed, arguments)))
                     .collect::<Vec<_>>()
             })
         };

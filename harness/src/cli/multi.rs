@@ -3,7 +3,6 @@
 //! Owns the command-line arguments and the report. The library makes and checks the runs.
 
 use std::io::{self, Write};
-use std::ops::Range;
 use std::process::ExitCode;
 
 use almadia_harness::multi::{self, Counts};
@@ -25,12 +24,12 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
-    (arguments.seeds).reporting(|seeds, out| simulate(arguments, seeds, out))
+    arguments.seeds.reporting(|out| simulate(arguments, out))
 }
 
-fn simulate(arguments: &Arguments, seeds: Range<u64>, out: &mut dyn Write) -> io::Result<ExitCode> {
+fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> {
     let (mut total, mut passed, mut failed) = (Counts::default(), 0_u64, 0_u64);
-    for seed in seeds {
+    for seed in arguments.seeds.all() {
         match multi::run(seed) {
             Ok(counts) => {
                 total += counts;

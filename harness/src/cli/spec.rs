@@ -23,8 +23,8 @@ fn profile(name: &str) -> Result<Profile, &'static str> {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
-    arguments.seeds.reporting(|seeds, out| {
-        for seed in seeds {
+    arguments.seeds.reporting(|out| {
+        for seed in arguments.seeds.all() {
             out.write_all(spec_trace(seed, arguments.profile).as_bytes())?;
         }
         Ok(ExitCode::SUCCESS)

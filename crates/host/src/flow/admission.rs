@@ -209,13 +209,12 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         delays
     }
 
-    /// Returns the number of the streams that `forget_idle` visits.
-    pub(crate) fn stream_count(&self) -> usize {
-        self.streams.len()
-    }
-
-    /// Forgets the flows and the pools that have been idle for long.
-    pub(crate) fn forget_idle(&mut self, now: Instant) {
+    /// Forgets the flows and the pools that have been idle for long, if it `is_time_for` a visit to
+    /// this number of streams.
+    pub(crate) fn forget_idle(&mut self, now: Instant, is_time_for: impl FnOnce(usize) -> bool) {
+        if !is_time_for(self.streams.len()) {
+            return;
+        }
         let rules = &self.rules;
         (self.streams).retain(|_, it| it.forget_idle_flows(rules, now) || it.is_active);
         self.pools.forget_idle(rules, now);

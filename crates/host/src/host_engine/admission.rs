@@ -244,9 +244,8 @@ impl Engine {
             self.log_delays();
         }
         let (control, limits) = (&mut self.flow.admission.control, &self.settings.limits);
-        if limits.is_time_for(control.stream_count(), ELECTION_TICKS, tick) {
-            control.forget_idle(self.groups.instant);
-        }
+        let is_time_for = |streams| limits.is_time_for(streams, ELECTION_TICKS, tick);
+        control.forget_idle(self.groups.instant, is_time_for);
         while (self.flow.admission.shed_reads.front()).is_some_and(|&(due, ..)| due <= tick) {
             let read = self.flow.admission.shed_reads.pop_front();
             if let Some((_, key, call)) = read.filter(|(.., call)| !call.is_abandoned()) {

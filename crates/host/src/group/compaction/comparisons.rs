@@ -26,6 +26,8 @@ struct Planned {
     due: Tick,
     /// The duration of its trial encoding.
     ticks: f64,
+    /// Whether it was due while its group slept.
+    has_slept: bool,
 }
 
 #[derive(Default)]
@@ -46,7 +48,12 @@ impl Comparisons {
         let saving = &mut group.saving;
         if saving.is_uncompared && !mem::replace(&mut saving.awaits_comparison, true) {
             let (key, due) = (group.key(), now + COMPARISON_DELAY_TICKS);
-            self.planned.push_back(Planned { key, due, ticks });
+            self.planned.push_back(Planned {
+                key,
+                due,
+                ticks,
+                has_slept: false,
+            });
         }
     }
 
@@ -62,9 +69,8 @@ impl Comparisons {
         while self.next <= now {
             // The sleepers go first. Their rate is limited, and busy groups are always due.
             let may_wake = self.sleepers_paid_until <= now + PROMPT_SLEEPERS * SLEEPER_TICKS;
-            let is_sleeper = may_wake && !self.sleeping.is_empty();
             let queue = match self.planned.front() {
-                _ if is_sleeper => &mut self.sleeping,
+                _ if may_wake && !self.sleeping.is_empty() => &mut self.sleeping,
                 Some(first) if first.due <= now => &mut self.planned,
                 Some(_) | None => break,
             };
@@ -74,28 +80,30 @@ impl Comparisons {
             if queue.is_empty() {
                 queue.shrink_to_fit();
             }
-            let key = planned.key;
-            if let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) {
-                match is_sleeper {
-                    true => group.saving.awaits_waking = false,
-                    false => group.saving.awaits_comparison = false,
-                }
-                self.begin(planned, groups, may_wake, is_finalized);
-            }
+            self.begin(planned, groups, may_wake, is_finalized);
         }
     }
 
     /// Begins a comparison that is due, postpones it, or drops it.
     fn begin(&mut self, planned: Planned, groups: &mut Groups, may_wake: bool, is_finalized: bool) {
         let (Planned { key, ticks, .. }, now) = (planned, groups.now());
-        let is_needed = |it: &&mut RunningGroup| it.saving.is_uncompared && it.leads_comparisons();
-        let Some(group) = groups.get_mut(key.group).filter(is_needed) else {
+        let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
             return;
         };
+        match planned.has_slept {
+            true => group.saving.awaits_waking = false,
+            false => group.saving.awaits_comparison = false,
+        }
+        if !group.saving.is_uncompared || !group.leads_comparisons() {
+            return;
+        }
         let is_asleep = group.raft.is_asleep();
         if is_asleep && !may_wake {
             let is_new = !mem::replace(&mut group.saving.awaits_waking, true);
-            return self.sleeping.extend(is_new.then_some(planned));
+            return self.sleeping.extend(is_new.then_some(Planned {
+                has_slept: true,
+                ..planned
+            }));
         }
         if !group.may_compare_states() || !(group.is_service || is_finalized) {
             // A replica is behind or has another version, which usually passes.
