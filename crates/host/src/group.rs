@@ -28,6 +28,7 @@ mod reads;
 mod running;
 mod scrubber;
 mod watchdog;
+mod write_queue;
 mod writes;
 
 pub(crate) use self::compaction::{Compaction, CompactionDone};
@@ -36,4 +37,5 @@ pub(crate) use self::life_cycle::{LifeCycle, LifeDone, LifeEvent, OpenRequest, O
 pub(crate) use self::proposals::{Proposals, WriteNumber, WriteResult};
 pub(crate) use self::running::{FailedEvaluation, OwnCommand, RunningGroup};
 pub(crate) use self::scrubber::{Scrubbed, Scrubber};
+pub(crate) use self::write_queue::WriteQueue;
 pub(crate) use self::writes::Writes;

@@ -71,7 +71,7 @@ pub(crate) use self::callers::{
 };
 pub(crate) use self::command::{
     Decoded, LogCommand, TransactionRequest, child_in, is_routed, is_split_completion,
-    is_transaction_request, is_write, reset_in, written_data,
+    is_transaction_entry, is_transaction_request, is_write, request_id, reset_in, written_data,
 };
 pub(crate) use self::disk::panic_message;
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};

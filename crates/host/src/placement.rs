@@ -86,7 +86,7 @@ pub(crate) use self::reconciler::{
 };
 pub(crate) use self::record::{BackupToken, Continuation, Description, Record, RestoreOrigin};
 pub(crate) use self::relay::{ReadRequest, Relay, RelayOutbox};
-pub(crate) use self::replies::{Replies, sender_of};
+pub(crate) use self::replies::{CallId, Replies, sender_of};
 pub(crate) use self::report::PlacementReport;
 pub(crate) use self::request::{
     AnswerSender, OrderSender, PlacedReplica, PlacementRequest, WatchContext,

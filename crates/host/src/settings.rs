@@ -14,7 +14,7 @@ use crate::snapshots::{LARGE_BYTES, SYNC_BYTES};
 use crate::status::published::KeySettings;
 use crate::tuning::{
     ELECTION_TICKS, FIRST_SUSPICION_TICKS, KEPT_RESULT_BYTES, MAX_DEFAULT_FREE_BYTES,
-    MAX_FORWARDED_BYTES, MAX_PROBATION_TICKS, MAX_TIMEOUT_FACTOR,
+    MAX_PROBATION_TICKS, MAX_REQUEST_BYTES, MAX_TIMEOUT_FACTOR,
 };
 
 /// The limits that only large hosts reach. The simulator lowers them, so that its small hosts reach
@@ -93,7 +93,7 @@ impl Default for Limits {
             probation_ticks: MAX_PROBATION_TICKS,
             suspicion_ticks: FIRST_SUSPICION_TICKS,
             unreleased_bytes: KEPT_RESULT_BYTES,
-            request_bytes: MAX_FORWARDED_BYTES,
+            request_bytes: MAX_REQUEST_BYTES,
         }
     }
 }

@@ -205,6 +205,8 @@ pub(crate) const MAX_HANGING_CALLS: usize = 64;
 /// A state machine in memory gets as many entries at once as it applies in about this time. Readers
 /// and callers then do not wait for all unapplied entries. A job also ends after this time.
 pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
+/// Beside frequent commands, the reviews of watches take one of so many parts of a group's time.
+pub(crate) const REVIEW_SHARE: u32 = 4;
 /// A state machine on a disk gets larger batches, because each commit has a fixed cost. They stay
 /// below this time.
 pub(crate) const MAX_COMMIT_TIME: Duration = Duration::from_secs(2);
@@ -395,9 +397,11 @@ pub(crate) const MAX_PROBATION_TICKS: u64 = 32 * FIRST_PROBATION_TICKS;
 /// The failures of a host are forgotten when it has had no further one for this number of ticks.
 pub(crate) const FAILURE_MEMORY_TICKS: u64 = 2 * MAX_PROBATION_TICKS;
 
-/// The maximum size of the commands of other hosts that wait for room in the log of the leader, in
-/// bytes.
-pub(crate) const MAX_FORWARDED_BYTES: usize = 64 << 20;
+/// A queue of writes on a leader drops those without a caller when it has grown to twice its size
+/// and this number of bytes.
+pub(crate) const ABANDONED_BYTES: usize = 16 << 20;
+/// The maximum size of the requests of transactions that a leader queues for one group, in bytes.
+pub(crate) const MAX_REQUEST_BYTES: usize = 64 << 20;
 
 /// One job evaluates at most this number of transactions, and begins no further one after this
 /// time. Commands wait meanwhile.
@@ -726,9 +730,13 @@ pub(crate) const BACKUP_SPLIT_TICKS: u64 = 600 * ELECTION_TICKS;
 /// New splits stop waiting for a backup that has not renewed its request for this number of ticks.
 pub(crate) const SPLIT_DELAY_TICKS: u64 = 10 * ELECTION_TICKS;
 
-/// A restore begins a further group while fewer groups and bytes than this are on their way.
-pub(crate) const RESTORED_GROUPS: usize = 64;
+/// Up to this number of calls that wait for the catalog are checked after each of its changes.
+pub(crate) const FEW_WATCHERS: usize = 16;
+
+/// A restore begins a further group while fewer bytes than this are on their way.
 pub(crate) const RESTORED_BYTES: u64 = 256 << 20;
+/// Each group counts with at least this size, because its replicas and messages need memory too.
+pub(crate) const MIN_RESTORED_BYTES: u64 = 256 << 10;
 /// One command of the catalog reserves about this number of bytes, which is enough for 100,000
 /// usual names.
 pub(crate) const RESERVED_BYTES: usize = 12 << 20;

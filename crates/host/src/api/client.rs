@@ -128,9 +128,9 @@ impl Client {
         decode_verification(&answer).ok_or_else(unknown)
     }
 
-    /// Waits until `condition` returns a value. It runs in the engine, at once and then at each
-    /// tick. The `WatchContext` has the local copy of the catalog, and in `waited` the number of
-    /// ticks since the first run.
+    /// Waits until `condition` returns a value. It runs in the engine: at once, at each tick, and
+    /// often when the catalog changes. The `WatchContext` has the local copy of the catalog, and in
+    /// `waited` the number of ticks since the first run.
     pub(super) async fn wait_until<T: Send + 'static>(
         &self,
         condition: impl Fn(&WatchContext<'_>) -> Option<T> + Send + 'static,

@@ -5,8 +5,9 @@ use std::mem;
 use tokio::sync::oneshot::Sender;
 
 use crate::clock::Tick;
-use crate::group::{Groups, GroupsView, RunningGroup};
+use crate::group::{Groups, GroupsView};
 use crate::jobs::reply;
+use crate::membership::Liveness;
 use crate::tuning::HAND_OVER_TICKS;
 
 #[derive(Default)]
@@ -24,10 +25,10 @@ impl HandOver {
     }
 
     /// Answers the callers that need not wait any longer. Returns whether the host has to stop now.
-    pub(crate) fn tick(&mut self, groups: &GroupsView) -> bool {
+    pub(crate) fn tick(&mut self, groups: &GroupsView, hosts: &Liveness) -> bool {
         // A group has handed over when this host can stop without an election. A caller waits for
         // that at most `HAND_OVER_TICKS`.
-        let is_done = self.callers.is_empty() || groups.all().all(RunningGroup::has_handed_over);
+        let is_done = self.callers.is_empty() || groups.all().all(|it| it.has_handed_over(hosts));
         let mut stops = false;
         for (caller, since) in mem::take(&mut self.callers) {
             match caller {

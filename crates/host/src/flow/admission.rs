@@ -203,7 +203,7 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         for &key in &self.active {
             if let Some(stream) = self.streams.get_mut(&key) {
                 delays.extend(stream.take_delay(key, &self.rules, now));
-                stream.look_for_abandoned_reads();
+                stream.look_for_abandoned_calls();
             }
         }
         delays

@@ -92,6 +92,8 @@ pub(crate) struct Budget {
     window: Window,
     ack_requests: VecDeque<SentAckRequest>,
     in_flight: u64,
+    /// Grows with each sent byte.
+    position: u64,
     /// The part of `in_flight` in oversized entries that the link has probably carried. It would
     /// otherwise be idle until their receipts.
     released: u64,
@@ -137,6 +139,7 @@ impl Budget {
             window: Window::new(4 * unit_bytes, unit_bytes),
             ack_requests: VecDeque::new(),
             in_flight: 0,
+            position: 0,
             released: 0,
             idle_at: None,
             bytes_since_request: 0,
@@ -175,6 +178,8 @@ impl Budget {
         }
         self.window = Window::new(4 * self.unit_bytes, self.unit_bytes);
         self.in_flight = self.bytes_since_request;
+        // No earlier byte is on the new connection.
+        self.position += self.in_flight;
         self.next_probe = None;
         self.is_draining = false;
     }
@@ -203,6 +208,7 @@ impl Budget {
     pub(crate) fn spend(&mut self, bytes: u64) {
         if self.is_limited {
             self.in_flight += bytes;
+            self.position += bytes;
             self.bytes_since_request += bytes;
             self.spent += bytes;
             self.charge_turn(bytes);
@@ -298,7 +304,7 @@ impl Budget {
     /// Returns whether to request a receipt after the last frame, and records that request as sent.
     /// One is due after each eighth of the window.
     pub(crate) fn takes_ack_request(&mut self, now: Instant) -> bool {
-        let is_due = self.bytes_since_request >= self.window.bytes / 8;
+        let is_due = self.is_ack_request_due();
         if is_due {
             let bytes = std::mem::take(&mut self.bytes_since_request);
             let idle_at = self.idle_at.map_or(now, |it| it.max(now)) + self.transfer_time(bytes);
@@ -422,6 +428,23 @@ impl Budget {
         self.in_flight - self.bytes_since_request
     }
 
+    /// Returns the position after the last sent byte, for [`is_on_link`](Self::is_on_link).
+    pub(crate) const fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Returns whether the bytes before a position are still on their way. A receipt or a new
+    /// connection ends this. The last few bytes get no receipt, and so never count.
+    pub(crate) const fn is_on_link(&self, position: u64) -> bool {
+        self.is_limited
+            && position > self.position - self.in_flight
+            && (self.unconfirmed_bytes() > 0 || self.is_ack_request_due())
+    }
+
+    const fn is_ack_request_due(&self) -> bool {
+        self.bytes_since_request >= self.window.bytes / 8
+    }
+
     pub(crate) const fn round_trip(&self) -> Option<Duration> {
         self.round_trip
     }
@@ -526,6 +549,22 @@ mod tests {
             turns[at] += 1;
         }
         assert_eq!(turns, [160, 40, 40, 10]);
+    }
+
+    #[test]
+    fn bytes_are_on_the_link_until_their_receipt_or_the_next_connection() {
+        let (mut budget, now) = (Budget::new(1024), Instant::now());
+        let [first, second] = [(); 2].map(|()| {
+            budget.spend(4096);
+            assert!(budget.is_on_link(budget.position()) && budget.takes_ack_request(now));
+            budget.position()
+        });
+        budget.receive(false, now);
+        assert!(!budget.is_on_link(first) && budget.is_on_link(second));
+        budget.spend(1 << 20);
+        let third = budget.position();
+        budget.reconnect();
+        assert!(!budget.is_on_link(second) && !budget.is_on_link(third));
     }
 
     #[test]

@@ -24,9 +24,9 @@ pub(crate) struct Peers {
     candidates: LazyBox<SortedMap<HostId, (Member, Tick)>>,
     /// The commit index at each of the last ticks, with the oldest tick first.
     commits: VecDeque<LogIndex>,
-    /// Whether the leader has slept for longer than these ticks. Its commit index has not changed
-    /// meanwhile.
-    has_slept: bool,
+    /// Whether these ticks need not pass. The leader has slept for longer, with the same commit
+    /// index, or has had no peers to observe.
+    skips_wait: bool,
     /// The tick at which each member has last reported a long apply lag.
     apply_lag_reports: LazyBox<SortedMap<NodeId, Tick>>,
 }
@@ -69,6 +69,7 @@ impl Peers {
     /// Records the commit index at the tick `now`, and updates the list of members. Only the leader
     /// calls this.
     pub(crate) fn tick(&mut self, members: &Membership, commit_index: LogIndex, now: Tick) {
+        self.skips_wait |= self.commits.is_empty() && members.members().len() == 1;
         self.heard.retain(|&id, _| members.contains(id));
         let voters = members.incoming().iter().chain(members.outgoing());
         for &member in voters.chain(members.learners()) {
@@ -84,7 +85,7 @@ impl Peers {
     /// send messages only to the leader, so the information would become outdated.
     pub(crate) fn forget(&mut self) {
         (self.heard, self.apply_lag_reports, self.commits) = Default::default();
-        self.has_slept = false;
+        self.skips_wait = false;
     }
 
     /// Records that the leader has slept for `ticks`. A long sleep counts as the time that a new
@@ -92,20 +93,25 @@ impl Peers {
     pub(super) fn slept(&mut self, ticks: u64) {
         if !self.are_known() && ticks > CAUGHT_UP_TICKS as u64 {
             self.commits.drain(..self.commits.len().saturating_sub(1));
-            self.has_slept = !self.commits.is_empty();
+            self.skips_wait = !self.commits.is_empty();
         }
     }
 
     /// Returns whether this node has been the leader for long enough to know which members are
     /// running.
     pub(super) fn are_known(&self) -> bool {
-        self.has_slept || self.commits.len() > CAUGHT_UP_TICKS
+        self.skips_wait || self.commits.len() > CAUGHT_UP_TICKS
     }
 
     /// Returns whether a message from this member has arrived within the last `ticks` ticks. Right
     /// after an election, the new leader does not know this yet, and the result is false.
     pub(crate) fn is_there(&self, peer: NodeId, now: Tick, ticks: u64) -> bool {
         self.are_known() && !self.is_silent(peer, now, ticks)
+    }
+
+    /// Returns whether a member has already been there at the last tick.
+    pub(super) fn has_listed(&self, peer: NodeId) -> bool {
+        self.heard.contains_key(&peer)
     }
 
     /// Returns whether no message from this member has arrived for at least `ticks` ticks.

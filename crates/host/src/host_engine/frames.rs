@@ -133,12 +133,10 @@ impl Engine {
                 admission::candidate(id, replica, member, groups, transport)
             }
             Frame::Removed(id) => self.note_removal(id),
-            Frame::Note(id, note) => {
-                groups.receive_note((id, from), &note, &neighbors.hosts, storage, transport)
+            Frame::Note(id, note) => self.receive_note(id, from, &note),
+            Frame::Notes(notes) => {
+                (notes.into_iter()).for_each(|(id, note)| self.receive_note(id, from, &note))
             }
-            Frame::Notes(notes) => notes.into_iter().for_each(|(id, note)| {
-                groups.receive_note((id, from), &note, &neighbors.hosts, storage, transport);
-            }),
             // The first group has removed this host, but this group still needs its vote.
             Frame::Needed(id, voters) => life_cycle.learn_needed(id, voters),
             Frame::Ineligible(id) => _ = groups.get_mut(id).map(|it| it.note_ineligible(from)),
@@ -167,6 +165,14 @@ impl Engine {
             Frame::FlowReport(id, report) => self.take_report(from, id, &report),
             Frame::Epoch(_) | Frame::Ping | Frame::AckRequest => {}
         }
+    }
+
+    /// Passes a message of the consistency checks to a group. It can complete a verification.
+    fn receive_note(&mut self, id: GroupId, from: HostId, note: &[u8]) {
+        let (groups, parts) = (&mut self.groups, &mut self.placement);
+        let (storage, transport) = (&mut self.storage, &mut self.transport);
+        groups.receive_note((id, from), note, &self.neighbors.hosts, storage, transport);
+        (parts.server).send_verifications(id, groups, &mut parts.outbox);
     }
 
     /// Acts on the news that this host is no longer a member of a cluster-wide group.

@@ -17,12 +17,13 @@ use crate::cluster::scatter_gather::RpcId;
 use crate::flow::Sender as LinkSender;
 use crate::jobs::reply;
 use crate::log::GroupId;
+use crate::machine::request_id;
 use crate::membership::{CATALOG, HostId};
 use crate::placement::collector::ResponsePart;
 use crate::placement::machine::{decode, encode};
 use crate::placement::{
-    Announcer, BackupToken, CallAddress, CatalogCopy, Coordinator, Kinds, Leaderships, LocalRead,
-    Meter, PlacedReplica, PlacementError, PlacementRequest, ReadRequest, Reconciler,
+    Announcer, BackupToken, CallAddress, CallId, CatalogCopy, Coordinator, Kinds, Leaderships,
+    LocalRead, Meter, PlacedReplica, PlacementError, PlacementRequest, ReadRequest, Reconciler,
     ReconcilerContext, Relay, RelayOutbox, Replies, Retirements, Router, Server, StatusCollector,
     Transactions, collector, local_replicas, read_replica_metadata, sender_of,
 };
@@ -331,7 +332,7 @@ impl Engine {
     fn serve_calls(
         &mut self,
         address: CallAddress,
-        commands: Vec<Bytes>,
+        mut commands: Vec<Bytes>,
         mut requests: Vec<(RpcId, ReadRequest)>,
     ) {
         let id = address.group;
@@ -343,10 +344,18 @@ impl Engine {
         {
             return;
         }
-        let count = requests.len();
-        requests.retain(|&(rpc_id, _)| !parts.replies.has_answer(address.from, rpc_id));
-        if count > 0 && requests.is_empty() && commands.is_empty() {
-            return;
+        // The replies for an unreachable host wait in vain, so its retries get them through another.
+        let underway = parts.replies.underway(address.from, &mut self.transport);
+        let hosts = &self.neighbors.hosts;
+        if let Some(calls) = underway.filter(|_| hosts.relay_for(address.from).is_none()) {
+            let count = commands.len() + requests.len();
+            requests.retain(|&(rpc_id, _)| !calls.contains(&CallId::Read(rpc_id)));
+            commands.retain(|it| {
+                request_id(it).is_none_or(|it| !calls.contains(&CallId::Write(id, it.into())))
+            });
+            if count > 0 && requests.is_empty() && commands.is_empty() {
+                return;
+            }
         }
         let queries = requests.iter().filter(|(_, request)| request.is_query());
         parts.meter.count_reads(id, queries.count(), groups);
@@ -493,7 +502,8 @@ impl Engine {
             parts
                 .meter
                 .tick(may_report, catalog, &parts.reconciler, groups);
-            parts.server.tick(groups, &mut parts.outbox);
+            (parts.server).tick(&parts.reconciler, groups, &mut parts.outbox);
+            parts.replies.tick(&mut self.transport);
             parts.transactions.tick(groups, &mut parts.outbox);
             parts.retirements.tick(groups);
             catalog.note_joining(groups);

@@ -135,7 +135,16 @@ impl Engine {
                 own_writes = Some(StreamKey::Writes(Destination::Local(target)));
             }
         }
+        let compared = if let GroupDone::State(key, _, Some(_)) = &done {
+            Some(key.group)
+        } else {
+            None
+        };
         let finished = groups.done(done, storage, transport);
+        if let Some(id) = compared {
+            groups.report_state(id, &self.neighbors.hosts, storage, transport);
+            (placement.server).send_verifications(id, groups, &mut placement.outbox);
+        }
         if let Some(key) = own_writes {
             self.calls_finished(key);
         }
@@ -171,6 +180,7 @@ impl Engine {
                 .server
                 .make_clients_retry(id, groups, &mut placement.outbox);
         }
+        placement.reconciler.hasten(id);
         placement.transactions.advance(id, groups);
         placement.server.applied(id, &placement.reconciler, groups);
         (placement.announcer).applied(id, &placement.reconciler, groups);
@@ -187,6 +197,7 @@ impl Engine {
             self.end_upgrade();
         } else if id == CATALOG {
             self.placement.catalog.follow(results);
+            self.placement.catalog.run_few_watchers(&self.groups);
         } else if self.groups.review_output(id, &self.neighbors.hosts) {
             self.process_group(id);
         }

@@ -119,7 +119,7 @@ impl Engine {
             early_calls.retain(|it| !it.is_abandoned());
         }
         self.follow_up();
-        let is_ready_to_stop = self.hand_over.tick(&self.groups);
+        let is_ready_to_stop = self.hand_over.tick(&self.groups, &self.neighbors.hosts);
         if is_ready_to_stop {
             return self.stop();
         }

@@ -145,13 +145,19 @@ pub fn write_id(command: &[u8]) -> Option<RequestId> {
     }
 }
 
+/// Returns the id of a user's write, or of the request for a transaction.
+pub(crate) fn request_id(command: &[u8]) -> Option<RequestId> {
+    id_of(command).filter(|_| is_write(command) || is_transaction_request(command))
+}
+
 /// Returns the sender that is charged for the time of a write, and the number of the write. Returns
 /// `None` for any other command.
 pub(crate) fn work_source(command: &[u8]) -> Option<(WorkSource, u64)> {
     let RequestId { origin, number } = write_id(command)?;
-    let work = match command[0] {
-        TRANSACTION | RESPONSE => MachineWork::Transaction,
-        _ => MachineWork::Command,
+    let work = if is_transaction_entry(command) {
+        MachineWork::Transaction
+    } else {
+        MachineWork::Command
     };
     Some(((origin.replica, work), number))
 }
@@ -210,6 +216,10 @@ pub(crate) enum ComparisonCause {
 
 pub(super) fn is_verify(command: &[u8]) -> bool {
     command.first() == Some(&VERIFY)
+}
+
+pub(crate) fn is_transaction_entry(command: &[u8]) -> bool {
+    matches!(command.first(), Some(&(TRANSACTION | RESPONSE)))
 }
 
 pub(crate) fn is_transaction_request(command: &[u8]) -> bool {

@@ -36,7 +36,7 @@ use crate::membership::{CATALOG, Features, HostId, Members, NamesChange, Replica
 use crate::status::problem::Problem;
 use crate::status::published::Published;
 use crate::storage::{Storage, Written, read_acted_index, write_acted_index};
-use crate::tuning::ELECTION_TICKS;
+use crate::tuning::{ELECTION_TICKS, FEW_WATCHERS};
 
 /// The part of the engine that sends a command. It decides again only when all its commands have
 /// their results.
@@ -451,6 +451,14 @@ impl CatalogCopy {
         let is_done = self.is_lost || (!self.is_enabled() || self.is_usable()) && watcher(&context);
         if !is_done {
             self.watchers.push((watcher, since));
+        }
+    }
+
+    /// Runs the watchers after a change of the catalog. Many of them wait for the next tick instead,
+    /// because they also cause many changes.
+    pub(crate) fn run_few_watchers(&mut self, groups: &GroupsView) {
+        if self.watchers.len() <= FEW_WATCHERS {
+            self.run_watchers(groups);
         }
     }
 

@@ -10,6 +10,11 @@ pub(super) const MAX_NAME_BYTES: usize = 255;
 /// The maximum size of each command of a split, in bytes. The catalog stores them on all hosts.
 pub(super) const MAX_SPLIT_BYTES: usize = 256 << 10;
 
+/// Returns as much of a name as any valid one has.
+fn shown(name: &str) -> String {
+    name.chars().take(MAX_NAME_BYTES).collect()
+}
+
 /// Why a call of [`Placement`](crate::Placement) or [`Placed`](crate::Placed) has failed.
 ///
 /// The call has changed nothing, except possibly after [`Stopped`](Self::Stopped),
@@ -30,7 +35,7 @@ pub enum PlacementError {
     IdsInUse,
     /// This host has no kind with this name.
     #[error(
-        "this host does not know the kind {0:?}. Correct the name, or install a program that registers this kind"
+        "this host does not know the kind {name:?}. Correct the name, or install a program that registers this kind", name = shown(.0)
     )]
     UnknownKind(String),
     /// The kind with this name has another type than the handle.
@@ -43,7 +48,7 @@ pub enum PlacementError {
     #[error("the group {0:?} already exists. Get it with `Placement::group`, or use another name")]
     Exists(String),
     /// The group with this name does not exist, or was deleted.
-    #[error("the group {0:?} does not exist, or was deleted. `Placement::names` lists the groups")]
+    #[error("the group {name:?} does not exist, or was deleted. `Placement::names` lists the groups", name = shown(.0))]
     NoSuchGroup(String),
     /// The policy has no replicas, or more than the cluster can store.
     #[error(
@@ -57,10 +62,10 @@ pub enum PlacementError {
         usable: usize,
     },
     /// No host is in the zone that the policy names.
-    #[error("no host is in the zone {0:?}. Correct the policy, or set `zone` on a host")]
+    #[error("no host is in the zone {name:?}. Correct the policy, or set `zone` on a host", name = shown(.0))]
     UnknownZone(String),
     /// The member with this name cannot take part in the call, for this reason.
-    #[error("the member {0:?} {1}. `Placement::report` shows the hosts and their replicas")]
+    #[error("the member {name:?} {1}. `Placement::report` shows the hosts and their replicas", name = shown(.0))]
     Member(String, &'static str),
     /// The group with this name cannot take part in the call, for this reason.
     #[error("the group {0:?} {1}")]
@@ -137,4 +142,18 @@ pub enum PlacementError {
         /// The names of the members.
         hosts: Vec<String>,
     },
+}
+
+#[cfg(test)]
+#[test]
+fn an_error_repeats_only_the_start_of_a_long_name() {
+    let name = || "ü".repeat(1 << 20);
+    for error in [
+        PlacementError::UnknownKind(name()),
+        PlacementError::NoSuchGroup(name()),
+        PlacementError::UnknownZone(name()),
+        PlacementError::Member(name(), "is unknown"),
+    ] {
+        assert!(error.to_string().len() < 1000);
+    }
 }

@@ -362,7 +362,13 @@ impl Reconciler {
     pub(crate) fn note(&mut self, done: &LifeDone) {
         if let LifeDone::Opened(key, _) = done {
             self.due.extend(self.queued.take(&key.group));
+            self.hasten(key.group);
         }
+    }
+
+    /// Reviews a replica in this round if it waits for a tick, because it has made progress.
+    pub(crate) fn hasten(&mut self, id: GroupId) {
+        self.due.extend(self.waiting.take(&id));
     }
 
     /// Takes the next step with each replica that is due.

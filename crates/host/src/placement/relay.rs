@@ -12,6 +12,7 @@ use super::machine::encode;
 use super::view::ReplicaSummary;
 pub(crate) use crate::cluster::scatter_gather::RpcId;
 use crate::log::GroupId;
+use crate::machine::RequestId;
 use crate::membership::{HostId, ReplicaId};
 use crate::transport::Frame;
 
@@ -126,6 +127,16 @@ impl ReadRequest {
 pub(crate) type Outgoing = (HostId, GroupId, Relay);
 
 pub(crate) type RelayOutbox = VecDeque<Outgoing>;
+
+impl From<RequestId> for RpcId {
+    /// Returns the id under which the result of a routed write travels.
+    fn from(id: RequestId) -> Self {
+        Self {
+            start: id.origin.start,
+            number: id.number,
+        }
+    }
+}
 
 impl Relay {
     /// Returns the calls for which this message ends the wait, with their results or answers.

@@ -1,13 +1,19 @@
 //! The answers and the large results that wait for the [budget](crate::flow::Budget) of the link to
 //! their caller. Without a budget, they would fill the connection, and delay the entries of all
 //! groups.
+//!
+//! A host retries its calls when their replies are late, which they are on a full link. If each
+//! retry got a reply, the link would soon carry nothing but duplicates.
+//!
+//! **Invariant:** while a large reply waits or is on the link, its call gets no second one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
 
 use bytes::Bytes;
 
 use super::relay::{Relay, RpcId};
-use crate::flow::{Priority, Sender};
+use crate::flow::{Budget, Priority, Sender};
 use crate::log::GroupId;
 use crate::membership::HostId;
 use crate::transport::Transport;
@@ -17,11 +23,27 @@ const SMALL_RESULT_BYTES: usize = 256;
 /// The size of a message without its answer or its results.
 const HEADER_BYTES: usize = 48;
 
+/// Identifies a call among those of one host. Writes and reads have separate numbers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CallId {
+    Write(GroupId, RpcId),
+    Read(RpcId),
+}
+
+/// The calls of one host whose replies are under way.
+#[derive(Default)]
+struct Underway {
+    calls: BTreeSet<CallId>,
+    /// Those on the link, each with the position of its budget after the reply.
+    sent: VecDeque<(u64, CallId)>,
+    /// The epoch of the link, which changes when it loses a frame.
+    epoch: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct Replies {
     waiting: BTreeMap<(HostId, Sender), VecDeque<(GroupId, Relay)>>,
-    /// The requests whose answers wait.
-    answered: BTreeSet<(HostId, RpcId)>,
+    underway: BTreeMap<HostId, Underway>,
 }
 
 fn payload_bytes(relay: &Relay) -> usize {
@@ -40,12 +62,55 @@ pub(crate) fn sender_of(id: GroupId, relay: &Relay) -> Option<Sender> {
     needs_budget.then_some(Sender::Answers(id))
 }
 
-/// Sends a message, and returns the bytes that it has taken from the budget.
-fn transmit(to: HostId, id: GroupId, relay: &Relay, transport: &mut Transport) -> u64 {
-    let bytes = (HEADER_BYTES + payload_bytes(relay)) as u64;
-    transport.budget(to).spend(bytes);
-    transport.send(to, relay.to_frame(id));
-    bytes
+/// Returns the calls to the group `id` that a message replies to.
+fn calls_of(id: GroupId, relay: &Relay) -> impl Iterator<Item = CallId> {
+    let is_write = matches!(relay, Relay::Results(_));
+    relay.replies().map(move |(rpc_id, _)| match is_write {
+        true => CallId::Write(id, rpc_id),
+        false => CallId::Read(rpc_id),
+    })
+}
+
+impl Underway {
+    /// Forgets the replies that have arrived, or may be lost.
+    fn update(&mut self, epoch: u64, budget: &Budget) {
+        let is_intact = mem::replace(&mut self.epoch, epoch) == epoch;
+        while let Some(&(_, call)) = self
+            .sent
+            .front()
+            .filter(|it| !is_intact || !budget.is_on_link(it.0))
+        {
+            self.calls.remove(&call);
+            self.sent.pop_front();
+        }
+    }
+
+    /// Notes the replies of a message, and removes the duplicates from it. Returns whether anything
+    /// is left to send.
+    fn add(&mut self, id: GroupId, relay: &mut Relay) -> bool {
+        if let Relay::Results(results) = relay {
+            results.retain(|&(rpc_id, _)| self.calls.insert(CallId::Write(id, rpc_id)));
+            return !results.is_empty();
+        }
+        calls_of(id, relay).all(|it| self.calls.insert(it))
+    }
+
+    /// Sends a message, and returns the bytes that it has taken from the budget.
+    fn transmit(
+        &mut self,
+        to: HostId,
+        id: GroupId,
+        relay: &Relay,
+        transport: &mut Transport,
+    ) -> u64 {
+        let bytes = (HEADER_BYTES + payload_bytes(relay)) as u64;
+        let budget = transport.budget(to);
+        budget.spend(bytes);
+        let position = budget.position();
+        (self.sent).extend(calls_of(id, relay).map(|it| (position, it)));
+        transport.send(to, relay.to_frame(id));
+        bytes
+    }
 }
 
 impl Replies {
@@ -54,17 +119,17 @@ impl Replies {
         &mut self,
         (to, sender): (HostId, Sender),
         id: GroupId,
-        relay: Relay,
+        mut relay: Relay,
         transport: &mut Transport,
     ) {
-        if !self.waiting.contains_key(&(to, sender)) && transport.budget(to).allowance(sender) > 0 {
-            transmit(to, id, &relay, transport);
+        let underway = self.underway.entry(to).or_default();
+        underway.update(transport.epoch(to), transport.budget(to));
+        if !underway.add(id, &mut relay) {
             return;
         }
-        if let Relay::Answer(rpc_id, _) = relay {
-            if !self.answered.insert((to, rpc_id)) {
-                return;
-            }
+        if !self.waiting.contains_key(&(to, sender)) && transport.budget(to).allowance(sender) > 0 {
+            underway.transmit(to, id, &relay, transport);
+            return;
         }
         let queue = self.waiting.entry((to, sender)).or_default();
         queue.push_back((id, relay));
@@ -76,15 +141,13 @@ impl Replies {
         let Some(mut queue) = self.waiting.remove(&(to, sender)) else {
             return;
         };
+        let underway = self.underway.entry(to).or_default();
         let mut room = transport.budget(to).allowance(sender).max(1);
         while room > 0 {
             let Some((id, relay)) = queue.pop_front() else {
                 return;
             };
-            if let Relay::Answer(rpc_id, _) = relay {
-                self.answered.remove(&(to, rpc_id));
-            }
-            room = room.saturating_sub(transmit(to, id, &relay, transport));
+            room = room.saturating_sub(underway.transmit(to, id, &relay, transport));
         }
         if !queue.is_empty() {
             self.waiting.insert((to, sender), queue);
@@ -92,9 +155,24 @@ impl Replies {
         }
     }
 
-    /// Returns whether the answer to a request waits, so that a retry needs no further one.
-    pub(crate) fn has_answer(&self, host: HostId, rpc_id: RpcId) -> bool {
-        self.answered.contains(&(host, rpc_id))
+    /// Returns the calls of a host whose replies wait or are on the link, so that their retries need
+    /// no further ones. Returns `None` if it has no such calls.
+    pub(crate) fn underway(
+        &mut self,
+        host: HostId,
+        transport: &mut Transport,
+    ) -> Option<&BTreeSet<CallId>> {
+        let underway = self.underway.get_mut(&host)?;
+        underway.update(transport.epoch(host), transport.budget(host));
+        Some(&underway.calls).filter(|it| !it.is_empty())
+    }
+
+    /// Frees the memory for the hosts to which no reply is under way.
+    pub(crate) fn tick(&mut self, transport: &mut Transport) {
+        self.underway.retain(|&host, it| {
+            it.update(transport.epoch(host), transport.budget(host));
+            !it.calls.is_empty()
+        });
     }
 
     /// Empties the waiting answers to requests whose callers have given up. The messages stay,
@@ -110,5 +188,46 @@ impl Replies {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+
+    fn results(numbers: &[u64]) -> Relay {
+        let result = |&number| (RpcId { start: 1, number }, Some(Bytes::new()));
+        Relay::Results(numbers.iter().map(result).collect())
+    }
+
+    #[test]
+    fn a_call_gets_a_second_reply_only_after_the_first_has_left_the_link() {
+        let (mut underway, mut budget) = (Underway::default(), Budget::new(1024));
+        let [id, other] = [1, 2].map(GroupId);
+        assert!(underway.add(id, &mut results(&[1])));
+        assert!(underway.add(other, &mut results(&[1])));
+        let mut retry = results(&[1, 2]);
+        assert!(underway.add(id, &mut retry));
+        assert!(calls_of(id, &retry).eq(calls_of(id, &results(&[2]))));
+
+        budget.spend(4096);
+        let position = budget.position();
+        (underway.sent).extend(calls_of(id, &retry).map(|it| (position, it)));
+        assert!(budget.takes_ack_request(Instant::now()));
+        underway.update(0, &budget);
+        assert!(!underway.add(id, &mut results(&[1, 2])));
+
+        budget.receive(false, Instant::now());
+        underway.update(0, &budget);
+        assert!(!underway.add(id, &mut results(&[1])));
+        assert!(underway.add(id, &mut results(&[2])));
+
+        budget.spend(4096);
+        let position = budget.position();
+        (underway.sent).extend(calls_of(id, &retry).map(|it| (position, it)));
+        underway.update(1, &budget);
+        assert!(budget.is_on_link(position) && underway.add(id, &mut results(&[2])));
     }
 }

@@ -9,6 +9,7 @@ mod cancellations;
 mod verifications;
 mod watches;
 
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::mem;
 use std::sync::Arc;
@@ -38,7 +39,7 @@ use crate::machine::{Applied, Delivery};
 use crate::membership::{HostId, ROUTE, ReplicaId};
 use crate::small::{IdMap, SortedMap, grow_map};
 use crate::transport::in_parts;
-use crate::tuning::{CLIENT_IDLE_TICKS, ELECTION_TICKS};
+use crate::tuning::{CLIENT_IDLE_TICKS, ELECTION_TICKS, SLICE_TIME};
 
 /// A larger result does not fit into a frame, and counts as lost.
 const MAX_RESULT_BYTES: usize = 3 * MAX_WRITE_BYTES;
@@ -55,12 +56,16 @@ pub(crate) struct CallAddress {
 /// Read requests of one host that wait until the group grants their linearizable read.
 struct WaitingQueries {
     read: Receiver<Result<Delivery, ReadError>>,
+    queries: Queries,
+}
+
+struct Queries {
     from: HostId,
     requests: Vec<(RpcId, ReadRequest)>,
     kind: Arc<Kind>,
 }
 
-impl WaitingQueries {
+impl Queries {
     /// Returns whether no request asks for a chunk of a backup. Only then does the job count as a
     /// query, which makes the leader hand over if it hangs. The first chunk of a large state can
     /// take long on each replica.
@@ -125,6 +130,8 @@ enum ServerJobResult {
         watched: WatchedQuery,
     },
     Reviewed(Review),
+    /// A replica that has led in this term had no time for these requests.
+    Unanswered(ReplicaId, Term, Queries),
 }
 
 #[derive(Default)]
@@ -132,6 +139,8 @@ pub(crate) struct Server {
     clients: IdMap<GroupId, ReplicaClients>,
     verifications: Verifications,
     cancellations: Cancellations,
+    /// The groups whose reviews of watches leave time to their commands.
+    pausing: BTreeSet<GroupId>,
     /// The answers to watches. They have their own turns on a link, so that they delay no queries.
     pub(crate) watch_answers: RelayOutbox,
     pub(crate) jobs: Jobs<Answered>,
@@ -227,11 +236,7 @@ pub(crate) fn send_results(
         }
         let results = run.iter().map(|Applied { id, result }| {
             let result = result.clone().filter(|it| it.len() <= MAX_RESULT_BYTES);
-            let rpc_id = RpcId {
-                start: id.origin.start,
-                number: id.number,
-            };
-            (rpc_id, result)
+            (RpcId::from(*id), result)
         });
         let to = origin.replica_id().host();
         let max_bytes = groups.settings.max_message_bytes();
@@ -341,9 +346,11 @@ impl Server {
             group.read(needs_majority, reader);
             clients.waiting.push(WaitingQueries {
                 read,
-                from,
-                requests,
-                kind,
+                queries: Queries {
+                    from,
+                    requests,
+                    kind,
+                },
             });
         }
         Some(commands)
@@ -380,8 +387,13 @@ impl Server {
     /// started.
     fn review(&mut self, id: GroupId, reconciler: &Reconciler, groups: &mut Groups) -> Option<()> {
         let kind = reconciler.kind_of(reconciler.metadata_of(id)?)?;
+        let watches = self.watches(id)?;
+        if watches.pauses(groups.instant) {
+            self.pausing.insert(id);
+            return None;
+        }
         let group = groups.get_mut(id)?;
-        let watches = self.watches(id)?.begin_review()?;
+        let watches = watches.begin_review()?;
         let replica = Arc::clone(&group.applier.replica);
         group.queries += 1;
         self.jobs
@@ -433,6 +445,13 @@ impl Server {
                 let watches = clients.watches.get_or_insert_default();
                 watches.begin_long_poll(client, watched, groups.now());
                 outbox.push_back((client.host, id, Relay::LongPolling(replica, client.rpc_id)));
+            }
+            ServerJobResult::Unanswered(replica, term, queries) => {
+                let clients = self.clients.get(&id)?;
+                if clients.replica != replica || clients.term != Some(term) {
+                    return None;
+                }
+                self.begin_answers(id, queries, groups)?;
             }
             ServerJobResult::Reviewed(review) => {
                 let changes = self.watches(id)?.end_review(review);
@@ -503,27 +522,54 @@ impl Server {
         // The new group of an unfinished split answers nothing.
         // Its parent may still abort the split, and its state would then be outdated.
         let is_tentative_child = group.is_tentative_child();
-        let mut queries = 0;
+        let mut granted = Vec::new();
         for mut waiting in mem::take(&mut clients.waiting) {
             match waiting.read.try_recv() {
                 Err(TryRecvError::Empty) => clients.waiting.push(waiting),
-                Ok(Ok(_)) if !is_tentative_child => {
-                    queries += u32::from(waiting.has_only_queries());
-                    let cancellations = self.cancellations.clone();
-                    self.jobs
-                        .push(clients.answer_job(waiting, cancellations, group, groups))
-                }
+                Ok(Ok(_)) if !is_tentative_child => granted.push(waiting.queries),
                 Ok(_) | Err(TryRecvError::Closed) => {}
             }
         }
-        if let Some(group) = groups.get_mut(id) {
-            group.queries += queries;
+        for queries in granted {
+            self.begin_answers(id, queries, groups);
         }
     }
 
-    /// Sends the results of verifications, and forgets the watches, calling hosts and backup copies
-    /// that were not used for some time.
-    pub(crate) fn tick(&mut self, groups: &GroupsView, outbox: &mut RelayOutbox) {
+    /// Starts a job that answers requests whose read was granted. Any later state may answer them.
+    fn begin_answers(&mut self, id: GroupId, queries: Queries, groups: &mut Groups) -> Option<()> {
+        let is_query_job = queries.has_only_queries();
+        let (clients, cancellations) = (self.clients.get_mut(&id)?, self.cancellations.clone());
+        let job = clients.answer_job(queries, cancellations, groups.get(id)?, groups);
+        self.jobs.push(job);
+        groups.get_mut(id)?.queries += u32::from(is_query_job);
+        Some(())
+    }
+
+    /// Sends the results of the verifications of a group that have ended.
+    pub(crate) fn send_verifications(
+        &mut self,
+        id: GroupId,
+        groups: &GroupsView,
+        outbox: &mut RelayOutbox,
+    ) {
+        self.verifications.send_results(id, groups, outbox);
+    }
+
+    /// Continues the reviews that have paused, and sends the results of verifications. Forgets the
+    /// watches, calling hosts and backup copies that were not used for some time.
+    pub(crate) fn tick(
+        &mut self,
+        reconciler: &Reconciler,
+        groups: &mut Groups,
+        outbox: &mut RelayOutbox,
+    ) {
+        for id in mem::take(&mut self.pausing) {
+            self.watches(id).into_iter().for_each(Watches::tick_pause);
+            if self.review(id, reconciler, groups).is_some() {
+                // The group may have fallen asleep, but needs ticks while its job runs.
+                groups.touch(id);
+            }
+        }
         // This frees the memory of a burst. It keeps room for one message from each of the groups
         // that can wake at once (`turns`).
         outbox.shrink_to(groups.settings.limits.turns);
@@ -579,10 +625,11 @@ impl ReplicaClients {
 
     /// Returns the job that answers these requests on the apply thread of the group, after their
     /// read was granted. A watch whose answer is unchanged is reported as such, so that the server
-    /// keeps it open.
+    /// keeps it open. After `SLICE_TIME`, the job returns the other requests, so that commands get
+    /// their turn.
     fn answer_job(
         &mut self,
-        waiting: WaitingQueries,
+        mut waiting: Queries,
         cancellations: Cancellations,
         group: &RunningGroup,
         groups: &GroupsView,
@@ -602,6 +649,7 @@ impl ReplicaClients {
         // The state machine is dropped in the same queue, and so only afterwards.
         TypedJob::new(Queue::Apply(id.0), move |worker| {
             let is_query_job = waiting.has_only_queries();
+            let end = (worker.now)() + SLICE_TIME;
             let count = waiting.requests.len();
             let (host, replica) = (waiting.from, &applier.replica);
             let timed = |work, query| {
@@ -612,7 +660,12 @@ impl ReplicaClients {
                 applier.steps.add();
                 answer
             };
-            for (position, &(rpc_id, ref request)) in (1..).zip(&waiting.requests) {
+            let mut position = 0;
+            for &(rpc_id, ref request) in &waiting.requests {
+                if position > 0 && (worker.now)() >= end {
+                    break;
+                }
+                position += 1;
                 let client = ClientRpc { host, rpc_id };
                 let answer = match request {
                     // The empty answer frees the share of the request on its host.
@@ -637,6 +690,14 @@ impl ReplicaClients {
                     group: id,
                     result,
                     ends_query_job: is_query_job && position == count,
+                });
+            }
+            if position < count {
+                waiting.requests.drain(..position);
+                (worker.report)(Answered {
+                    group: id,
+                    result: ServerJobResult::Unanswered(own, term, waiting),
+                    ends_query_job: is_query_job,
                 });
             }
         })

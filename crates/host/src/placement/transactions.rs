@@ -409,7 +409,7 @@ impl Transactions {
 }
 
 impl Table {
-    const fn new(period: Period, evaluate: Option<Evaluate>) -> Self {
+    fn new(period: Period, evaluate: Option<Evaluate>) -> Self {
         Self {
             period,
             evaluate,

@@ -364,7 +364,13 @@ impl Checks {
         self.reset_backoff();
         let stream = &mut self.streams[kind as usize];
         match items {
-            Some(items) => stream.extend(items, last, tick),
+            Some(items) => {
+                stream.extend(items, last, tick);
+                if matches!(kind, CheckKind::States) {
+                    // States are rare, and a caller may wait for their comparison.
+                    (self.sent, self.settling.until) = (None, Tick::START);
+                }
+            }
             None => stream.skip(last),
         }
         // A busy leader can have asked this replica to delay its next digest. That pause ends if

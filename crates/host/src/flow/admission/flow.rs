@@ -369,10 +369,9 @@ impl<C: Admissible> Flow<C> {
         &self.waiting
     }
 
-    /// Lets the next `shed_all` check the whole queue of reads. Their callers can leave in any
-    /// order, and no limit of the memory covers them.
-    pub(super) fn look_for_abandoned_reads(&mut self) {
-        self.is_unordered |= self.id.kind.is_read();
+    /// Lets the next `shed_all` check the whole queue, because callers can leave in any order.
+    pub(super) const fn look_for_abandoned_calls(&mut self) {
+        self.is_unordered = true;
     }
 
     /// Returns whether more calls arrive than can be sent. A call that has little time left can

@@ -612,8 +612,8 @@ impl<C: Admissible> Stream<C> {
         })
     }
 
-    pub(super) fn look_for_abandoned_reads(&mut self) {
-        (self.flows.values_mut()).for_each(Flow::look_for_abandoned_reads);
+    pub(super) fn look_for_abandoned_calls(&mut self) {
+        (self.flows.values_mut()).for_each(Flow::look_for_abandoned_calls);
     }
 
     /// Returns whether any flow remains.

@@ -217,6 +217,23 @@ impl Groups {
         }
     }
 
+    /// Sends the digest of a state that a job has just read, and compares those that have arrived.
+    pub(crate) fn report_state(
+        &mut self,
+        id: GroupId,
+        hosts: &Liveness,
+        storage: &mut Storage,
+        transport: &mut Transport,
+    ) {
+        let clock = ClockSample::of(&self.view.settings, self.view.instant).clock;
+        if let Some(group) = current(&mut self.view.running, id, self.view.now) {
+            group.tick_checks(clock, id != FIRST_GROUP, hosts);
+            // The next tick decides whether the group can sleep.
+            group.is_checking = true;
+            self.act_on_checks(id, storage, transport);
+        }
+    }
+
     /// Lets a follower that has fallen asleep send the digest of its new results to its leader,
     /// which compares them with its own. Does nothing on any other replica. The result only serves
     /// early returns.

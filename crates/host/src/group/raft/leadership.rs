@@ -141,6 +141,14 @@ impl<F: Files> Group<F> {
         is_alone || self.roster.is_removed || self.node.leader().is_some_and(is_other)
     }
 
+    /// Returns whether the hosts of all other voters have reported that they cannot lead, as when the
+    /// whole cluster stops.
+    pub(crate) fn lacks_successor(&self, hosts: &Liveness) -> bool {
+        let is_unable = |id| hosts.unable_to_lead().any(|it| it == self.host_of(id));
+        let mut voters = self.node.membership().voters().into_iter();
+        voters.all(|id| id == self.node.id() || is_unable(id))
+    }
+
     /// Returns whether a write to the log hangs: it is still unfinished after an election timeout,
     /// and the disk makes no progress.
     #[must_use]

@@ -225,8 +225,7 @@ impl<F: Files> Group<F> {
     pub(super) fn change_members(&mut self) {
         self.peers
             .tick(self.node.membership(), self.node.commit_index(), self.now);
-        // A new leader does not know yet which members are running.
-        if self.node.has_pending_conf_change() || !self.peers.are_known() {
+        if !self.may_change_members() {
             return;
         }
         let candidates = self.peers.candidates(self.now);
@@ -269,6 +268,11 @@ impl<F: Files> Group<F> {
             Some(Step::Transfer(to)) => self.hand_over(to, "it is going to lose its vote"),
             None => {}
         }
+    }
+
+    /// Returns whether the last change has ended, and this leader knows which members are running.
+    pub(super) fn may_change_members(&self) -> bool {
+        !self.node.has_pending_conf_change() && self.peers.are_known()
     }
 
     /// Returns the next membership change or leadership transfer towards `goal`, or `None` if there

@@ -52,6 +52,7 @@ impl<F: Files> Group<F> {
         if let Some(mut earlier) = self.work.take() {
             work.append(&mut earlier);
         }
+        self.continue_move();
         loop {
             self.send_writes(work, room);
             self.request_read_index();

@@ -6,7 +6,6 @@
 //! The leader of a service puts its time and its version into an entry as a timestamp, so that all
 //! replicas apply it alike.
 
-use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use almadia::{NodeId, RawNode, RoleKind, Term};
@@ -16,26 +15,20 @@ use super::Group;
 use crate::clock::Tick;
 use crate::flow::Unapplied;
 use crate::group::pipeline::Work;
-use crate::group::writes::Writes;
+use crate::group::{WriteQueue, Writes};
 use crate::log::{Files, GroupId};
 use crate::machine::{
     Decoded, Guard, LogCommand, Origin, RequestId, Timestamp, is_routed, is_split_completion,
     is_write,
 };
 use crate::membership::{ClusterChange, Features, NamesChange};
-use crate::small::grow_queue;
 use crate::storage::GroupStorage;
 use crate::transport::report_undecodable;
-use crate::tuning::MAX_FORWARDED_BYTES;
 
 /// Writes of callers on other hosts that the leader has not appended yet.
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
-    commands: VecDeque<(RequestId, Bytes)>,
-    /// Hosts retry the writes that wait for long. The duplicates would make all later writes wait
-    /// even longer. This can lack the first command, which is usually the only one.
-    ids: BTreeSet<RequestId>,
-    bytes: usize,
+    commands: WriteQueue,
     /// Whether these writes come before those of this host. This alternates, so that both get a
     /// share of the room.
     goes_first: bool,
@@ -44,22 +37,6 @@ pub(super) struct Forwarded {
 impl Forwarded {
     pub(super) fn is_empty(&self) -> bool {
         self.commands.is_empty()
-    }
-
-    /// Queues a forwarded write, unless a duplicate of it is queued already.
-    fn push(&mut self, id: RequestId, command: Bytes) {
-        let first = self.commands.front().map(|&(id, _)| id);
-        if first.is_none_or(|it| it != id && self.ids.insert(id)) {
-            self.bytes += command.len();
-            grow_queue(&mut self.commands).push_back((id, command));
-        }
-    }
-
-    fn pop(&mut self) {
-        if let Some((id, command)) = self.commands.pop_front() {
-            self.bytes -= command.len();
-            self.ids.remove(&id);
-        }
     }
 }
 
@@ -341,7 +318,7 @@ impl<F: Files> Group<F> {
 
     /// Takes the commands of callers on another host, if this node is the leader. The writes wait
     /// until [`ready_loop`](Self::ready_loop) has room for them. Other commands are appended at
-    /// once. Writes are dropped if the disk or the queue is full, and their host sends them again.
+    /// once. On a full disk, writes are dropped: their hosts know of it, and retry soon or fail them.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
         self.wake_for_request();
         // The leader itself sends the results of routed writes.
@@ -358,29 +335,21 @@ impl<F: Files> Group<F> {
             };
             if !is_write(&command) {
                 drop(self.node.propose("", command));
-            } else if !self.disks.is_full
-                && self
-                    .writing
-                    .forwarded
-                    .as_ref()
-                    .is_none_or(|it| it.bytes < MAX_FORWARDED_BYTES)
-            {
-                self.writing
-                    .forwarded
-                    .get_or_insert_default()
-                    .push(id, command);
+            } else if !self.disks.is_full {
+                let forwarded = self.writing.forwarded.get_or_insert_default();
+                forwarded.commands.push(id, command);
             }
         }
     }
 
     /// Like [`forward`](Self::forward), for the entry of a transaction. The transaction has locked
-    /// its keys until the entry is applied. So the entry ignores the limits of the queue, and is
-    /// dropped only with the leadership.
+    /// its keys until the entry is applied. So the entry is dropped only with the leadership.
     pub(crate) fn log_transaction(&mut self, id: RequestId, entry: Bytes) {
         self.wake_for_request();
         self.writing
             .forwarded
             .get_or_insert_default()
+            .commands
             .push(id, entry);
     }
 
@@ -404,7 +373,7 @@ impl<F: Files> Group<F> {
                 .unapplied
                 .contains(id.origin, id.number, self.applied)
             {
-                forwarded.pop();
+                forwarded.commands.pop();
                 continue;
             }
             let bytes = command.len();
@@ -413,7 +382,7 @@ impl<F: Files> Group<F> {
                 return;
             }
             *room = room.saturating_sub(bytes as u64);
-            forwarded.pop();
+            forwarded.commands.pop();
             if !is_routed {
                 self.broadcast_commits();
             }
@@ -527,31 +496,5 @@ impl<F: Files> Group<F> {
                 .forwarded
                 .as_ref()
                 .is_some_and(|it| !it.is_empty())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_forwarded_write_waits_only_once() {
-        let (mut forwarded, origin) = (
-            Forwarded::default(),
-            Origin {
-                replica: 1,
-                start: 1,
-            },
-        );
-        let mut add = |numbers: &[u64]| {
-            for &number in numbers {
-                forwarded.push(RequestId { origin, number }, Bytes::new());
-            }
-            let waiting = Vec::from_iter(forwarded.commands.iter().map(|it| it.0.number));
-            forwarded.pop();
-            waiting
-        };
-        assert_eq!(add(&[1, 1, 2, 1, 2]), [1, 2]);
-        assert_eq!(add(&[2, 1]), [2, 1]);
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use almadia::{LogId, LogIndex, Membership, NodeId, Progress, Term};
 
 use super::RunningGroup;
-use crate::membership::{HostId, ReplicaId, Split, Target};
+use crate::membership::{HostId, Liveness, ReplicaId, Split, Target};
 
 /// The leader and the log.
 impl RunningGroup {
@@ -63,9 +63,10 @@ impl RunningGroup {
         self.raft.write_attempt()
     }
 
-    /// Returns whether this host can stop without an election, and the status shows this.
-    pub(crate) fn has_handed_over(&self) -> bool {
-        self.raft.is_led_elsewhere() && self.shows_leader()
+    /// Returns whether this host can stop without an election, and the status shows this. It
+    /// can also stop if no replica could take over.
+    pub(crate) fn has_handed_over(&self, hosts: &Liveness) -> bool {
+        self.raft.is_led_elsewhere() && self.shows_leader() || self.raft.lacks_successor(hosts)
     }
 
     /// Returns whether this replica still has the members from before the last recovery.

@@ -42,7 +42,7 @@ impl RunningGroup {
         self.raft.forward(commands);
     }
 
-    /// Queues the entry of a transaction on this leader. Unlike a forwarded write, it is dropped
+    /// Queues the entry of a transaction on this leader. Even if its caller gives up, it is dropped
     /// only if the leadership ends.
     pub(crate) fn log_transaction(&mut self, id: RequestId, entry: Bytes) {
         self.raft.log_transaction(id, entry);

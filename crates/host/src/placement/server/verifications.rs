@@ -68,38 +68,62 @@ impl Verifications {
         next.is_some_and(|(&(group, client), _)| group == id && client.host == host)
     }
 
-    /// Sends the results of the comparisons that have ended.
-    /// If the replica has dropped one or is paused, `Dropped` makes the calling host retry.
+    /// Sends the results of all comparisons that have ended.
     pub(super) fn tick(&mut self, groups: &GroupsView, outbox: &mut RelayOutbox) {
         self.0
-            .retain(|&(id, ClientRpc { host, rpc_id }), verified| {
-                let Some(group) = groups.get(id) else {
-                    return false;
-                };
-                let relay = match verified.try_recv() {
-                    Err(TryRecvError::Empty) => return true,
-                    // Another replica will lead.
-                    Err(TryRecvError::Closed) | Ok(Err(WriteError::Paused)) => {
-                        Relay::Dropped(group.replica_id())
-                    }
-                    Ok(Err(error)) => Relay::Answer(rpc_id, Err(error.to_string())),
-                    Ok(Ok(mut it)) => {
-                        // The result lists only the other replicas. The leader comes first in
-                        // `same`, or in `unknown` if its own checksum has failed.
-                        let own = group.name(group.replica());
-                        let names = if own.iter().any(|own| it.failures.contains_key(own)) {
-                            &mut it.unknown
-                        } else {
-                            &mut it.same
-                        };
-                        names.splice(..0, own);
-                        Relay::Answer(rpc_id, Ok(encode_verification(&it).into()))
-                    }
-                };
-                outbox.push_back((host, id, relay));
-                false
-            });
+            .retain(|&key, it| !send_result(key, it, groups, outbox));
     }
+
+    /// Like `tick`, for one group.
+    pub(super) fn send_results(
+        &mut self,
+        id: GroupId,
+        groups: &GroupsView,
+        outbox: &mut RelayOutbox,
+    ) {
+        let first = (id, ClientRpc::first_of(HostId::NONE));
+        let keys = self.0.iter_from(&first).map(|(&key, _)| key);
+        for key in Vec::from_iter(keys.take_while(|it| it.0 == id)) {
+            if (self.0.get_mut(&key)).is_some_and(|it| send_result(key, it, groups, outbox)) {
+                self.0.remove(&key);
+            }
+        }
+    }
+}
+
+/// Sends the result of a comparison, and returns whether it has ended. If the replica has dropped
+/// it or is paused, `Dropped` makes the calling host retry.
+fn send_result(
+    (id, ClientRpc { host, rpc_id }): (GroupId, ClientRpc),
+    verified: &mut RunningVerification,
+    groups: &GroupsView,
+    outbox: &mut RelayOutbox,
+) -> bool {
+    let Some(group) = groups.get(id) else {
+        return true;
+    };
+    let relay = match verified.try_recv() {
+        Err(TryRecvError::Empty) => return false,
+        // Another replica will lead.
+        Err(TryRecvError::Closed) | Ok(Err(WriteError::Paused)) => {
+            Relay::Dropped(group.replica_id())
+        }
+        Ok(Err(error)) => Relay::Answer(rpc_id, Err(error.to_string())),
+        Ok(Ok(mut it)) => {
+            // The result lists only the other replicas. The leader comes first in `same`, or in
+            // `unknown` if its own checksum has failed.
+            let own = group.name(group.replica());
+            let names = if own.iter().any(|own| it.failures.contains_key(own)) {
+                &mut it.unknown
+            } else {
+                &mut it.same
+            };
+            names.splice(..0, own);
+            Relay::Answer(rpc_id, Ok(encode_verification(&it).into()))
+        }
+    };
+    outbox.push_back((host, id, relay));
+    true
 }
 
 #[cfg(test)]

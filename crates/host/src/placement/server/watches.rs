@@ -2,8 +2,10 @@
 //!
 //! After each batch of commands, a job runs their queries again. A watcher asks again only when it
 //! wants the next answer, so nothing piles up for a slow one. A long review takes several jobs,
-//! which alternate with those for commands and queries.
+//! which alternate with those for commands and queries. While commands keep coming, the reviews
+//! pause, so that they take only a share of the time.
 
+use std::ops::Range;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -15,7 +17,7 @@ use crate::placement::kinds::Kind;
 use crate::placement::relay::RpcId;
 use crate::service::digest_of;
 use crate::small::{SortedMap, sort_by};
-use crate::tuning::{RENEWAL_TICKS, SLICE_TIME};
+use crate::tuning::{RENEWAL_TICKS, REVIEW_SHARE, SLICE_TIME};
 
 /// Identifies a request among those of all calling hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +67,7 @@ pub(super) struct Review {
     changes: Vec<ChangedAnswer>,
     /// The watches for which the job had no time.
     remaining: Vec<WatchToReview>,
+    time: Option<Range<Instant>>,
 }
 
 #[derive(Default)]
@@ -75,6 +78,12 @@ pub(super) struct Watches {
     remaining: Vec<WatchToReview>,
     /// Whether the state has changed since the last review was ordered.
     is_outdated: bool,
+    /// The time of the last job, until a command follows it. Other jobs have delayed no command.
+    last_job: Option<Range<Instant>>,
+    /// The instant from which the jobs have had no more than their share of the time.
+    paused_until: Option<Instant>,
+    /// Whether the state has changed since the last tick of a pause.
+    is_busy: bool,
 }
 
 /// Returns whether a query has succeeded with the answer that the watcher already has, whose digest
@@ -91,10 +100,11 @@ pub(super) fn review(
     replica: &dyn AnyReplica,
     clock: &dyn Fn() -> Instant,
 ) -> Review {
+    let start = clock();
     sort_by(&mut watches, |first, second| {
         first.watched.query.cmp(&second.watched.query)
     });
-    let end = clock() + SLICE_TIME;
+    let end = start + SLICE_TIME;
     let mut changes = Vec::new();
     while let Some(query) = watches.last().map(|watch| watch.watched.query.clone()) {
         let answer = kind.answer(replica, &query);
@@ -119,6 +129,7 @@ pub(super) fn review(
     Review {
         changes,
         remaining: watches,
+        time: Some(start..clock()),
     }
 }
 
@@ -169,7 +180,25 @@ impl Watches {
 
     /// Records that the state has changed, so that a review is due.
     pub(super) fn note_change(&mut self) {
-        self.is_outdated = true;
+        (self.is_outdated, self.is_busy) = (true, true);
+        if let Some(job) = self.last_job.take() {
+            // An idle group saves up time for one slice, so that a few commands cause no pause.
+            let saved = job.start.checked_sub(REVIEW_SHARE * SLICE_TIME);
+            let start = self.paused_until.max(saved).unwrap_or(job.start);
+            self.paused_until = Some(start + REVIEW_SHARE * (job.end - job.start));
+        }
+    }
+
+    /// Ends a pause if no command has used it since the last tick.
+    pub(super) fn tick_pause(&mut self) {
+        if !std::mem::take(&mut self.is_busy) {
+            self.paused_until = None;
+        }
+    }
+
+    /// Returns whether the next job has to wait.
+    pub(super) fn pauses(&self, now: Instant) -> bool {
+        self.paused_until > Some(now)
     }
 
     /// Returns the watches for a review, if one is due and none is running.
@@ -202,6 +231,7 @@ impl Watches {
     pub(super) fn end_review(&mut self, review: Review) -> Vec<ChangedAnswer> {
         self.is_reviewing = false;
         self.remaining = review.remaining;
+        self.last_job = review.time;
         for change in &review.changes {
             self.release(change.client);
         }
@@ -247,6 +277,44 @@ mod tests {
             ..Review::default()
         });
         assert_eq!(watches.begin_review().unwrap()[0].client, late);
+    }
+
+    #[test]
+    fn reviews_pause_only_beside_frequent_commands() {
+        let job = SLICE_TIME / 2;
+        for (interval, reviewed) in [(job / 10, 0.2..0.3), (5 * job, 0.19..0.21)] {
+            let (mut watches, start) = (Watches::default(), Instant::now());
+            let (mut now, mut jobs) = (start, 0);
+            for _ in 0..10_000 {
+                watches.note_change();
+                if !watches.pauses(now) {
+                    let time = Some(now..now + job);
+                    watches.end_review(Review {
+                        time,
+                        ..Review::default()
+                    });
+                    jobs += 1;
+                    now += job.saturating_sub(interval);
+                }
+                now += interval;
+            }
+            assert!(reviewed.contains(&(jobs * job).div_duration_f64(now - start)));
+        }
+    }
+
+    #[test]
+    fn a_pause_ends_when_the_commands_end() {
+        let (mut watches, start) = (Watches::default(), Instant::now());
+        let end = start + 500 * SLICE_TIME;
+        watches.end_review(Review {
+            time: Some(start..end),
+            ..Review::default()
+        });
+        watches.note_change();
+        watches.tick_pause();
+        assert!(watches.pauses(end));
+        watches.tick_pause();
+        assert!(!watches.pauses(end));
     }
 
     #[test]

@@ -10,15 +10,14 @@
 //! The writes need not wait for a commit, because the log keeps them behind the transactions.
 //! A group without an open transaction has no such latch, and appends its writes at once.
 
-use std::mem;
+use std::{iter, mem};
 
 use almadia::LogIndex;
 use bytes::Bytes;
 
-use crate::group::RunningGroup;
-use crate::machine::RequestId;
+use crate::group::{RunningGroup, WriteQueue};
+use crate::machine::{RequestId, request_id};
 use crate::placement::transactional::Keys;
-use crate::tuning::MAX_FORWARDED_BYTES;
 
 /// How far the writes have come that have the latch.
 #[derive(Clone, Copy, PartialEq)]
@@ -31,8 +30,7 @@ enum Progress {
 pub(super) struct PlainWrites {
     progress: Progress,
     /// The writes that wait for the entries of earlier transactions.
-    waiting: Vec<Bytes>,
-    waiting_bytes: usize,
+    waiting: WriteQueue,
     /// The transactions that have arrived after the first of these writes. They have not asked for
     /// their latches yet.
     pub(super) later: Vec<(RequestId, Keys)>,
@@ -40,11 +38,10 @@ pub(super) struct PlainWrites {
 
 impl PlainWrites {
     /// Before the first transaction, any number of writes can be on their way.
-    pub(super) const fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             progress: Progress::Appending,
-            waiting: Vec::new(),
-            waiting_bytes: 0,
+            waiting: WriteQueue::default(),
             later: Vec::new(),
         }
     }
@@ -53,20 +50,18 @@ impl PlainWrites {
         !self.waiting.is_empty()
     }
 
-    /// Lets a write wait. Like the queue of the group, this drops it if too many wait, and its host
-    /// then sends it again.
+    /// Lets a write wait.
     pub(super) fn add(&mut self, write: Bytes) {
-        if self.waiting_bytes < MAX_FORWARDED_BYTES {
-            self.waiting_bytes += write.len();
-            self.waiting.push(write);
+        if let Some(id) = request_id(&write) {
+            self.waiting.push(id, write);
         }
     }
 
     /// Gives the waiting writes the latch, and passes them to the group. Returns the transactions
     /// whose turn is next.
     pub(super) fn take_turn(&mut self, group: &mut RunningGroup) -> Vec<(RequestId, Keys)> {
-        let turn = mem::replace(self, Self::new());
-        group.forward(turn.waiting);
+        let mut turn = mem::replace(self, Self::new());
+        group.forward(iter::from_fn(|| turn.waiting.pop()).collect());
         turn.later
     }
 
