@@ -26,6 +26,7 @@ mod fingerprint;
 pub(crate) mod format;
 mod keys;
 pub(crate) mod own_types;
+mod packing;
 pub(crate) mod reading;
 mod served;
 pub(crate) mod sets;
@@ -49,7 +50,7 @@ pub use self::envelope::{
     FORGOTTEN, Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED, REPEATED, REPLY,
     TOO_MANY_KEYS, decode_reply, encode_call,
 };
-pub(crate) use self::envelope::{MAX_RELEASES, encode_completion};
+pub(crate) use self::envelope::{MAX_RELEASES, encode_completion, encode_packed_call};
 pub(crate) use self::equality::check_encoding;
 pub use self::served::Served;
 
@@ -92,7 +93,9 @@ pub use self::served::Served;
 ///   MiB](crate::MAX_WRITE_BYTES).
 /// * `Some(None)` and `Some(())` are refused, because the format cannot distinguish them from
 ///   `None`.
-/// * A `Vec<u8>` is encoded byte by byte. [`Bytes`](crate::Bytes) and `String` are much faster.
+/// * [`Bytes`](crate::Bytes) and `String` are faster than a `Vec<u8>`. The difference is small only
+///   in a command without an idempotency key that has no `Bytes`, numbers of 128 bits, hash
+///   collections, `flatten`, `tag` or `untagged`.
 ///
 /// A snapshot clones the state while commands wait, and another thread encodes the clone. So clones
 /// must not share memory that `apply` changes in place. Persistent collections make the clone free.

@@ -20,7 +20,7 @@ use crate::log::GroupId;
 use crate::machine::{Guard, Machine, Period, Replica};
 use crate::membership::FIRST_GROUP;
 use crate::placement::{LeadershipEvents, Placeable, PlacementError, PlacementRequest};
-use crate::service::{Served, Service, decode_reply, encode_call};
+use crate::service::{Served, Service, decode_reply};
 
 /// The condition for a write that was computed from a read on the leader: since that read, the
 /// group has had no other leader and no split.
@@ -321,7 +321,7 @@ impl<S: Service> Replicated<Served<S>> {
         fence: Fence,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let encoded = encode_call::<S>(&command, None)?;
+        let encoded = self.host.encode_call::<S>(&command)?;
         drop(command);
         decode_reply::<S>(&self.write_with_fence(fence, encoded).await?)
     }
@@ -338,7 +338,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         fence: Fence,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        let encoded = encode_call::<S>(&command, None)?;
+        let encoded = self.client.host.encode_call::<S>(&command)?;
         drop(command);
         decode_reply::<S>(&self.write_with_fence(fence, encoded).await?)
     }

@@ -71,7 +71,7 @@ impl Host {
             name: Bytes::copy_from_slice(name),
             keep_milliseconds,
             max_bytes,
-            format: match self.published.keeps_keys.load(Relaxed) {
+            format: match self.published.has_safe_defaults.load(Relaxed) {
                 true => KeyFormat::Kept {
                     released,
                     is_releasable,

@@ -431,7 +431,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
     ///
     /// [`CallError::may_be_applied`] returns whether the command may have had an effect.
     pub async fn call(&self, command: S::Command) -> Result<S::Reply, CallError> {
-        let encoded = encode_call::<S>(&command, None)?;
+        let encoded = self.client.host.encode_call::<S>(&command)?;
         // A command can need far more memory than its encoding.
         drop(command);
         decode_reply::<S>(&self.write_bytes(encoded, None).await?)

@@ -1,5 +1,6 @@
 //! The calls of a typed service.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use super::writing::OnOverload;
 use crate::error::{CallError, OpenError, WriteError};
 use crate::machine::Machine;
 use crate::runtime::block_on;
-use crate::service::{Served, Service, decode_reply, encode_call};
+use crate::service::{Served, Service, decode_reply, encode_call, encode_packed_call};
 use crate::status::published::KeySettings;
 
 /// The handle of a [`Service`]. In addition to [`call`](Replicated::call), it has all methods of
@@ -30,6 +31,15 @@ pub(super) fn check_key_span(milliseconds: u64, age: Duration) -> Result<(), Cal
 }
 
 impl Host {
+    /// Encodes a call without a key, in the latest format that the cluster has enabled.
+    pub(super) fn encode_call<S: Service>(&self, command: &S::Command) -> Result<Bytes, CallError> {
+        if self.published.has_safe_defaults.load(Relaxed) {
+            encode_packed_call::<S>(command)
+        } else {
+            encode_call::<S>(command, None)
+        }
+    }
+
     /// Returns how long idempotency keys are kept, in milliseconds, and the limit of their memory
     /// in bytes.
     pub(super) fn key_limits(&self) -> (u64, u64) {
@@ -176,7 +186,7 @@ impl<S: Service> ServiceHandle<S> {
         &self,
         command: S::Command,
     ) -> Result<impl Future<Output = Result<Bytes, WriteError>>, CallError> {
-        Ok(self.write_bytes(encode_call::<S>(&command, None)?, OnOverload::Wait))
+        Ok(self.write_bytes(self.host.encode_call::<S>(&command)?, OnOverload::Wait))
     }
 
     /// Sends a call with an idempotency key to this group.

@@ -109,7 +109,7 @@ pub(crate) fn follow(
     let removed = known.filter(|id| !members.contains(id));
     transport.require(formats, removed.copied().collect());
     published
-        .keeps_keys
+        .has_safe_defaults
         .store(formats.has(Features::SAFE_DEFAULTS), Relaxed);
     published
         .has_bounds

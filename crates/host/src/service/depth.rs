@@ -5,7 +5,7 @@
 //! from one that hangs.
 
 use std::any::type_name;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
@@ -34,9 +34,18 @@ impl ser::Error for ShapeError {
     }
 }
 
+/// The raw bytes in a value.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RawBytes {
+    /// The number of those in collections such as `Vec<u8>`.
+    pub(super) in_lists: usize,
+    /// Whether any part is encoded as a blob.
+    pub(super) has_blob: bool,
+}
+
 /// Returns an error if a value is nested too deeply, or contains an option that would be decoded as
 /// `None`.
-pub(super) fn check(value: &impl Serialize, steps: &StepCounter) -> Result<(), String> {
+pub(super) fn check(value: &impl Serialize, steps: &StepCounter) -> Result<RawBytes, String> {
     walk(value, steps, None).map_err(|error| error.to_string())
 }
 
@@ -44,9 +53,15 @@ fn walk(
     value: &impl Serialize,
     steps: &StepCounter,
     notes: Option<&RefCell<ShapeNotes>>,
-) -> Result<(), ShapeError> {
-    let walk = &ShapeWalk { steps, notes };
-    value.serialize(Level { depth: 0, walk }).map(drop)
+) -> Result<RawBytes, ShapeError> {
+    let bytes = Cell::default();
+    let walk = &ShapeWalk {
+        steps,
+        notes,
+        bytes,
+    };
+    value.serialize(Level { depth: 0, walk })?;
+    Ok(walk.bytes.get())
 }
 
 #[derive(Default)]
@@ -94,6 +109,7 @@ struct ShapeWalk<'a> {
     steps: &'a StepCounter,
     /// `None` if the value is only checked.
     notes: Option<&'a RefCell<ShapeNotes>>,
+    bytes: Cell<RawBytes>,
 }
 
 /// Whether a value is encoded like `None`.
@@ -130,6 +146,14 @@ impl Level<'_> {
         self
     }
 
+    /// Notes a value that is encoded as a blob, and so not like `None`.
+    fn blob(self) -> bool {
+        let mut bytes = self.walk.bytes.get();
+        bytes.has_blob = true;
+        self.walk.bytes.set(bytes);
+        false
+    }
+
     /// Visits a nested value one level deeper, and fails beyond `MAX_DEPTH`. Returns whether the
     /// value is encoded like `None`.
     fn enter<T: Serialize + ?Sized>(self, value: &T) -> IsNil {
@@ -164,11 +188,12 @@ impl Serializer for Level<'_> {
     type SerializeStructVariant = Self;
 
     methods! { bool = |_| false;
-        serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
-        serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) serialize_i128(i128)
+        serialize_bool(bool) serialize_char(char) serialize_str(&str)
+        serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64)
         serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64)
         serialize_f32(f32) serialize_f64(f64) serialize_unit_variant(StaticName, u32, StaticName)
     }
+    methods! { bool = Self::blob; serialize_bytes(&[u8]) serialize_i128(i128) }
     methods! { bool = |_| true; serialize_none() serialize_unit() }
     methods! { Self = std::convert::identity;
         serialize_map(Option<usize>) serialize_struct(StaticName, usize)
@@ -215,7 +240,16 @@ impl Serializer for Level<'_> {
             }
         }
         self.begin_list();
-        for element in elements {
+        let elements = elements.into_iter();
+        let mut visits = usize::MAX;
+        if type_name::<I::Item>() == type_name::<&u8>() {
+            let mut bytes = self.walk.bytes.get();
+            bytes.in_lists += elements.size_hint().0;
+            self.walk.bytes.set(bytes);
+            // All bytes have the same depth.
+            visits = 1;
+        }
+        for element in elements.take(visits) {
             self.enter(&element)?;
         }
         Ok(false)
@@ -228,7 +262,7 @@ impl Serializer for Level<'_> {
             let looks_negative = (i128::from(i64::MIN)..0).contains(&(number as i128));
             shape.borrow_mut().has_huge_number |= looks_negative;
         }
-        Ok(false)
+        Ok(self.blob())
     }
 
     /// Refuses a content that is encoded like `None`, because it would be decoded as `None`.

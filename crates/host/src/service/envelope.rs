@@ -16,7 +16,7 @@ use twox_hash::XxHash3_128;
 
 use super::reading::{self, DecodedValue};
 use super::value::Value;
-use super::{Service, equality, format, sets};
+use super::{Service, depth, equality, format, packing, sets};
 use crate::error::{CallError, MAX_KEY_BYTES, MAX_WRITE_BYTES, WriteError};
 use crate::machine::StepCounter;
 
@@ -31,6 +31,8 @@ const COMPARED_CALL: u8 = 5;
 const BOUNDED: u8 = 6;
 /// Like [`COMPARED_CALL`], but its key is never dropped early.
 const KEPT_CALL: u8 = 8;
+/// Like [`CALL`], with a [packed](packing) command.
+const PACKED_CALL: u8 = 9;
 
 /// The encoded reply follows.
 pub const REPLY: u8 = 1;
@@ -192,6 +194,7 @@ pub(super) struct Envelope<'a> {
     pub(super) needs: u32,
     pub(super) bound: Option<KeyTime>,
     pub(super) command: &'a [u8],
+    pub(super) is_packed: bool,
 }
 
 impl<'a> Envelope<'a> {
@@ -211,8 +214,9 @@ impl<'a> Envelope<'a> {
         let kind = bytes.try_get_u8().ok()?;
         let writer = bytes.try_get_u32_le().ok()?;
         let needs = bytes.try_get_u32_le().ok()?;
+        let is_packed = kind == PACKED_CALL;
         let kind = match kind {
-            CALL => CommandKind::Call(None),
+            CALL | PACKED_CALL => CommandKind::Call(None),
             TIMER => CommandKind::Timer,
             KEYED_CALL | COMPARED_CALL | KEPT_CALL => {
                 let keep_milliseconds = bytes.try_get_u64_le().ok()?;
@@ -248,6 +252,7 @@ impl<'a> Envelope<'a> {
             needs,
             bound,
             command: bytes,
+            is_packed,
         })
     }
 }
@@ -261,11 +266,7 @@ pub fn encode_call<S: Service>(
     command: &S::Command,
     key: Option<&Key>,
 ) -> Result<Bytes, CallError> {
-    // An older program may ignore a field on which the caller relies.
-    let needs = match S::needs_version(command) {
-        0 => S::VERSION,
-        declared => declared,
-    };
+    let needs = needed_version::<S>(command);
     let Some(key) = key else {
         return encode_command::<S>((CALL, needs), command, |_| ());
     };
@@ -291,6 +292,20 @@ pub fn encode_call<S: Service>(
             released.iter().for_each(|it| it.write(out));
         }
     })
+}
+
+/// Like [`encode_call`] without a key, and packs the command if that is possible. Only use this
+/// after the upgrade to 0.2 is finalized.
+pub(crate) fn encode_packed_call<S: Service>(command: &S::Command) -> Result<Bytes, CallError> {
+    encode_command::<S>((PACKED_CALL, needed_version::<S>(command)), command, |_| ())
+}
+
+fn needed_version<S: Service>(command: &S::Command) -> u32 {
+    // An older program may ignore a field on which the caller relies.
+    match S::needs_version(command) {
+        0 => S::VERSION,
+        declared => declared,
+    }
 }
 
 /// Returns whether an encoded command has an idempotency key. Only such calls get a bound.
@@ -332,6 +347,13 @@ fn encode_command<S: Service>(
     let encoded = match kind {
         // The replicas compare the encodings, and the sets of a retry can have another order.
         COMPARED_CALL | KEPT_CALL => sets::encode_sorted(command).map(|it| out.put_slice(&it)),
+        PACKED_CALL => depth::check(command, &StepCounter::default()).and_then(|counts| {
+            if packing::pack(command, counts, out) {
+                return Ok(());
+            }
+            out[0] = CALL;
+            format::write(command, out)
+        }),
         _ => format::encode(command, out),
     };
     encoded.map_err(CallError::Command)?;
@@ -339,7 +361,10 @@ fn encode_command<S: Service>(
         return Err(WriteError::TooLarge(out.len()).into());
     }
     // In the log, such a command would pause every host, or do what the caller has not asked for.
-    check_command(command, &out[start..]).map_err(CallError::Command)?;
+    // A packed one is checked already.
+    if out[0] != PACKED_CALL {
+        check_command(command, &out[start..]).map_err(CallError::Command)?;
+    }
     let bytes = encoder.take(COMMAND_BLOCK_BYTES);
     let _ = COMMANDS.try_with(|it| it.set(encoder));
     Ok(bytes)
@@ -496,6 +521,16 @@ fn the_released_bytes_stay() {
         fn apply(&mut self, _: u8, _: &super::Context) {}
     }
 
+    #[derive(Clone, PartialEq, Serialize, serde::Deserialize)]
+    struct Lists;
+
+    impl Service for Lists {
+        type Command = Vec<u8>;
+        type Reply = ();
+
+        fn apply(&mut self, _: Vec<u8>, _: &super::Context) {}
+    }
+
     let key = |format| Key {
         name: "key".into(),
         keep_milliseconds: 2,
@@ -508,6 +543,7 @@ fn the_released_bytes_stay() {
         passed: 6,
     };
     assert_eq!(encode_completion::<Sink>(&4), Ok(call(None)));
+    assert_eq!(encode_packed_call::<Sink>(&4), Ok(call(None)));
     let all = [
         with_bound(time, &call(Some(key(KeyFormat::Uncompared)))),
         encode_forgotten(time, 7),
@@ -529,6 +565,7 @@ fn the_released_bytes_stay() {
             released: vec![],
             is_releasable: true,
         }))),
+        encode_packed_call::<Lists>(&vec![200; 64]).unwrap(),
     ];
     samples::pin_kinds("envelope", &all, include_str!("envelope.rs"));
 }

@@ -2,6 +2,7 @@
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
+use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -74,9 +75,21 @@ pub(super) fn decode_stream<T: Serialize + DeserializeOwned>(
 
 /// Encodes a value without checking its depth first.
 pub(super) fn write(value: &impl Serialize, out: &mut impl Write) -> Result<(), String> {
+    write_with(value, out, BytesMode::Normal)
+}
+
+/// Like [`write`], with a choice for the lists of bytes.
+#[inline]
+pub(super) fn write_with(
+    value: &impl Serialize,
+    out: &mut impl Write,
+    mode: BytesMode,
+) -> Result<(), String> {
     // Inside `flatten` and tagged enums, serde decodes types such as addresses only in their
     // readable form.
-    let serializer = rmp_serde::Serializer::new(out).with_struct_map();
+    let serializer = rmp_serde::Serializer::new(out)
+        .with_bytes(mode)
+        .with_struct_map();
     let written = value.serialize(&mut serializer.with_human_readable());
     written.map_err(|error| error.to_string())
 }
@@ -154,6 +167,12 @@ impl Write for Expected<'_> {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Returns whether a value is encoded as exactly these bytes.
+pub(super) fn has_encoding(value: &impl Serialize, bytes: &[u8], mode: BytesMode) -> bool {
+    let mut expected = Expected { rest: Some(bytes) };
+    write_with(value, &mut expected, mode).is_ok() && expected.rest.is_some_and(<[u8]>::is_empty)
 }
 
 /// Decodes a value, and returns how it differs from `bytes`. For this, it encodes the value again.

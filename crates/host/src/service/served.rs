@@ -24,7 +24,7 @@ use super::envelope::{
 use super::keys::{Digest, IdempotencyKeys};
 use super::snapshot::{self, HeaderExtension, LazySnapshot, SnapshotHeader};
 use super::value::{Value, hash_of};
-use super::{Context, Service, equality, format, milliseconds_of, reading, time_of};
+use super::{Context, Service, equality, format, milliseconds_of, packing, reading, time_of};
 use crate::error::MAX_WRITE_BYTES;
 use crate::machine::{
     CheckKind, Command, EncodingFlaw, EncodingMonitor, HasKey, Losses, Machine, Mismatch,
@@ -194,6 +194,9 @@ impl<S: Service> Served<S> {
         planted!(ServiceEarlyCommand => let is_too_new = false);
         let command = if is_too_new {
             Err(needs)
+        } else if envelope.is_packed {
+            let unpacked = || self.decode(writer, &packing::unpack(envelope.command));
+            Ok(packing::decode_exactly(envelope.command).map_or_else(unpacked, Ok)?)
         } else {
             Ok(self.decode(writer, envelope.command)?)
         };

@@ -306,8 +306,8 @@ pub(crate) struct Published {
     has_placement: AtomicBool,
     /// Whether calls with idempotency keys may have bounds.
     pub(crate) has_bounds: AtomicBool,
-    /// Whether the replicas know the calls whose keys they never drop early.
-    pub(crate) keeps_keys: AtomicBool,
+    /// Whether the upgrade to 0.2 is finalized, so that the replicas know its kinds of calls.
+    pub(crate) has_safe_defaults: AtomicBool,
 }
 
 impl Published {
@@ -329,7 +329,7 @@ impl Published {
             clock,
             has_placement: AtomicBool::new(false),
             has_bounds: AtomicBool::new(false),
-            keeps_keys: AtomicBool::new(false),
+            has_safe_defaults: AtomicBool::new(false),
         }
     }
 
