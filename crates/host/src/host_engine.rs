@@ -81,6 +81,7 @@ mod health;
 pub(crate) mod inspection;
 pub(crate) mod launch;
 mod linger;
+mod members;
 mod placement;
 mod polling;
 mod recovery;
@@ -103,7 +104,7 @@ use self::flow::FlowParts;
 use self::linger::Linger;
 use self::placement::PlacementParts;
 use self::polling::Polling;
-use crate::clock::{Clock, SuspendDetector};
+use crate::clock::{Clock, SuspendDetector, Tick};
 use crate::cluster::{
     Bootstrap, HandOver, InheritedLease, MemberChanges, Neighbors, Reporter, upgrade,
 };
@@ -140,6 +141,8 @@ pub struct Engine {
     early_calls: Option<Vec<CallerRequest>>,
     neighbors: Neighbors,
     members: MemberChanges,
+    /// Before this tick, the catalog probably has to follow a change of the members.
+    expects_members_until: Tick,
     hand_over: HandOver,
     inherited_lease: InheritedLease,
     upgrade: upgrade::UpgradeRecord,
@@ -199,6 +202,7 @@ impl Engine {
             early_calls: None,
             neighbors: Neighbors::new(settings.clone(), storage.me()),
             members: MemberChanges::new(),
+            expects_members_until: Tick::START,
             hand_over: HandOver::default(),
             inherited_lease: InheritedLease::new(&settings, &storage, now),
             upgrade: upgrade::UpgradeRecord::default(),
@@ -381,6 +385,7 @@ impl Process for Engine {
             self.advance_time(now);
             // Groups can postpone the application of entries, and only a round starts those jobs.
             self.needs_round |= self.groups.has_due_tasks();
+            self.needs_round |= self.groups.start_due_timers(self.clock.tick);
             while self.actions.is_empty() && mem::take(&mut self.needs_round) && !self.is_stopped {
                 self.round();
             }
@@ -395,6 +400,7 @@ impl Process for Engine {
     fn next_deadline(&self) -> Instant {
         let transport_tick = self.transport_clock.as_ref().map(|it| it.next);
         let others = transport_tick.into_iter().chain(self.groups.deadline());
+        let others = others.chain(self.groups.timer_deadline(self.clock.tick));
         others.fold(self.clock.next, Instant::min)
     }
 

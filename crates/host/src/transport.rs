@@ -209,6 +209,8 @@ pub(crate) struct Transport {
     /// The addresses of the hosts that have connected to this one. `None` unless this host has to
     /// join a cluster, and its settings name no other host.
     callers: Option<BTreeSet<String>>,
+    /// The addresses to call again when the running request for their greeting has ended.
+    owed_calls: BTreeMap<String, dialing::News>,
     /// The hosts of other clusters that have called this one: their addresses, their clusters and
     /// the times.
     foreign_hosts: SortedMap<String, (ClusterId, Duration)>,
@@ -263,6 +265,7 @@ impl Transport {
             is_advertised: settings.advertised.is_some(),
             reached_address: None,
             callers: takes_calls.then(BTreeSet::new),
+            owed_calls: BTreeMap::new(),
             foreign_hosts: SortedMap::new(),
             path_tests: SortedMap::new(),
             connections: Connections::new(settings),
@@ -585,8 +588,12 @@ impl Transport {
             // A spare link has had its reply, and was only kept for a further request.
             Some(Role::Asking(_, exchange)) if exchange.is_spare => {}
             Some(Role::Asking(..)) => self.events.push_back(TransportEvent::Replied(link, None)),
-            Some(Role::Channel(..) | Role::Greeting(_) | Role::Inbound(_) | Role::Asked(_))
-            | None => {}
+            Some(Role::Greeting(address)) => {
+                if let Some(news) = self.owed_calls.remove(&address) {
+                    self.call_for(news, address);
+                }
+            }
+            Some(Role::Channel(..) | Role::Inbound(_) | Role::Asked(_)) | None => {}
         }
     }
 

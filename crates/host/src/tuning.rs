@@ -205,7 +205,7 @@ pub(crate) const MAX_HANGING_CALLS: usize = 64;
 /// A state machine in memory gets as many entries at once as it applies in about this time. Readers
 /// and callers then do not wait for all unapplied entries. A job also ends after this time.
 pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
-/// Beside frequent commands, the reviews of watches take one of so many parts of a group's time.
+/// Beside frequent commands, the reviews of watches get a group's time divided by this number.
 pub(crate) const REVIEW_SHARE: u32 = 4;
 /// A state machine on a disk gets larger batches, because each commit has a fixed cost. They stay
 /// below this time.
@@ -732,6 +732,9 @@ pub(crate) const SPLIT_DELAY_TICKS: u64 = 10 * ELECTION_TICKS;
 
 /// Up to this number of calls that wait for the catalog are checked after each of its changes.
 pub(crate) const FEW_WATCHERS: usize = 16;
+
+/// With more groups on all hosts, only a tick looks whether a change of the members has ended.
+pub(crate) const FEW_GROUPS: usize = 16;
 
 /// A restore begins a further group while fewer bytes than this are on their way.
 pub(crate) const RESTORED_BYTES: u64 = 256 << 20;

@@ -50,6 +50,7 @@ impl Bootstrap {
     pub(crate) fn stored(&mut self, storage: &Storage, transport: &mut Transport) {
         transport.greeting.identity = storage.metadata.identity.clone();
         self.is_storing = false;
+        transport.greet_with_news();
     }
 
     /// Takes the next step towards forming or joining a cluster. Returns `Ok(true)` when the first

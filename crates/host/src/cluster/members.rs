@@ -328,18 +328,25 @@ impl MemberChanges {
         }
     }
 
-    /// Returns the calls that have ended, with their results.
-    pub(crate) fn tick(
+    pub(crate) fn has_calls(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
+    /// Returns the calls that have ended, with their results. Only a review that `is_tick` counts
+    /// for their timeouts.
+    pub(crate) fn review(
         &mut self,
         groups: &mut Groups,
         life_cycle: &LifeCycle,
         placed: &dyn PlacedGroups,
+        is_tick: bool,
     ) -> Vec<(Waiter, Result<(), WriteError>)> {
         let mut results = Vec::new();
         for mut call in mem::take(&mut self.calls) {
-            match call.result(groups, life_cycle, placed) {
+            match call.result(groups, life_cycle, placed, is_tick.into()) {
                 Some(result) => results.push((call.caller, result)),
                 None if call.caller.is_closed() => {}
+                None if !is_tick => self.calls.push(call),
                 None => match call.withdrawal(groups, placed) {
                     Some(back) => self.request(OwnRequest::Withdraw(back, call.caller)),
                     None => self.calls.push(call),

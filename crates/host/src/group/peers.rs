@@ -25,7 +25,7 @@ pub(crate) struct Peers {
     /// The commit index at each of the last ticks, with the oldest tick first.
     commits: VecDeque<LogIndex>,
     /// Whether these ticks need not pass. The leader has slept for longer, with the same commit
-    /// index, or has had no peers to observe.
+    /// index, has had no peers to observe, or has heard them all.
     skips_wait: bool,
     /// The tick at which each member has last reported a long apply lag.
     apply_lag_reports: LazyBox<SortedMap<NodeId, Tick>>,
@@ -70,7 +70,7 @@ impl Peers {
     /// calls this.
     pub(crate) fn tick(&mut self, members: &Membership, commit_index: LogIndex, now: Tick) {
         self.skips_wait |= self.commits.is_empty() && members.members().len() == 1;
-        self.heard.retain(|&id, _| members.contains(id));
+        self.forget_former(members);
         let voters = members.incoming().iter().chain(members.outgoing());
         for &member in voters.chain(members.learners()) {
             self.heard.entry(member).or_insert(now);
@@ -79,6 +79,17 @@ impl Peers {
             self.commits.pop_front();
         }
         self.commits.push_back(commit_index);
+    }
+
+    /// Forgets the peers that have left, so that one that returns counts as new.
+    pub(super) fn forget_former(&mut self, members: &Membership) {
+        self.heard.retain(|&id, _| members.contains(id));
+    }
+
+    /// Ends the wait of a new leader, because each member has stored its whole log.
+    pub(super) fn all_have_answered(&mut self) {
+        self.commits.drain(..self.commits.len().saturating_sub(1));
+        self.skips_wait = true;
     }
 
     /// Deletes all information about the members, because this node is not the leader. The members

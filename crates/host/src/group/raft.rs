@@ -68,6 +68,9 @@ pub(crate) struct Group<F: Files = Directory> {
     pub(super) stores_commits: bool,
     /// Whether a leader has sent an entry that contradicts a committed one.
     pub(super) has_other_history: bool,
+    /// Whether one of the latest committed entries is no write of a user. A procedure on another
+    /// host may wait until this replica has applied it.
+    pub(super) has_urgent_entry: bool,
     /// `None` for a group on all hosts.
     placed: Option<Box<PlacedState>>,
     /// The output that the next Ready loop returns.
@@ -121,6 +124,7 @@ impl<F: Files> Group<F> {
             has_first_state: false,
             stores_commits: false,
             has_other_history: false,
+            has_urgent_entry: false,
             placed: None,
             work: None,
             sleep: SleepState::new(id),
@@ -193,7 +197,7 @@ impl<F: Files> Group<F> {
 
     /// Records that a caller on another host waits for a new commit index. For some time, the
     /// leader sends each new commit index immediately.
-    fn broadcast_commits(&mut self) {
+    pub(super) fn broadcast_commits(&mut self) {
         if self.now >= self.writing.broadcasts_commits_until {
             self.node.set_skip_commit_broadcast(false);
         }

@@ -459,10 +459,20 @@ impl Engine {
         self.placement.router.deliver_results();
     }
 
-    /// Runs the periodic work of the parts for placed groups, and opens the replica of the catalog
-    /// if that is due. The watchers are calls that wait for a condition of the catalog. They run
-    /// even without placement.
+    /// Opens the replica of the catalog, if an attempt is due.
+    pub(super) fn open_catalog(&mut self) {
+        let catalog = &mut self.placement.catalog;
+        if catalog.is_enabled() {
+            if let Some(request) = catalog.next_opening(self.groups.now()) {
+                (self.life_cycle).open(request, &self.groups, &mut self.storage);
+            }
+        }
+    }
+
+    /// Runs the periodic work of the parts for placed groups. The watchers are calls that wait for
+    /// a condition of the catalog. They run even without placement.
     pub(super) fn tick_placement(&mut self) {
+        self.open_catalog();
         let parts = &mut self.placement;
         let groups = &mut self.groups;
         let storage = &mut self.storage;
@@ -470,9 +480,6 @@ impl Engine {
         let hosts = &self.neighbors.hosts;
         let now = groups.now();
         if catalog.is_enabled() {
-            if let Some(request) = catalog.next_opening(now) {
-                self.life_cycle.open(request, groups, storage);
-            }
             parts.reconciler.review_versions(catalog, groups, storage);
             for change in parts.coordinator.tick(
                 catalog,

@@ -9,7 +9,7 @@ use super::admission::StreamKey;
 use super::event::Destination;
 use super::event::JobOutcome;
 use crate::cluster::{OwnRequest, upgrade};
-use crate::group::{FinishedTask, GroupDone, LifeEvent};
+use crate::group::{FinishedTask, GroupDone, LifeDone, LifeEvent};
 use crate::jobs::reply;
 use crate::machine::{MachineReport, StateSummary};
 use crate::membership::{CATALOG, FIRST_GROUP, Wanted};
@@ -31,13 +31,20 @@ impl Engine {
             JobOutcome::LifeCycle(done) => {
                 // The end of an opening makes the reconciler review that replica.
                 reconciler.note(&done);
+                let opened = if let LifeDone::Opened(key, _) = &*done {
+                    Some(key.group)
+                } else {
+                    None
+                };
                 self.life_cycle.done(*done, groups, storage);
+                opened.into_iter().for_each(|it| self.ask_for_admission(it));
             }
             JobOutcome::Compaction(done) => self.compaction.done(*done, groups, storage),
             JobOutcome::Scrubber(done) => self.scrubber.done(*done, groups, storage),
             JobOutcome::Coordinator(done) => {
                 let (coordinator, catalog) = (&mut parts.coordinator, &mut parts.catalog);
                 coordinator.done(*done, catalog, &self.settings, groups.now());
+                self.continue_member_change();
             }
             JobOutcome::Agent(done) => self.with_agent(|agent, host, _| agent.done(*done, host)),
             JobOutcome::Answer(done) => _ = parts.server.done(*done, reconciler, groups, outbox),
@@ -191,23 +198,31 @@ impl Engine {
             self.groups.touch(id);
         }
         if id == FIRST_GROUP {
-            self.follow_first_group(finished.summary);
+            let has_new_members = self.follow_first_group(finished.summary);
             let (members, catalog) = (&mut self.members, &self.placement.catalog);
             members.finished(results, &self.groups, &mut self.life_cycle, catalog);
             self.end_upgrade();
+            if has_new_members {
+                self.members_changed();
+                self.ask_for_admission(CATALOG);
+            }
+            self.continue_member_change();
         } else if id == CATALOG {
             self.placement.catalog.follow(results);
             self.placement.catalog.run_few_watchers(&self.groups);
+            self.continue_member_change();
         } else if self.groups.review_output(id, &self.neighbors.hosts) {
             self.process_group(id);
         }
     }
 
     /// Passes the members and the groups in the state of the first group to the other parts.
-    fn follow_first_group(&mut self, summary: StateSummary) {
+    /// Returns whether the members have changed.
+    fn follow_first_group(&mut self, summary: StateSummary) -> bool {
         let members = summary.members;
         let roles = summary.roles;
-        if !Arc::ptr_eq(&self.groups.wanted().members, &members) {
+        let has_new_members = !Arc::ptr_eq(&self.groups.wanted().members, &members);
+        if has_new_members {
             self.transport.learn(&members);
             self.groups.set_wanted(Wanted { members, roles });
             // The first group may have recorded new storage formats.
@@ -231,6 +246,7 @@ impl Engine {
             self.placement.reconciler.due.extend(adopted);
             self.life_cycle.learn(*news);
         }
+        has_new_members
     }
 
     /// Handles the failures of groups and the events of their life cycle, until none is left. Then
@@ -267,7 +283,7 @@ impl Engine {
             LifeEvent::FirstOpened(summary) => {
                 summary
                     .into_iter()
-                    .for_each(|it| self.follow_first_group(it));
+                    .for_each(|it| _ = self.follow_first_group(it));
                 // The openings of other groups have waited for the first one.
                 self.life_cycle.begin();
                 // These calls end with an error if the group could not be opened.

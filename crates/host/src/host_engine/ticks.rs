@@ -7,7 +7,6 @@ use crate::clock::Tick;
 use crate::cluster::Bootstrap;
 use crate::event_log::LogLine;
 use crate::group::{HostHealth, RunningGroup};
-use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::status::State;
@@ -196,24 +195,13 @@ impl Engine {
         }
     }
 
-    /// Advances the pending changes of the members, and answers the callers whose changes have
-    /// ended. The statuses are published first, so that a caller finds its change in them.
+    /// Advances the pending changes of the members.
     ///
     /// Also compares the name in the settings of this host with the name that the cluster has
     /// recorded for it. If they differ and a rename is not allowed, this stops all groups of the
     /// host with an error.
     fn tick_members(&mut self) {
-        let (groups, catalog) = (&mut self.groups, &self.placement.catalog);
-        let results = self.members.tick(groups, &self.life_cycle, catalog);
-        if !results.is_empty() {
-            // The callers may look at the status next.
-            groups.all().for_each(|it| groups.publish(it.id()));
-            self.publish_hosts();
-            self.publish_host();
-        }
-        results
-            .into_iter()
-            .for_each(|(caller, result)| reply(caller, result));
+        self.review_member_calls(true);
         let name = self.settings.name.as_ref();
         let groups = &mut self.groups;
         if let Some(error) = self.members.check_name(name, groups, &self.transport) {

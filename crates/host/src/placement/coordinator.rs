@@ -8,7 +8,7 @@ use metrics::{counter, gauge};
 
 use super::catalog::{CatalogChange, GroupChange, MemberList, MemberListVersion, Profile};
 use super::copy::{CatalogCopy, Proposer};
-use super::drains::Drains;
+use super::drains::{Drains, releases};
 use super::health::{Observations, PlacementHealth};
 use super::planner::{BalanceScope, Imbalance, plan};
 use super::reconciler::Reconciler;
@@ -160,7 +160,51 @@ fn new_member_list(
     })
 }
 
+/// Proposes the members of the first group to the catalog, unless it has them.
+fn copy_members(catalog: &mut CatalogCopy, groups: &GroupsView, storage: &Storage) {
+    if let Some(member_list) = new_member_list(&catalog.view, groups, storage) {
+        let change = CatalogChange::MemberList(member_list);
+        catalog.propose(Proposer::Planner, vec![change]);
+    }
+}
+
+fn leads_catalog(groups: &GroupsView) -> bool {
+    let replica = groups.get(CATALOG);
+    replica.is_some_and(|it| it.is_leader() && it.is_current())
+}
+
 impl Coordinator {
+    /// Takes the steps of [`tick`](Self::tick) for which a change of the members waits. The health
+    /// of the hosts is that of the last tick.
+    pub(crate) fn follow_members(
+        &mut self,
+        catalog: &mut CatalogCopy,
+        reconciler: &Reconciler,
+        groups: &GroupsView,
+        storage: &Storage,
+    ) -> Vec<ClusterChange> {
+        self.measure_disk(storage, groups.now());
+        if !catalog.is_usable() {
+            return Vec::new();
+        }
+        self.report_profile(catalog, reconciler, groups, storage.me());
+        if !leads_catalog(groups) {
+            return Vec::new();
+        }
+        copy_members(catalog, groups, storage);
+        let view = &catalog.view;
+        let is_judged = view
+            .catalog
+            .members()
+            .keys()
+            .all(|it| view.health.judged.contains(it));
+        let is_draining = !view.catalog.head.member_list.draining.is_empty();
+        if is_judged && is_draining {
+            self.start_plan(catalog, &groups.settings, groups.now());
+        }
+        releases(catalog, groups.wanted())
+    }
+
     /// Judges the health of the hosts, reports the profile of this host, and updates its problems.
     /// On the leader of the catalog, it also copies the members and starts the planner. Returns the
     /// commands for the first group that end drains.
@@ -174,14 +218,7 @@ impl Coordinator {
     ) -> Vec<ClusterChange> {
         let now = groups.now();
         let settings = &groups.settings;
-        if now >= self.next_measurement {
-            // The result of the job schedules the next measurement.
-            self.next_measurement = Tick::NEVER;
-            let snapshots = Arc::clone(&storage.snapshots);
-            self.jobs.push(TypedJob::background(move || {
-                Some(CoordinatorDone::Space(snapshots.space()))
-            }));
-        }
+        self.measure_disk(storage, now);
         if !catalog.is_usable() {
             self.recorded = None;
             return Vec::new();
@@ -192,9 +229,7 @@ impl Coordinator {
         self.update_health(&mut catalog.view, hosts, transport, groups, storage);
         self.report_profile(catalog, reconciler, groups, storage.me());
         let view = &catalog.view;
-        let leads = groups
-            .get(CATALOG)
-            .is_some_and(|it| it.is_leader() && it.is_current());
+        let leads = leads_catalog(groups);
         // Balancing waits while a host is silent but not yet lost, or has not reported its profile.
         if !leads || view.health.silent != view.health.lost || !view.has_profiles() {
             self.stable_from = now + BALANCE_DELAY_TICKS;
@@ -218,17 +253,24 @@ impl Coordinator {
             self.loads_uneven_since = None;
             return Vec::new();
         }
-        if let Some(member_list) = new_member_list(view, groups, storage) {
-            catalog.propose(
-                Proposer::Planner,
-                vec![CatalogChange::MemberList(member_list)],
-            );
-        }
+        copy_members(catalog, groups, storage);
         // The interval between plans grows with the number of groups.
         if settings.limits.is_time_for(records, PLAN_TICKS, now) {
             self.start_plan(catalog, settings, now);
         }
         self.drains.tick(catalog, groups)
+    }
+
+    /// Starts the job that measures the free space, if it is due.
+    fn measure_disk(&mut self, storage: &Storage, now: Tick) {
+        if now >= self.next_measurement {
+            // The result of the job schedules the next measurement.
+            self.next_measurement = Tick::NEVER;
+            let snapshots = Arc::clone(&storage.snapshots);
+            self.jobs.push(TypedJob::background(move || {
+                Some(CoordinatorDone::Space(snapshots.space()))
+            }));
+        }
     }
 
     /// Judges the hosts by their keepalives, their restarts and their failed replicas, and stores

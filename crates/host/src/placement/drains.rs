@@ -82,7 +82,7 @@ fn lacks_receivers(view: &ClusterView, wanted: &Wanted) -> bool {
 
 /// Returns the commands that remove the draining members without replicas. The catalog gives no
 /// replicas to a host that it knows as draining. So a host that has none now stays without any.
-fn releases(catalog: &CatalogCopy, wanted: &Wanted) -> Vec<ClusterChange> {
+pub(super) fn releases(catalog: &CatalogCopy, wanted: &Wanted) -> Vec<ClusterChange> {
     let mut draining = catalog.view.catalog.head.member_list.draining.clone();
     // The catalog and the first group must mean the same removal, because the member may have been
     // added and removed again.

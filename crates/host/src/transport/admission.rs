@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::asking::RequestStream;
 use super::channel::Channel;
 use super::connections::Connections;
+use super::dialing::News;
 use super::net::Link;
 use super::wire::{
     Frame, Hello, HelloAnswer, MAX_FRAME_BYTES, Purpose, VERSION, read_frame, report_undecodable,
@@ -263,6 +264,9 @@ impl Transport {
         if self.cluster.is_none() {
             let callers = self.callers.as_mut().filter(|it| it.len() < MAX_CALLERS);
             callers.map(|callers| callers.insert(address.clone()));
+            if self.greeting.listed.contains(address) {
+                self.call_for(News::Theirs, address.clone());
+            }
         } else if hello.cluster == self.cluster {
             // A new member may fail as soon as the leader has added it.
             self.note_features(hello);

@@ -11,6 +11,16 @@ use crate::event_log::LogLine;
 use crate::membership::{ClusterId, Features, HostId};
 use crate::tuning::MAX_OTHERS;
 
+/// Why a host asks for a greeting at once, and not only at its regular ticks.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum News {
+    /// The other host has called during the bootstrap, so its greeting may have changed. This
+    /// request is anonymous, so that the two do not call each other forever.
+    Theirs,
+    /// This host has another identity, or a replica that asks for admission.
+    Own,
+}
+
 impl Transport {
     /// Returns the first frame of a link that this host dials.
     pub(super) fn hello(&self, purpose: Purpose) -> Hello {
@@ -64,12 +74,34 @@ impl Transport {
 
     /// Asks the host at this address for its greeting, unless this is already under way.
     pub(crate) fn call(&mut self, address: String) {
-        let is_greeting = |role: &Role| matches!(role, Role::Greeting(at) if *at == address);
-        if !self.roles.values().any(is_greeting) {
-            let hello = self.hello(Purpose::Greet);
-            let link = self.connections.dial(&hello, [address.clone()].into());
-            self.roles.insert(link, Role::Greeting(address));
+        if !self.is_calling(&address) {
+            self.ask_for_greeting(&self.hello(Purpose::Greet), address);
         }
+    }
+
+    /// Like `call`, but a running request is followed by a further one, because it can be older
+    /// than the news.
+    pub(super) fn call_for(&mut self, news: News, address: String) {
+        if self.is_calling(&address) {
+            let owed = self.owed_calls.entry(address).or_insert(news);
+            *owed = news.max(*owed);
+            return;
+        }
+        let mut hello = self.hello(Purpose::Greet);
+        if news == News::Theirs {
+            (hello.from, hello.cluster, hello.address) = (HostId::NONE, None, None);
+        }
+        self.ask_for_greeting(&hello, address);
+    }
+
+    fn is_calling(&self, address: &str) -> bool {
+        let is_greeting = |role: &Role| matches!(role, Role::Greeting(at) if at == address);
+        self.roles.values().any(is_greeting)
+    }
+
+    fn ask_for_greeting(&mut self, hello: &Hello, address: String) {
+        let link = self.connections.dial(hello, [address.clone()].into());
+        self.roles.insert(link, Role::Greeting(address));
     }
 
     /// Makes sure that the next greeting from an address comes from the host that a new lookup
@@ -83,13 +115,22 @@ impl Transport {
         }
     }
 
-    /// Asks all known hosts for their greetings: the listed ones, the peers, and those that have
-    /// connected to this one.
+    /// Asks all known hosts for their greetings.
     pub(crate) fn greet(&mut self) {
+        self.known_addresses().for_each(|it| self.call(it));
+    }
+
+    /// Like `greet`, after a change that the others have to notice.
+    pub(crate) fn greet_with_news(&mut self) {
+        (self.known_addresses()).for_each(|it| self.call_for(News::Own, it));
+    }
+
+    /// Returns the listed addresses, and those of the peers and of the callers of this host.
+    fn known_addresses(&self) -> impl Iterator<Item = String> + use<> {
         let mut addresses = self.greeting.listed.clone();
         addresses.extend(self.peers.values().filter_map(|peer| peer.address.clone()));
         addresses.extend(self.callers.iter().flatten().cloned());
-        addresses.into_iter().for_each(|address| self.call(address));
+        addresses.into_iter()
     }
 
     /// Handles the answer to the handshake of a link that this host has dialed. After a welcome,

@@ -259,11 +259,15 @@ fn forgets_group(world: &mut World<'_>, delay: u64) -> bool {
     let group = world.operator.group_ids()[1];
     world.set_presence(leaving, group, Presence::Closed(FOREVER));
     world.operator.reacts_slowly = true;
-    world.pass(3 * SECOND);
+    // The leader has the acknowledgement by then, but its commit index is still on the way.
+    world.pass(SECOND / 2);
+    (world.cluster.network).isolate(leaving, world.cluster.now + 3 * SECOND);
+    world.pass(5 * SECOND / 2);
     if world.operator.changes.is_empty() {
         // The group was created after the removal.
         return false;
     }
+    let is_removed = world.status(1 - leaving, FIRST).replicas.len() == 1;
     world.cluster.crash(leaving);
     world
         .cluster
@@ -276,7 +280,7 @@ fn forgets_group(world: &mut World<'_>, delay: u64) -> bool {
         .handle(leaving, FIRST)
         .is_some_and(|it| !it.groups().contains(&group));
     world.heal();
-    has_forgotten
+    is_removed && has_forgotten
 }
 
 /// Replaces a member, and then crashes and separates all members. Returns whether they still know

@@ -63,9 +63,10 @@ pub(super) fn idle_watches_send_nothing_and_stay(world: &mut World<'_>) {
         groups.extend((0..count).map(|_| create_with_data(world)));
         world.wait_until_healthy();
         world.wait_for_comparisons();
-        // A window can catch one more round of keepalives, which is larger than the bound.
-        let [first, second, third] = [(); 3].map(|()| bytes_in(world, 5));
-        first.min(second).min(third)
+        // A round of keepalives is larger than the bound, and can slip into the next window.
+        let mut windows = [(); 3].map(|()| bytes_in(world, 5));
+        windows.sort_unstable();
+        windows[1]
     });
     assert!(
         with_many < with_one + 1500,

@@ -3,9 +3,9 @@
 //! Decides which replicas belong to the new cluster, and when their Raft nodes may start. This code
 //! uses neither sockets nor files.
 //!
-//! Each host is configured with a list of addresses. Every few ticks, it exchanges a [`Greeting`]
-//! with each of them. If its [`Identity`] changes as a result, the host stores the new identity
-//! before it sends anything else.
+//! Each host is configured with a list of addresses. Every few ticks, and after each change, it
+//! exchanges a [`Greeting`] with each of them. If its [`Identity`] changes as a result, the host
+//! stores the new identity before it sends anything else.
 //!
 //! Hosts can plan several clusters at the same time, but only one of these clusters can start. Each
 //! plan contains all listed hosts, and a cluster starts only with a majority of them. Any two

@@ -79,12 +79,13 @@ impl MemberCall {
     }
 
     /// Returns the result of the call once all groups have completed its change, or it has failed.
-    /// Otherwise records the obstacle, and returns `None`. Call this once in each tick.
+    /// Otherwise records the obstacle, and returns `None`. `ticks` have passed since the last call.
     pub(super) fn result(
         &mut self,
         groups: &mut Groups,
         life_cycle: &LifeCycle,
         placed: &dyn PlacedGroups,
+        ticks: u64,
     ) -> Option<Result<(), WriteError>> {
         let is_out = |it: &RunningGroup| it.is_paused() || it.is_removed() && !self.is_complete(it);
         if groups.get(FIRST_GROUP).is_none_or(is_out) {
@@ -126,7 +127,7 @@ impl MemberCall {
         // completed the change.
         let lacks_news = groups.first()?.is_removed() && (!closed.is_empty() || has_no_news);
         self.ticks_without_news = if lacks_news {
-            self.ticks_without_news + 1
+            self.ticks_without_news + ticks
         } else {
             0
         };

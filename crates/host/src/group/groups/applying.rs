@@ -26,7 +26,7 @@ use crate::machine::{
     Answerer, Applied, Applier, ApplyScope, Caller, CheckKind, MachineReport, StateSummary, Task,
     answer,
 };
-use crate::membership::ReplicaKey;
+use crate::membership::{CATALOG, ReplicaKey};
 use crate::storage::Storage;
 use crate::transport::Transport;
 use crate::tuning::APPLY_PERIOD;
@@ -111,7 +111,8 @@ pub(super) fn start_tasks_of_tick(group: &mut RunningGroup, jobs: &mut Jobs<Grou
 impl Applying {
     /// Takes the tasks for the state machine of a group, and adds a job for them. A follower on
     /// which no caller waits postpones that job to batch more entries, unless it restores a
-    /// snapshot or has fallen asleep. `is_shared` means that other groups are busy too.
+    /// snapshot, has fallen asleep, or has a command of the engine.
+    /// `is_shared` means that other groups are busy too.
     pub(super) fn queue_tasks(
         &mut self,
         group: &mut RunningGroup,
@@ -126,7 +127,9 @@ impl Applying {
         group.handed = last.map_or(group.handed, |it| it.index);
         let restores = tasks.iter().any(|it| matches!(it, Task::Restore(_)));
         // No further task follows those of a group that has fallen asleep.
-        let can_wait = group.is_passive_follower() && !restores && !group.raft.is_asleep();
+        let is_urgent =
+            mem::take(&mut group.raft.has_urgent_entry) || restores || group.id() == CATALOG;
+        let can_wait = group.is_passive_follower() && !is_urgent && !group.raft.is_asleep();
         if can_wait && (tasks.is_empty() || group.can_apply_late()) {
             for task in tasks.drain(..) {
                 if let Task::Apply(mut runs) = task {

@@ -6,6 +6,7 @@
 
 use std::mem;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::{GroupDone, Groups, current};
 use crate::event_log::LogLine;
@@ -56,6 +57,29 @@ impl Groups {
         if self.is_time_for_all(ELECTION_TICKS) {
             self.find_times_ahead();
         }
+        self.wake_for_timers();
+    }
+
+    /// Returns when the own clock reaches the first planned timer, unless a tick comes earlier.
+    pub(crate) fn timer_deadline(&self, tick: Duration) -> Option<Instant> {
+        let time = self.scheduler.next_timer()?;
+        let is_near = Duration::from_millis(time.saturating_sub(self.clocks.horizon())) <= 2 * tick;
+        let wait = || Duration::from_millis(time.saturating_sub(self.moment().clock));
+        is_near.then(|| self.view.instant + wait())
+    }
+
+    /// Wakes the leaders whose timers have become due since the last tick. Returns whether any
+    /// planned timer was due. The timestamp of the leader still decides whether one runs.
+    pub(crate) fn start_due_timers(&mut self, tick: Duration) -> bool {
+        let is_due = self.timer_deadline(tick) == Some(self.view.instant);
+        if is_due {
+            self.clocks.advance_horizon(self.moment());
+            self.wake_for_timers();
+        }
+        is_due
+    }
+
+    fn wake_for_timers(&mut self) {
         // The horizon is the time up to which timers can be due. A timer may have been postponed
         // since it was planned, so it is planned again.
         while let Some(id) = self.scheduler.take_timer(self.clocks.horizon()) {
@@ -64,6 +88,9 @@ impl Groups {
                 self.scheduler.set_timer(group, self.clocks.horizon());
                 if group.ticks.has_near_timer && group.is_leader() {
                     self.scheduler.queue_to_wake(group, WakeReason::Callers);
+                    if group.ticks.activity == Activity::Awake {
+                        self.touched.insert(id);
+                    }
                 }
             }
         }

@@ -110,10 +110,14 @@ impl TickScheduler {
         }
     }
 
+    /// Returns the time of the first planned timer.
+    pub(super) fn next_timer(&self) -> Option<u64> {
+        self.timers.first().map(|&(time, _)| time)
+    }
+
     /// Returns the next group whose planned timer has come near.
     pub(super) fn take_timer(&mut self, horizon: u64) -> Option<GroupId> {
-        let &(time, _) = self.timers.first()?;
-        if time > horizon {
+        if self.next_timer()? > horizon {
             return None;
         }
         self.timers.pop_first().map(|(_, id)| id)

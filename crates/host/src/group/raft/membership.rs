@@ -35,6 +35,8 @@ pub(super) struct Roster {
     /// The name and the address that this replica has to record for itself.
     renamed: Option<Box<Member>>,
     roles: Option<Arc<Roles>>,
+    /// Whether a step towards the wanted members can have become possible since the last tick.
+    pub(super) has_news: bool,
     /// The number of the last `Ready` that has committed the reset of a recovery, until its commit
     /// index is durable.
     pub(super) unstored_reset: Option<u64>,
@@ -50,6 +52,7 @@ impl Roster {
             replace_after,
             renamed: None,
             roles: None,
+            has_news: false,
             unstored_reset: None,
         }
     }
@@ -61,6 +64,7 @@ impl<F: Files> Group<F> {
         if !Arc::ptr_eq(&self.roster.members, members) {
             self.roster.members = Arc::clone(members);
             if !self.is_placed() {
+                self.roster.has_news = true;
                 self.wake();
             }
         }
@@ -104,6 +108,7 @@ impl<F: Files> Group<F> {
     pub(crate) fn candidate(&mut self, replica: HostId, member: Member) -> bool {
         let name = member.name.clone();
         self.peers.candidate(replica, member, self.now);
+        self.roster.has_news = true;
         // The group drops a silent replacement, but takes it back while the lost voter does not
         // answer.
         let may_return = || self.has_place(&name, &|id| self.answers(id));
@@ -225,13 +230,67 @@ impl<F: Files> Group<F> {
     pub(super) fn change_members(&mut self) {
         self.peers
             .tick(self.node.membership(), self.node.commit_index(), self.now);
-        if !self.may_change_members() {
+        self.roster.has_news = false;
+        // A leader that has to leave hands over in the middle of a move. Its successor only waits to
+        // learn which members run, and knows that as soon as all have answered.
+        if !self.peers.are_known() && self.is_moving() && self.have_all_answered() {
+            self.peers.all_have_answered();
+        }
+        match self.next_member_step() {
+            // If this is refused, the next tick tries it again.
+            Some(Step::Change(change)) => drop(self.node.propose_conf_change("", change)),
+            Some(Step::Transfer(to)) if self.is_placed() => {
+                self.hand_over(to, "the placement wants the peer to lead")
+            }
+            Some(Step::Transfer(to)) => self.hand_over(to, "it is going to lose its vote"),
+            None => {}
+        }
+    }
+
+    /// Takes the next step of a move, or of a change of the members, without waiting for a tick.
+    ///
+    /// This is safe, because a step has the same conditions as at a tick. Two steps do wait for one.
+    /// Only a tick notes whether the host of a new learner is healthy, and writes must get their turn
+    /// after a transfer that has failed.
+    pub(super) fn continue_member_change(&mut self) {
+        // A new name shows only when it is applied, so its step would be repeated.
+        if self.node.role() != RoleKind::Leader || self.roster.renamed.is_some() {
             return;
+        }
+        let is_changing = self.is_moving() || self.roster.has_news && !self.is_placed();
+        let mut learners = self.node.membership().learners().iter();
+        if is_changing && learners.all(|&it| self.peers.has_listed(it)) {
+            if let Some(Step::Change(change)) = self.next_member_step() {
+                drop(self.node.propose_conf_change("", change));
+            }
+        }
+    }
+
+    fn is_moving(&self) -> bool {
+        (self.placed.as_deref()).is_some_and(|it| !self.is_in_place(it))
+    }
+
+    /// Returns whether all members have acknowledged the whole log of this leader.
+    fn have_all_answered(&self) -> bool {
+        let last = self.node.last_log().index;
+        let has_all = |id| {
+            self.node
+                .progress(id)
+                .is_some_and(|it| it.match_index() >= last)
+        };
+        let mut members = self.node.membership().members().into_iter();
+        self.node.commit_index() >= last && members.all(|id| id == self.node.id() || has_all(id))
+    }
+
+    /// Returns `None` until the last change has ended, and this leader knows which members run.
+    fn next_member_step(&mut self) -> Option<Step> {
+        if self.node.has_pending_conf_change() || !self.peers.are_known() {
+            return None;
         }
         let candidates = self.peers.candidates(self.now);
         let me = self.node.id();
         let renamed = self.roster.renamed.as_deref();
-        let step = match renamed.filter(|it| self.name(me).as_ref() != Some(&it.name)) {
+        match renamed.filter(|it| self.name(me).as_ref() != Some(&it.name)) {
             Some(new) if self.roster.members.wanted.contains(&new.name) => {
                 // This leader is a voter already. The change only carries its new name and address.
                 naming(MemberChange::AddVoter, me, new)
@@ -258,21 +317,7 @@ impl<F: Files> Group<F> {
                 );
                 goal.and_then(|it| self.step_towards(&it, 0))
             }
-        };
-        match step {
-            // If this is refused, the next tick tries it again.
-            Some(Step::Change(change)) => drop(self.node.propose_conf_change("", change)),
-            Some(Step::Transfer(to)) if self.is_placed() => {
-                self.hand_over(to, "the placement wants the peer to lead")
-            }
-            Some(Step::Transfer(to)) => self.hand_over(to, "it is going to lose its vote"),
-            None => {}
         }
-    }
-
-    /// Returns whether the last change has ended, and this leader knows which members are running.
-    pub(super) fn may_change_members(&self) -> bool {
-        !self.node.has_pending_conf_change() && self.peers.are_known()
     }
 
     /// Returns the next membership change or leadership transfer towards `goal`, or `None` if there

@@ -6,7 +6,7 @@ use almadia::{ChangeError, Halted, Payload, Progress, ProgressState, Ready, Read
 use super::Group;
 use crate::group::pipeline::Work;
 use crate::log::{Batch, Files};
-use crate::machine::{Task, reset_in};
+use crate::machine::{Task, is_write, reset_in};
 use crate::small::append;
 use crate::storage::group::write as add_to_batch;
 
@@ -52,7 +52,7 @@ impl<F: Files> Group<F> {
         if let Some(mut earlier) = self.work.take() {
             work.append(&mut earlier);
         }
-        self.continue_move();
+        self.continue_member_change();
         loop {
             self.send_writes(work, room);
             self.request_read_index();
@@ -206,6 +206,7 @@ impl<F: Files> Group<F> {
         }
         for entry in ready.committed_entries.iter().flatten() {
             if let Payload::Data(data) = &entry.payload {
+                self.has_urgent_entry |= !is_write(data);
                 if let Some(reset) = reset_in(data) {
                     has_reset = true;
                     self.apply_reset(&reset, entry.id)?;
@@ -219,6 +220,8 @@ impl<F: Files> Group<F> {
                 // If this leader fails before the others know the change, they may need members
                 // that are gone.
                 self.broadcast_commits();
+                self.peers.forget_former(self.node.membership());
+                (self.roster.has_news, self.has_urgent_entry) = (true, true);
             }
         }
         Ok(has_reset)

@@ -291,22 +291,6 @@ impl<F: Files> Group<F> {
         })
     }
 
-    /// Takes the next step of a move as soon as the last one has ended.
-    ///
-    /// This is safe without a wait, because a replica only gets a vote when it has acknowledged the
-    /// entry of the target. Two steps do wait for a tick. Only a tick notes whether the host of a new
-    /// learner is healthy, and writes must get their turn after a transfer that has failed.
-    pub(super) fn continue_move(&mut self) {
-        let is_moving = self.node.role() == RoleKind::Leader
-            && (self.placed.as_deref()).is_some_and(|it| !self.is_in_place(it));
-        let mut learners = self.node.membership().learners().iter();
-        if is_moving && self.may_change_members() && learners.all(|&it| self.peers.has_listed(it)) {
-            if let Some(Step::Change(change)) = self.next_placed_step() {
-                drop(self.node.propose_conf_change("", change));
-            }
-        }
-    }
-
     /// Returns the next step to the target, or else to the wanted leader. If the log lacks the
     /// target from the catalog, this appends it and returns no step. Transfers to the wanted leader
     /// are at least `TRANSFER_TICKS` apart.

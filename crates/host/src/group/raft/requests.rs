@@ -201,6 +201,7 @@ impl<F: Files> Group<F> {
     /// entry.
     pub(crate) fn verify(&mut self) -> Option<u64> {
         self.wake();
+        self.broadcast_commits();
         self.writing.writes.add(LogCommand::verify, self.now)
     }
 

@@ -218,6 +218,11 @@ impl Clocks {
         });
     }
 
+    /// Lets the horizon follow the own clock between two ticks.
+    pub(crate) fn advance_horizon(&mut self, now: ClockSample) {
+        self.horizon = self.horizon.max(now.clock);
+    }
+
     /// Returns whether the clock of this host has been too far from those of a majority for more
     /// than `FRESH_REPORT_TICKS`.
     pub(crate) const fn is_own_wrong(&self) -> bool {
