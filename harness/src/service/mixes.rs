@@ -1,4 +1,5 @@
-//! Runs without faults, in which mixed callers compete for links, state machines and keys.
+//! Runs in which mixed callers compete for links, state machines and keys. No fault occurs while
+//! they are measured.
 //!
 //! * This file describes a mix. `draw` makes the random ones, and `named` has the fixed ones.
 //! * `run` lets the callers use three hosts, and measures them. `tasks` polls their calls.
@@ -31,6 +32,17 @@ struct Mix {
     groups: Vec<Group>,
     /// No two have the same host, group and sort.
     callers: Vec<Caller>,
+    disturbance: Option<Disturbance>,
+}
+
+/// What happens under the load of the callers, before the warm-up. It must leave no lasting harm.
+#[derive(Clone, Copy, Debug)]
+enum Disturbance {
+    /// All links have a twentieth of their bandwidth for half a minute.
+    SlowPhase,
+    /// The first host is cut off for a few seconds. Its placed groups elect other leaders, and
+    /// then return to it.
+    LeaderChange,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +62,8 @@ struct Caller {
     /// The size of a command or of an answer, and the time that the state machine needs for it.
     bytes: u64,
     duration: Time,
+    /// The size of the result of a write.
+    result_bytes: u64,
     timeout: Time,
     pace: Pace,
 }
@@ -118,6 +132,7 @@ impl fmt::Display for Mix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (millis, rate) = (self.round_trip / MILLISECOND, self.bandwidth >> 10);
         writeln!(f, "links: {rate} KiB/s, round trip {millis} ms")?;
+        (self.disturbance.iter()).try_for_each(|it| writeln!(f, "before the warm-up: {it:?}"))?;
         for (at, group) in self.groups.iter().enumerate() {
             let sort = if group.is_first { "first" } else { "placed" };
             let (leader, millis) = (name(group.leader), group.commit_time / MILLISECOND);

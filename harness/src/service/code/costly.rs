@@ -27,6 +27,7 @@ pub(crate) enum CostlyCommand {
         /// The second in which the call has begun. Answers contain the highest one.
         second: u64,
         has_effect: bool,
+        result_bytes: u64,
     },
     Complete(EffectId),
 }
@@ -99,15 +100,18 @@ impl Costly {
 }
 
 impl StateMachine for Costly {
-    type Output = ();
+    type Output = Bytes;
 
-    fn apply(&mut self, command: &Command<'_>) {
+    fn apply(&mut self, command: &Command<'_>) -> Bytes {
+        let mut result = Vec::new();
         match CostlyCommand::decode(command.data) {
             CostlyCommand::Write {
                 duration,
                 second,
                 has_effect,
+                result_bytes,
             } => {
+                result.resize(result_bytes as usize, 0);
                 self.injector.speed.spend(duration);
                 self.state.second = self.state.second.max(second);
                 self.state.effects.extend(has_effect.then(|| {
@@ -119,6 +123,7 @@ impl StateMachine for Costly {
         }
         let pending = self.state.effects.len();
         self.injector.effects().insert(self.group, pending);
+        result.into()
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
@@ -132,12 +137,12 @@ impl StateMachine for Costly {
 }
 
 impl DiskStateMachine for Costly {
-    type Output = ();
+    type Output = Bytes;
 
     fn apply(
         &mut self,
         commands: &[Command<'_>],
-        finish: impl FnOnce(Vec<()>) -> Bytes,
+        finish: impl FnOnce(Vec<Bytes>) -> Bytes,
     ) -> io::Result<()> {
         let results = Vec::from_iter(commands.iter().map(|it| StateMachine::apply(self, it)));
         self.injector.speed.spend(self.commit_time);
@@ -191,7 +196,8 @@ impl Transactional for Costly {
 
 /// A [`Costly`] in memory or on a disk.
 pub(crate) trait AnyCostly:
-    Machine<Output = ()> + Transactional<Question = (Time, u64), Request = (u64, Bytes), Response = ()>
+    Machine<Output = Bytes>
+    + Transactional<Question = (Time, u64), Request = (u64, Bytes), Response = ()>
 {
     fn effects(&self) -> &BTreeSet<EffectId>;
 }
@@ -226,7 +232,7 @@ impl<M: AnyCostly> EffectHandler<M> for InstantHandler {
         Ok(CostlyCommand::Complete(work.id).encode(0))
     }
 
-    fn refusal(&self, (): &()) -> Option<String> {
+    fn refusal(&self, _: &Bytes) -> Option<String> {
         None
     }
 }

@@ -19,6 +19,7 @@ pub(super) fn draw(dice: &mut Dice) -> Mix {
         bandwidth: pick(dice, &[256, 512, 1024, 2048]) << 10,
         groups: Vec::new(),
         callers: Vec::new(),
+        disturbance: None,
     };
     let (has_first, has_one_leader) = (dice.chance(250), dice.chance(600));
     // A host has up to four threads for state machines.
@@ -83,6 +84,7 @@ impl Mix {
             sort,
             bytes: 100,
             duration: 0,
+            result_bytes: 0,
             timeout: pick(dice, &[1, 2, 5, 5, 10]) * SECOND,
             pace: Pace::Open(pick(dice, &[2.0, 5.0, 10.0, 20.0])),
         };

@@ -80,7 +80,8 @@ impl Mix {
 
     pub(super) fn idle_latency(&self, caller: &Caller) -> f64 {
         let is_remote = caller.host != self.groups[caller.group].leader;
-        let forwarding = seconds(self.round_trip) + self.transfer_time(caller.bytes);
+        let forwarding =
+            seconds(self.round_trip) + self.transfer_time(caller.bytes + caller.result_bytes);
         self.leader_latency(caller) + f64::from(is_remote) * forwarding
     }
 
@@ -98,6 +99,9 @@ impl Mix {
         match caller.sort.has_command() {
             true => exchange(caller.host, leader, caller.bytes),
             false => exchange(leader, caller.host, caller.bytes),
+        }
+        if caller.result_bytes > 0 {
+            exchange(leader, caller.host, caller.result_bytes);
         }
         for follower in 0..HOSTS {
             let bytes = caller.bytes * u64::from(caller.sort.has_command());

@@ -1,6 +1,6 @@
 //! The fixed mixes. The host `a` leads all their groups.
 
-use super::{CallSort, Caller, Group, HOSTS, Mix, NamedMix, Pace};
+use super::{CallSort, Caller, Disturbance, Group, HOSTS, Mix, NamedMix, Pace};
 use crate::service::cluster::{MILLISECOND, SECOND, Time};
 
 macro_rules! mixes {
@@ -20,6 +20,7 @@ const SMALL: Caller = Caller {
     sort: CallSort::Write,
     bytes: 100,
     duration: 0,
+    result_bytes: 0,
     timeout: 5 * SECOND,
     pace: Pace::Open(10.0),
 };
@@ -41,6 +42,7 @@ fn mix(round_trip_millis: Time, bandwidth: u64, callers: impl IntoIterator<Item 
         bandwidth,
         groups: vec![group; callers.iter().map(|it| it.group + 1).max().unwrap_or(0)],
         callers,
+        disturbance: None,
     }
 }
 
@@ -79,6 +81,29 @@ fn many_watches_leave_room_for_writes() -> Mix {
     let watches = caller!(host: 1, sort: CallSort::Watch, bytes: 64 << 10, pace: Pace::Closed(120));
     let changes = caller!(pace: Pace::Open(2.0));
     mix(50, MIB, [watches, changes, caller!(host: 1, group: 1)])
+}
+
+fn large_results_leave_room_for_writes() -> Mix {
+    let (result_bytes, timeout) = (256 << 10, 60 * SECOND);
+    let writes = caller!(host: 1, result_bytes, timeout, pace: Pace::Closed(32));
+    mix(50, MIB, [writes, caller!(host: 1, group: 1)])
+}
+
+fn a_thousand_watchers_follow_a_new_leader() -> Mix {
+    let (sort, duration) = (CallSort::Watch, MILLISECOND / 10);
+    let watches = caller!(host: 1, sort, duration, pace: Pace::Closed(1000));
+    Mix {
+        disturbance: Some(Disturbance::LeaderChange),
+        ..mix(10, 8 * MIB, [watches, SMALL, caller!(host: 2)])
+    }
+}
+
+fn writes_continue_after_a_slow_phase() -> Mix {
+    let import = caller!(host: 1, bytes: MIB, timeout: 2 * SECOND, pace: Pace::Closed(1));
+    Mix {
+        disturbance: Some(Disturbance::SlowPhase),
+        ..mix(10, 8 * MIB, [import, caller!(host: 2)])
+    }
 }
 
 fn slow_commits_shed_nothing() -> Mix {

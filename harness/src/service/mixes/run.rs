@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::model::{BURST_PERIOD, LOOP_PERIOD, Model};
 use super::tasks::{Call, Outcome, Tasks};
-use super::{CallSort, Caller, HOSTS, Mix, Pace};
+use super::{CallSort, Caller, Disturbance, HOSTS, Mix, Pace};
 use crate::Dice;
 use crate::service::Totals;
 use crate::service::cluster::{
@@ -77,6 +77,7 @@ fn command(caller: &Caller, now: Time) -> Bytes {
         duration: caller.duration,
         second: now / SECOND,
         has_effect: caller.sort == CallSort::Order,
+        result_bytes: caller.result_bytes,
     };
     command.encode(caller.bytes)
 }
@@ -169,6 +170,7 @@ pub(super) fn run(mix: &Mix, mut dice: Dice) -> Measured {
     };
     run.create_groups();
     run.start_callers();
+    mix.disturbance.into_iter().for_each(|it| run.disturb(it));
     run.measure(WARM_UP);
     run.measure(Model::new(mix).window());
     let violation = run.tasks.cluster.history.lock().violation.take();
@@ -293,6 +295,25 @@ impl Run<'_> {
                 self.tasks.set_timer(Owner::Caller(at), delay);
             }
         }
+    }
+
+    /// Lets the callers suffer a disturbance, and gives the hosts time to report its end.
+    fn disturb(&mut self, disturbance: Disturbance) {
+        self.measure(5 * SECOND);
+        let cluster = &mut self.tasks.cluster;
+        match disturbance {
+            Disturbance::SlowPhase => {
+                cluster.network.bandwidth = Some(self.mix.bandwidth / 20);
+                self.measure(30 * SECOND);
+                self.tasks.cluster.network.bandwidth = Some(self.mix.bandwidth);
+            }
+            Disturbance::LeaderChange => {
+                cluster.network.isolate(0, cluster.now + 4 * SECOND);
+                self.measure(4 * SECOND);
+            }
+        }
+        self.measure(WARM_UP);
+        self.measured.incidents.clear();
     }
 
     /// Replaces the measurements by those of a new window.
