@@ -63,10 +63,8 @@ pub(super) fn idle_watches_send_nothing_and_stay(world: &mut World<'_>) {
         groups.extend((0..count).map(|_| create_with_data(world)));
         world.wait_until_healthy();
         world.wait_for_comparisons();
-        // A round of keepalives is larger than the bound, and can slip into the next window.
-        let mut windows = [(); 3].map(|()| bytes_in(world, 5));
-        windows.sort_unstable();
-        windows[1]
+        // The keepalives of one window vary by more than the bound, so this is the mean of twelve.
+        bytes_in(world, 12 * 5) / 12
     });
     assert!(
         with_many < with_one + 1500,
