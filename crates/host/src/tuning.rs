@@ -738,8 +738,9 @@ pub(crate) const FEW_GROUPS: usize = 16;
 
 /// A restore begins a further group while fewer bytes than this are on their way.
 pub(crate) const RESTORED_BYTES: u64 = 256 << 20;
-/// Each group counts with at least this size, because its replicas and messages need memory too.
-pub(crate) const MIN_RESTORED_BYTES: u64 = 256 << 10;
+/// Each group counts with at least this size. More groups at once would only wait for the disks,
+/// and none would be complete for a long time.
+pub(crate) const MIN_RESTORED_BYTES: u64 = 4 << 20;
 /// One command of the catalog reserves about this number of bytes, which is enough for 100,000
 /// usual names.
 pub(crate) const RESERVED_BYTES: usize = 12 << 20;
