@@ -54,7 +54,7 @@ pub(crate) async fn start() {
     report("shutdown-all", "3hosts", stop, sync);
 }
 
-/// A failover counts as the longest call on another host. Nobody announces a kill, so its floor is
+/// A failover counts as the longest call on another host. A kill is not announced, so its floor is
 /// the election timeout.
 pub(crate) async fn failover() {
     let commit = floor::commit();

@@ -92,7 +92,7 @@ impl Opener {
         // If the log records a recovery from the loss of a quorum, the replica enters its term and
         // waits for it. The term 0 has no effect.
         raft.freeze_for_recovery(Term(freeze.map_or(0, |it| it.term)));
-        // A sole voter has no leader to wait for, and disturbs nobody.
+        // A sole voter has no leader to wait for, and disturbs no other node.
         let is_alone = campaigns.is_some() && raft.node().membership().voters() == [me];
         if (is_to_lead || is_alone) && !lacks_state {
             raft.campaign();
