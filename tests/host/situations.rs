@@ -50,6 +50,12 @@ fn failed_groups_do_not_let_the_log_outgrow_its_limit() {
 }
 
 #[test]
+fn packed_calls_meet_another_program() {
+    let run = |seed| check_world(seed, &Selection::default().services(true).with_upgrade()).0;
+    reach("a program unpacks the command of another one", run);
+}
+
+#[test]
 fn the_operator_follows_a_recovery() {
     let run = |seed| check_world(seed, &Selection::default().with_recovery()).0;
     reach("a follower is ahead after a recovery", run);

@@ -386,6 +386,9 @@ impl Process for Engine {
             // Groups can postpone the application of entries, and only a round starts those jobs.
             self.needs_round |= self.groups.has_due_tasks();
             self.needs_round |= self.groups.start_due_timers(self.clock.tick);
+            let parts = &mut self.placement;
+            self.needs_round |=
+                (parts.transactions).announce_slow_jobs(&self.groups, &mut parts.outbox);
             while self.actions.is_empty() && mem::take(&mut self.needs_round) && !self.is_stopped {
                 self.round();
             }
@@ -401,6 +404,7 @@ impl Process for Engine {
         let transport_tick = self.transport_clock.as_ref().map(|it| it.next);
         let others = transport_tick.into_iter().chain(self.groups.deadline());
         let others = others.chain(self.groups.timer_deadline(self.clock.tick));
+        let others = others.chain(self.placement.transactions.deadline());
         others.fold(self.clock.next, Instant::min)
     }
 

@@ -47,10 +47,10 @@ pub(crate) use self::consistency::{
 };
 pub use self::effects::{EffectId, Effects, Work};
 pub use self::envelope::{
-    FORGOTTEN, Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED, REPEATED, REPLY,
+    CallFormat, FORGOTTEN, Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED, REPEATED, REPLY,
     TOO_MANY_KEYS, decode_reply, encode_call,
 };
-pub(crate) use self::envelope::{MAX_RELEASES, encode_completion, encode_packed_call};
+pub(crate) use self::envelope::{MAX_RELEASES, encode_completion};
 pub(crate) use self::equality::check_encoding;
 pub use self::served::Served;
 

@@ -407,6 +407,8 @@ pub(crate) const MAX_REQUEST_BYTES: usize = 64 << 20;
 /// time. Commands wait meanwhile.
 pub(crate) const MAX_EVALUATIONS: usize = 256;
 pub(crate) const EVALUATION_TIME: Duration = Duration::from_millis(10);
+/// A job that takes longer has an evaluation of at least `EVALUATION_TIME`.
+pub(crate) const SLOW_EVALUATION_TIME: Duration = EVALUATION_TIME.saturating_mul(2);
 /// A longer evaluation fails before its leader counts as hanging. Otherwise each next leader would
 /// try it again.
 pub(crate) const MAX_EVALUATION_TICKS: u64 = HANGING_TICKS - ELECTION_TICKS;
@@ -738,9 +740,8 @@ pub(crate) const FEW_GROUPS: usize = 16;
 
 /// A restore begins a further group while fewer bytes than this are on their way.
 pub(crate) const RESTORED_BYTES: u64 = 256 << 20;
-/// Each group counts with at least this size. More groups at once would only wait for the disks,
-/// and none would be complete for a long time.
-pub(crate) const MIN_RESTORED_BYTES: u64 = 4 << 20;
+/// More groups at once would only wait for the disks, and none would be complete for a long time.
+pub(crate) const RESTORED_GROUPS: usize = 256;
 /// One command of the catalog reserves about this number of bytes, which is enough for 100,000
 /// usual names.
 pub(crate) const RESERVED_BYTES: usize = 12 << 20;

@@ -36,7 +36,7 @@ pub use self::engine::{Engine, Location};
 pub(crate) use self::factory::{COPY, KindCall, StateMachineFactory};
 pub(crate) use self::injector::{Crashing, Defect, FailureMode, FaultInjector, Hook, PANIC};
 use self::ledger::{Declared, First, Ledger, Undeclared};
-pub(crate) use self::ledger::{LIST_BYTES, ProgramBug, confirmation, outbox_of};
+pub(crate) use self::ledger::{LIST_BYTES, ProgramBug, TIMER_DELAY, confirmation, outbox_of};
 pub(crate) use self::observed::{Observed, Wrapped, contains_command, encode};
 pub(crate) use self::subject::Subject;
 pub(crate) use self::transaction::{Request, Response};

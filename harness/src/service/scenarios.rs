@@ -13,6 +13,7 @@ mod copies;
 mod damage;
 mod databases;
 mod disk_space;
+mod distance;
 mod flapping;
 mod groups;
 mod health;

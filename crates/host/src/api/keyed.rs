@@ -18,7 +18,9 @@ use crate::error::WriteError;
 use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
 use crate::service::REFUSED;
-use crate::service::{Key, KeyFormat, KeyId, MAX_RELEASES, Service, decode_reply, encode_call};
+use crate::service::{
+    CallFormat, Key, KeyFormat, KeyId, MAX_RELEASES, Service, decode_reply, encode_call,
+};
 
 /// What a caller knows about the attempts with its key.
 pub(super) enum KeyedAttempt {
@@ -98,7 +100,7 @@ impl Host {
             KeyedAttempt::Retry(first) => (first, true),
         };
         let key = self.key(name, attempt);
-        let call = encode_call::<S>(&command, Some(&key))?;
+        let call = encode_call::<S>(&command, CallFormat::Keyed(&key))?;
         // A command can need far more memory than its encoding.
         drop(command);
         // A bound protects a call for as long as keys are kept. If they are not kept at all, the

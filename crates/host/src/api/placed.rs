@@ -26,7 +26,7 @@ use crate::placement::{
     encode_query,
 };
 use crate::runtime::block_on;
-use crate::service::{Served, Service, decode_reply, encode_call};
+use crate::service::{CallFormat, Served, Service, decode_reply, encode_call};
 use crate::status::Verification;
 
 /// The handle of a placed group. It works on every host, with or without a replica, and follows the
@@ -543,7 +543,8 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         new: S::Command,
     ) -> Result<Self, PlacementError> {
         let [own, new] = [own, new].map(|it| {
-            encode_call::<S>(&it, None).map_err(|it| PlacementError::Machine(it.to_string()))
+            encode_call::<S>(&it, CallFormat::Plain)
+                .map_err(|it| PlacementError::Machine(it.to_string()))
         });
         self.split_bytes(name, [own?, new?]).await
     }

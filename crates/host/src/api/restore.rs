@@ -31,7 +31,7 @@ use crate::placement::{
 use crate::recovery::HostClient;
 use crate::status::problem::Problem;
 use crate::tuning::{
-    ELECTION_TICKS, MIN_RESTORED_BYTES, RESERVED_BYTES, RESTORE_TIMEOUT_TICKS, RESTORED_BYTES,
+    ELECTION_TICKS, RESERVED_BYTES, RESTORE_TIMEOUT_TICKS, RESTORED_BYTES, RESTORED_GROUPS,
 };
 
 /// A restore into a running cluster, before it has begun. See [`Admin::restore`].
@@ -562,11 +562,11 @@ impl<'a> RestoreJob<'a> {
         let mut result = Ok(());
         progress(state);
         loop {
-            while running_bytes < RESTORED_BYTES {
+            while running.len() < RESTORED_GROUPS && running_bytes < RESTORED_BYTES {
                 let Some((saved, description)) = waiting.pop() else {
                     break;
                 };
-                running_bytes += saved.size_bytes.max(MIN_RESTORED_BYTES);
+                running_bytes += saved.size_bytes;
                 running.push(async move {
                     (
                         saved.size_bytes,
@@ -578,7 +578,7 @@ impl<'a> RestoreJob<'a> {
             let Some((bytes, restored)) = running.next().await else {
                 return result;
             };
-            running_bytes -= bytes.max(MIN_RESTORED_BYTES);
+            running_bytes -= bytes;
             if restored.is_ok() {
                 state.groups_done += 1;
                 state.bytes += bytes;

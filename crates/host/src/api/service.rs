@@ -13,7 +13,7 @@ use super::writing::OnOverload;
 use crate::error::{CallError, OpenError, WriteError};
 use crate::machine::Machine;
 use crate::runtime::block_on;
-use crate::service::{Served, Service, decode_reply, encode_call, encode_packed_call};
+use crate::service::{CallFormat, Served, Service, decode_reply, encode_call};
 use crate::status::published::KeySettings;
 
 /// The handle of a [`Service`]. In addition to [`call`](Replicated::call), it has all methods of
@@ -33,11 +33,11 @@ pub(super) fn check_key_span(milliseconds: u64, age: Duration) -> Result<(), Cal
 impl Host {
     /// Encodes a call without a key, in the latest format that the cluster has enabled.
     pub(super) fn encode_call<S: Service>(&self, command: &S::Command) -> Result<Bytes, CallError> {
-        if self.published.has_safe_defaults.load(Relaxed) {
-            encode_packed_call::<S>(command)
-        } else {
-            encode_call::<S>(command, None)
-        }
+        let format = match self.published.has_safe_defaults.load(Relaxed) {
+            true => CallFormat::Packed,
+            false => CallFormat::Plain,
+        };
+        encode_call::<S>(command, format)
     }
 
     /// Returns how long idempotency keys are kept, in milliseconds, and the limit of their memory

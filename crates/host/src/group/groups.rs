@@ -224,6 +224,17 @@ impl Groups {
         Some(group)
     }
 
+    /// Records that the state machine of a group gets a job for the requests of other hosts. A
+    /// sleeping group wakes, because only its ticks notice that the job hangs.
+    pub(crate) fn begin_query_job(&mut self, id: GroupId) -> Option<&mut RunningGroup> {
+        let group = current(&mut self.view.running, id, self.view.now)?;
+        group.queries += 1;
+        if group.raft.is_asleep() {
+            self.touched.insert(id);
+        }
+        Some(group)
+    }
+
     /// Like `touch`, but returns `None` if the group was reopened since `key` was issued. So late
     /// results of jobs are ignored.
     pub(super) fn touch_run(&mut self, key: ReplicaKey) -> Option<&mut RunningGroup> {
@@ -465,7 +476,8 @@ impl Groups {
             let is_due = has_new_members || self.touched.contains(id);
             let is_planned =
                 self.scheduler.is_planned(group) && (is_due || group.may_stay_asleep());
-            assert!(is_planned, "group {id} lacks the ticks that it needs");
+            let ticks = &group.ticks;
+            assert!(is_planned, "group {id} lacks its ticks: {ticks:?}");
             let is_committed = group.handed <= group.committed();
             assert!(is_committed, "group {id} applies uncommitted entries");
             group.applier.callers.check_invariants();

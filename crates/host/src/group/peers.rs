@@ -70,25 +70,27 @@ impl Peers {
     /// calls this.
     pub(crate) fn tick(&mut self, members: &Membership, commit_index: LogIndex, now: Tick) {
         self.skips_wait |= self.commits.is_empty() && members.members().len() == 1;
-        self.forget_former(members);
-        let voters = members.incoming().iter().chain(members.outgoing());
-        for &member in voters.chain(members.learners()) {
-            self.heard.entry(member).or_insert(now);
-        }
+        self.list(members, now);
         if self.commits.len() > CAUGHT_UP_TICKS {
             self.commits.pop_front();
         }
         self.commits.push_back(commit_index);
     }
 
-    /// Forgets the peers that have left, so that one that returns counts as new.
-    pub(super) fn forget_former(&mut self, members: &Membership) {
+    /// Begins to wait for the new members, and forgets the peers that have left. One that returns
+    /// then counts as new.
+    pub(super) fn list(&mut self, members: &Membership, now: Tick) {
         self.heard.retain(|&id, _| members.contains(id));
+        let voters = members.incoming().iter().chain(members.outgoing());
+        for &member in voters.chain(members.learners()) {
+            self.heard.entry(member).or_insert(now);
+        }
     }
 
-    /// Ends the wait of a new leader, because each member has stored its whole log.
-    pub(super) fn all_have_answered(&mut self) {
-        self.commits.drain(..self.commits.len().saturating_sub(1));
+    /// Ends the wait of a new leader. Only a member with all `committed` entries has caught up.
+    pub(super) fn end_wait(&mut self, committed: LogIndex) {
+        self.commits.clear();
+        self.commits.push_back(committed);
         self.skips_wait = true;
     }
 
@@ -102,9 +104,9 @@ impl Peers {
     /// Records that the leader has slept for `ticks`. A long sleep counts as the time that a new
     /// leader needs to observe its peers.
     pub(super) fn slept(&mut self, ticks: u64) {
-        if !self.are_known() && ticks > CAUGHT_UP_TICKS as u64 {
-            self.commits.drain(..self.commits.len().saturating_sub(1));
-            self.skips_wait = !self.commits.is_empty();
+        let is_long = !self.are_known() && ticks > CAUGHT_UP_TICKS as u64;
+        if let Some(&committed) = self.commits.back().filter(|_| is_long) {
+            self.end_wait(committed);
         }
     }
 
@@ -118,11 +120,6 @@ impl Peers {
     /// after an election, the new leader does not know this yet, and the result is false.
     pub(crate) fn is_there(&self, peer: NodeId, now: Tick, ticks: u64) -> bool {
         self.are_known() && !self.is_silent(peer, now, ticks)
-    }
-
-    /// Returns whether a member has already been there at the last tick.
-    pub(super) fn has_listed(&self, peer: NodeId) -> bool {
-        self.heard.contains_key(&peer)
     }
 
     /// Returns whether no message from this member has arrived for at least `ticks` ticks.

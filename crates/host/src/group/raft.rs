@@ -42,7 +42,7 @@ use crate::clock::Tick;
 use crate::event_log::LogLine;
 use crate::log::{Directory, Files};
 use crate::machine::{Applied, Origin, is_write};
-use crate::membership::{Liveness, Members};
+use crate::membership::{CATALOG, Liveness, Members};
 use crate::storage::GroupStorage;
 use crate::tuning::{AWAKE_TICKS, REQUESTED_TICKS};
 
@@ -68,8 +68,7 @@ pub(crate) struct Group<F: Files = Directory> {
     pub(super) stores_commits: bool,
     /// Whether a leader has sent an entry that contradicts a committed one.
     pub(super) has_other_history: bool,
-    /// Whether one of the latest committed entries is no write of a user. A procedure on another
-    /// host may wait until this replica has applied it.
+    /// Whether one of the latest committed entries [is for the engine](Self::is_for_engine).
     pub(super) has_urgent_entry: bool,
     /// `None` for a group on all hosts.
     placed: Option<Box<PlacedState>>,
@@ -195,6 +194,12 @@ impl<F: Files> Group<F> {
         self.sleep.idle_clock.wake(self.now);
     }
 
+    /// Returns whether the engines of other hosts act on a command, so that a procedure can wait
+    /// until they have applied it. Only the writes of users are not like that.
+    pub(super) fn is_for_engine(&self, is_write: bool) -> bool {
+        !is_write || self.node.storage().id() == CATALOG
+    }
+
     /// Records that a caller on another host waits for a new commit index. For some time, the
     /// leader sends each new commit index immediately.
     pub(super) fn broadcast_commits(&mut self) {
@@ -240,7 +245,10 @@ impl<F: Files> Group<F> {
     /// If the storage cannot be read.
     pub(crate) fn tick(&mut self, ticks: u32, hosts: &Liveness) -> Result<bool, Halted> {
         self.now += u64::from(ticks);
-        self.disks.is_leader_full = self.node.leader().is_some_and(|it| hosts.is_full(it));
+        let is_leader_full = self.node.leader().is_some_and(|it| hosts.is_full(it));
+        if std::mem::replace(&mut self.disks.is_leader_full, is_leader_full) && !is_leader_full {
+            self.send_again();
+        }
         if self.awaits_disk() || !self.is_due(hosts) {
             return Ok(false);
         }
@@ -267,6 +275,7 @@ impl<F: Files> Group<F> {
                     );
                 }
                 self.peers.forget();
+                self.lead_after_recovery();
             }
         }
         self.step_down_if_stalled(hosts);

@@ -26,8 +26,8 @@ pub use crate::placement::request::PlacedReplica;
 pub use crate::recovery::offline::{RecoveredGroup, recover};
 pub use crate::runtime::mailbox::Mailbox;
 pub use crate::service::{
-    Bounds, FORGOTTEN, Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED, REPEATED, REPLY,
-    TOO_MANY_KEYS, decode_reply, encode_call,
+    Bounds, CallFormat, FORGOTTEN, Key, KeyFormat, KeyId, NOTHING, OTHER_COMMAND, REFUSED,
+    REPEATED, REPLY, TOO_MANY_KEYS, decode_reply, encode_call,
 };
 pub use crate::settings::{Divergence, Limits, Settings};
 pub use crate::situations::{situation, with_situations};

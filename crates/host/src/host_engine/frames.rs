@@ -105,8 +105,10 @@ impl Engine {
         let neighbors = &mut self.neighbors;
         match frame {
             // A removed host does not learn from the first group that it no longer needs this one.
+            // Without that group, this host does not know who was removed.
             Frame::Message(id, message)
                 if life_cycle.is_deleted(id)
+                    && groups.first().is_some()
                     && !groups
                         .member_ids()
                         .contains(&HostId::of_member(message.from)) =>
@@ -141,6 +143,10 @@ impl Engine {
             Frame::Needed(id, voters) => life_cycle.learn_needed(id, voters),
             Frame::Ineligible(id) => _ = groups.get_mut(id).map(|it| it.note_ineligible(from)),
             Frame::Alive(keepalive) => {
+                // A host with a full disk has dropped calls.
+                if neighbors.hosts.is_host_full(from) && !keepalive.is_disk_full {
+                    self.placement.router.suspect(from);
+                }
                 let can_lead_again = neighbors.note_keepalive(from, keepalive);
                 if can_lead_again {
                     self.offer_leadership(from);

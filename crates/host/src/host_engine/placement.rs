@@ -271,6 +271,7 @@ impl Engine {
             Relay::Keeps(replica) => {
                 outbox.push_back((from, id, parts.router.release_results(id, replica)))
             }
+            Relay::Evaluating(request) => parts.transactions.hear((id, from), request, groups),
             Relay::Cancel(rpc_ids) => {
                 parts.server.cancel(from, id, &rpc_ids, groups.now());
                 parts.replies.cancel(from, id, &rpc_ids);
@@ -511,7 +512,7 @@ impl Engine {
                 .tick(may_report, catalog, &parts.reconciler, groups);
             (parts.server).tick(&parts.reconciler, groups, &mut parts.outbox);
             parts.replies.tick(&mut self.transport);
-            parts.transactions.tick(groups, &mut parts.outbox);
+            parts.transactions.tick(hosts, groups, &mut parts.outbox);
             parts.retirements.tick(groups);
             catalog.note_joining(groups);
             parts

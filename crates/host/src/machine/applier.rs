@@ -517,41 +517,30 @@ impl Applier {
         Ok(())
     }
 
-    /// Passes the copy of a state to `take`, chunk by chunk. Fails when the group stops. Counts
-    /// each read in `steps`, so that another thread can distinguish a slow copy from one that
-    /// hangs.
-    pub(crate) fn read_copy(
+    /// Returns the CRC-32 and the [second hash](super::items::Hashes) of the copy of a state. Fails
+    /// when the group stops. Counts each read in `steps`, so that another thread can distinguish a
+    /// slow copy from one that hangs.
+    pub(crate) fn hash_copy(
         &self,
         mut copy: Box<dyn Read + Send>,
         steps: &StepCounter,
-        take: &mut dyn FnMut(&[u8]),
-    ) -> io::Result<()> {
+    ) -> io::Result<(u32, u64)> {
+        let mut first = crc32fast::Hasher::new();
+        let mut second = XxHash64::with_seed(0);
         let mut chunk = vec![0; 64 << 10];
         loop {
             self.check_running()?;
             steps.add();
             match copy.read(&mut chunk) {
-                Ok(0) => return Ok(()),
-                Ok(length) => take(&chunk[..length]),
+                Ok(0) => return Ok((first.finalize(), second.finish())),
+                Ok(length) => {
+                    first.update(&chunk[..length]);
+                    second.write(&chunk[..length]);
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-    }
-
-    /// Returns the CRC-32 and the [second hash](super::items::Hashes) of the copy of a state.
-    pub(crate) fn hash_copy(
-        &self,
-        copy: Box<dyn Read + Send>,
-        steps: &StepCounter,
-    ) -> io::Result<(u32, u64)> {
-        let mut first = crc32fast::Hasher::new();
-        let mut second = XxHash64::with_seed(0);
-        self.read_copy(copy, steps, &mut |chunk| {
-            first.update(chunk);
-            second.write(chunk);
-        })?;
-        Ok((first.finalize(), second.finish()))
     }
 
     /// Writes the next step of a copy, while further commands are applied. `pace` provides the

@@ -129,10 +129,10 @@ impl Opening {
         if is_to_recover(&self.log) {
             machine = self.recover(machine)?;
         }
-        machine = match beginning {
-            StateSource::Empty | StateSource::Catalog => machine,
+        let mut replica = match beginning {
+            StateSource::Empty | StateSource::Catalog => self.replica(machine),
             StateSource::Placed(placed) => self.begin_placed(machine, *placed)?,
-            StateSource::Derived(has_state) => self.derive(machine, has_state)?,
+            StateSource::Derived(has_state) => self.replica(self.derive(machine, has_state)?),
             StateSource::Backup(open) => {
                 let mut replica = self.replica(machine);
                 replica
@@ -141,10 +141,9 @@ impl Opening {
                 // This group counts its writes from 0, so the stored results would make them look
                 // like duplicates.
                 planted!(RestoredResults => (), else replica.forget_results());
-                self.restart_log(replica)?
+                self.replica(self.restart_log(replica)?)
             }
         };
-        let mut replica = self.replica(machine);
         let mut storage = GroupStorage::new(self.log.clone(), self.voters.clone());
         let opened = replica.open_with(&mut storage, &self.snapshots, Arc::clone(&self.members));
         opened.map_err(OpenError::State)?;
@@ -252,19 +251,30 @@ impl Opening {
     }
 
     /// Loads the initial state of a placed replica from a backup or from the parent of a split.
-    /// Then makes the log begin after that state. Returns the state machine unchanged if the
-    /// replica begins empty.
-    fn begin_placed<M: Machine>(&self, machine: M, placed: PlacedSource) -> Result<M, OpenError> {
-        let Some(copy) = placed.copy else {
-            return Ok(machine);
-        };
+    /// Then makes the log begin after that state. Does nothing if the replica begins empty.
+    fn begin_placed<M: Machine>(
+        &self,
+        machine: M,
+        placed: PlacedSource,
+    ) -> Result<Replica<M>, OpenError> {
         let mut replica = self.replica(machine);
+        let Some(copy) = placed.copy else {
+            return Ok(replica);
+        };
         let child = placed.is_child.then_some(self.log.id());
-        let batch = replica
-            .begin_with_copy(self.watched(copy()?), self.voters.clone(), child)
-            .and_then(|()| begin_with_state(&mut replica, &self.log, &self.snapshots));
+        let state = self.watched(copy()?);
+        let has_entries = replica.begin_with_copy(state, self.voters.clone(), child);
+        let has_entries = has_entries.map_err(OpenError::State)?;
+        let batch = begin_with_state(&mut replica, &self.log, &self.snapshots);
         self.writer.write_now(&batch.map_err(OpenError::State)?)?;
-        Ok(replica.into_machine())
+        // The other replicas begin with the new snapshot. This one has to read it too, unless it
+        // has just read the same state, and has understood all of it.
+        let hooks = replica.machine().rules();
+        let has_losses = hooks.is_some_and(|it| it.losses.summary().needs_copy());
+        if M::HAS_DISK || has_entries || has_losses {
+            replica = self.replica(replica.into_machine());
+        }
+        Ok(replica)
     }
 
     /// Continues a group after the recovery of its cluster. Its state then contains all entries in

@@ -173,8 +173,10 @@ impl<M: Machine> Replica<M> {
         snapshots: &Snapshots<F>,
         members: Arc<Members>,
     ) -> Result<(), ReplicaError> {
-        self.state.replicas.clone_from(storage.first_members());
-        self.state.members = members;
+        if self.last_applied() == LogId::ZERO {
+            self.state.replicas.clone_from(storage.first_members());
+            self.state.members = members;
+        }
         // A position can refer to a prefix of the file `groups`, instead of listing the groups.
         let mut prefix = None;
         if let Some(position) = self.stored_position()? {

@@ -184,6 +184,8 @@ pub struct EncodingMonitor {
     flaw: Mutex<Option<EncodingFlaw>>,
     /// A state with more bytes becomes a stream.
     max_bytes: Option<u64>,
+    /// Whether the snapshot is only compared, so that no replica will have to restore it.
+    pub(crate) is_for_comparison: bool,
     stream: Mutex<Option<SnapshotRest>>,
     written_bytes: AtomicU64,
     /// Whether a stream has to pause for the writes of the log.
@@ -197,6 +199,13 @@ impl EncodingMonitor {
     pub(crate) fn streaming(max_bytes: u64) -> Arc<Self> {
         Arc::new(Self {
             max_bytes: Some(max_bytes),
+            ..Self::default()
+        })
+    }
+
+    pub(crate) fn for_comparison() -> Arc<Self> {
+        Arc::new(Self {
+            is_for_comparison: true,
             ..Self::default()
         })
     }

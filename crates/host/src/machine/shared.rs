@@ -223,7 +223,7 @@ impl<M: Machine> ReplicaSlot<M> {
                 .filter(|it| is_compared && it.0 == last)
             {
                 let is_background = cause == ComparisonCause::Background;
-                let monitor = Arc::<EncodingMonitor>::default();
+                let monitor = EncodingMonitor::for_comparison();
                 let chosen = guarded(|| replica.machine().chosen_data(is_background)).transpose();
                 findings.is_chosen = chosen.is_some();
                 // The snapshots of other state machines can differ although their states are equal.
@@ -347,6 +347,10 @@ impl Drop for Guarded {
 impl Read for Guarded {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         guarded(|| self.0.read(buffer))
+    }
+
+    fn read_to_end(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+        guarded(|| self.0.read_to_end(buffer))
     }
 }
 

@@ -366,9 +366,15 @@ impl Reconciler {
         }
     }
 
-    /// Reviews a replica in this round if it waits for a tick, because it has made progress.
+    /// Reviews a replica in this round if it waits for a tick, because it has made progress. The
+    /// writes of its parent can wait for the same progress.
     pub(crate) fn hasten(&mut self, id: GroupId) {
-        self.due.extend(self.waiting.take(&id));
+        if self.waiting.remove(&id) {
+            let parent = self.incarnations.get(&id).and_then(|it| it.parent);
+            self.due
+                .extend(parent.and_then(|it| self.waiting.take(&it)));
+            self.due.insert(id);
+        }
     }
 
     /// Takes the next step with each replica that is due.

@@ -56,6 +56,9 @@ pub(crate) enum Relay {
     Retired(RpcId),
     /// This replica leads, and keeps large results of the writes of the receiver.
     Keeps(ReplicaId),
+    /// The sender still evaluates the slow transaction with this origin and this id. `None` means
+    /// that it has ended.
+    Evaluating(Option<(u64, RpcId)>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -156,6 +159,7 @@ impl Relay {
             | Self::Describe(_)
             | Self::Retire(..)
             | Self::Retired(_)
+            | Self::Evaluating(_)
             | Self::Keeps(_) => (&[][..], None),
         };
         let results = results.iter();

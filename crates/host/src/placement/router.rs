@@ -308,6 +308,7 @@ impl Router {
             | Relay::Retire(..)
             | Relay::Retired(_)
             | Relay::Keeps(_)
+            | Relay::Evaluating(_)
             | Relay::Calls(..)
             | Relay::Status(_)
             | Relay::Summaries(..)

@@ -392,10 +392,9 @@ impl Server {
             self.pausing.insert(id);
             return None;
         }
-        let group = groups.get_mut(id)?;
-        let watches = watches.begin_review()?;
-        let replica = Arc::clone(&group.applier.replica);
-        group.queries += 1;
+        let replica = &groups.get(id)?.applier.replica;
+        let (watches, replica) = (watches.begin_review()?, Arc::clone(replica));
+        groups.begin_query_job(id);
         self.jobs
             .push(TypedJob::new(Queue::Apply(id.0), move |worker| {
                 let review = watches::review(watches, &kind, &*replica, worker.now);
@@ -541,7 +540,9 @@ impl Server {
         let (clients, cancellations) = (self.clients.get_mut(&id)?, self.cancellations.clone());
         let job = clients.answer_job(queries, cancellations, groups.get(id)?, groups);
         self.jobs.push(job);
-        groups.get_mut(id)?.queries += u32::from(is_query_job);
+        if is_query_job {
+            groups.begin_query_job(id);
+        }
         Some(())
     }
 

@@ -24,6 +24,7 @@
 
 mod latches;
 mod plain_writes;
+mod slow_requests;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,8 +38,9 @@ use metrics::counter;
 
 use self::latches::Latches;
 use self::plain_writes::PlainWrites;
+use self::slow_requests::{SlowRequests, SlowVerdict};
 use super::reconciler::Reconciler;
-use super::relay::{Relay, RelayOutbox};
+use super::relay::{Relay, RelayOutbox, RpcId};
 use super::server::send_results;
 use super::transactional::{Evaluate, Evaluation, Keys, shorten};
 use crate::error::MAX_WRITE_BYTES;
@@ -51,12 +53,13 @@ use crate::machine::{
     Applied, Applier, Origin, Period, RequestId, TransactionRequest, WRITE_BYTES, applied_result,
     guarded, is_transaction_request, is_write,
 };
-use crate::membership::HostId;
+use crate::membership::{HostId, Liveness};
 use crate::situations::situation;
 use crate::transport::report_undecodable;
 use crate::tuning::{EVALUATION_TIME, MAX_EVALUATION_TICKS, MAX_EVALUATIONS, RESERVED_QUEUE_PARTS};
 
 const UNREGISTERED: &str = "its program must register the kind with `transactional_kind`";
+const LEADER_LOST: &str = "it takes longer than four election timeouts on a former leader, or that leader has failed meanwhile";
 const TOO_SLOW: &str = "it takes longer than four election timeouts. Use smaller transactions";
 
 /// A job that has not reported yet.
@@ -68,6 +71,13 @@ struct RunningEvaluation {
     ticks: u64,
     /// The request that has failed because it has taken too long.
     expired: Option<RequestId>,
+}
+
+impl RunningEvaluation {
+    /// Returns `None` until the job has begun.
+    fn current(&self) -> Option<RequestId> {
+        Some(self.requests[self.begun.load(Relaxed).checked_sub(1)?])
+    }
 }
 
 struct Transaction {
@@ -119,6 +129,7 @@ enum EvaluationOutcome {
 pub(crate) struct Evaluated {
     group: GroupId,
     period: Period,
+    began: Instant,
     attempts: Vec<(RequestId, EvaluationOutcome)>,
 }
 
@@ -126,6 +137,7 @@ pub(crate) struct Transactions {
     tables: BTreeMap<GroupId, Table>,
     /// For each group with a full queue, the hosts whose requests it has dropped.
     turned_away: BTreeMap<GroupId, BTreeSet<HostId>>,
+    slow: SlowRequests,
     event_log: EventLog,
     pub(crate) jobs: Jobs<Evaluated>,
 }
@@ -166,6 +178,7 @@ impl Transactions {
         Self {
             tables: BTreeMap::new(),
             turned_away: BTreeMap::new(),
+            slow: SlowRequests::default(),
             event_log,
             jobs: Jobs::new(),
         }
@@ -276,6 +289,7 @@ impl Transactions {
     /// of a replica. Returns `None` if no job was started.
     pub(crate) fn advance(&mut self, id: GroupId, groups: &mut Groups) -> Option<()> {
         let now = groups.instant;
+        let verdicts = self.slow.verdicts(id, groups.now());
         let table = self.table(id, groups)?;
         table.drop_abandoned();
         if table.plain_writes.are_waiting() && table.unlogged == table.plain_writes.later.len() {
@@ -289,17 +303,56 @@ impl Transactions {
         let group = groups
             .get_mut(id)
             .filter(|it| it.is_current() && !it.is_frozen() && !it.is_handing_over())?;
-        let job = table.next_job(group, now)?;
-        group.queries += 1;
-        group.set_evaluating(true);
+        let job = table.next_job(group, verdicts, now)?;
+        groups.begin_query_job(id)?.set_evaluating(true);
         self.jobs.push(job);
+        self.slow.job_begins(id, now);
         Some(())
+    }
+
+    /// Returns when [`announce_slow_jobs`](Self::announce_slow_jobs) has work.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.slow.deadline()
+    }
+
+    /// Tells the other replicas about the evaluations that have just become slow. Returns whether
+    /// any job was due.
+    pub(crate) fn announce_slow_jobs(
+        &mut self,
+        groups: &GroupsView,
+        out: &mut RelayOutbox,
+    ) -> bool {
+        let mut is_due = false;
+        while let Some(id) = self.slow.take_due(groups.instant) {
+            is_due = true;
+            let job = self.tables.get(&id).and_then(|it| it.job.as_ref());
+            if let Some(request) = job.and_then(RunningEvaluation::current) {
+                self.slow.add_own((id, request), groups, out);
+            }
+        }
+        is_due
+    }
+
+    /// Takes a [`Relay::Evaluating`] of another host.
+    pub(crate) fn hear(
+        &mut self,
+        (id, from): (GroupId, HostId),
+        request: Option<(u64, RpcId)>,
+        groups: &mut Groups,
+    ) {
+        let request = request.map(|(replica, RpcId { start, number })| RequestId {
+            origin: Origin { replica, start },
+            number,
+        });
+        self.slow.hear(id, from, request, groups.now());
+        self.advance(id, groups);
     }
 
     /// Fails the evaluations that take too long, continues after a transfer that has failed, and
     /// asks for the requests that a full queue has dropped.
-    pub(crate) fn tick(&mut self, groups: &mut Groups, outbox: &mut RelayOutbox) {
-        self.fail_slow_evaluations(groups);
+    pub(crate) fn tick(&mut self, hosts: &Liveness, groups: &mut Groups, outbox: &mut RelayOutbox) {
+        self.slow.tick(hosts, groups, outbox);
+        self.review_running_jobs(groups, outbox);
         for id in Vec::from_iter(self.tables.keys().copied()) {
             self.advance(id, groups);
         }
@@ -318,9 +371,14 @@ impl Transactions {
         });
     }
 
-    /// Logs a failure as the result of each evaluation that has just reached its time limit.
-    fn fail_slow_evaluations(&mut self, groups: &mut Groups) {
+    /// Announces the slow evaluations whose jobs have begun late. Logs a failure as the result of
+    /// each evaluation that has just reached its time limit.
+    fn review_running_jobs(&mut self, groups: &mut Groups, outbox: &mut RelayOutbox) {
         for (&id, table) in &mut self.tables {
+            let slow = table.job.as_ref().filter(|it| it.ticks > 0);
+            if let Some(request) = slow.and_then(RunningEvaluation::current) {
+                self.slow.add_own((id, request), groups, outbox);
+            }
             let Some(request) = table.expire() else {
                 continue;
             };
@@ -342,6 +400,7 @@ impl Transactions {
         groups: &mut Groups,
         outbox: &mut RelayOutbox,
     ) -> Option<()> {
+        self.slow.job_ends(done.group, done.began, outbox);
         // The group is scheduled, so that the engine collects the new entries.
         let group = groups.touch(done.group)?;
         group.note_query_job_ended();
@@ -480,9 +539,9 @@ impl Table {
     /// the request that it is evaluating. This happens at most once for each job.
     fn expire(&mut self) -> Option<RequestId> {
         let job = self.job.as_mut().filter(|it| it.expired.is_none())?;
-        let current = job.begun.load(Relaxed).checked_sub(1)?;
+        let current = job.current()?;
         job.ticks += 1;
-        job.expired = (job.ticks >= MAX_EVALUATION_TICKS).then(|| job.requests[current]);
+        job.expired = (job.ticks >= MAX_EVALUATION_TICKS).then_some(current);
         job.expired
     }
 
@@ -536,9 +595,37 @@ impl Table {
         }
     }
 
+    /// Removes the requests for the next job from those that have their latches. One that another
+    /// host still evaluates keeps its place, and lets the others pass.
+    fn take_due(&mut self, applied: LogIndex, verdicts: &[SlowVerdict]) -> Vec<TransactionRequest> {
+        let (mut due, mut waiting) = (Vec::new(), Vec::new());
+        let granted = &mut self.latches.granted;
+        while let Some(next) = granted.front().map(|it| &self.open[it]) {
+            if next.after > applied || due.len() == MAX_EVALUATIONS {
+                break;
+            }
+            granted.pop_front();
+            if verdicts.contains(&SlowVerdict::Wait(next.request.id)) {
+                waiting.push(next.request.id);
+            } else {
+                due.push(next.request.clone());
+            }
+        }
+        waiting
+            .into_iter()
+            .rev()
+            .for_each(|it| granted.push_front(it));
+        due
+    }
+
     /// Returns a job that evaluates the next requests that have their latches. Returns `None` if
     /// none is due, plain writes have their turn, a job is running, or too many bytes of entries are not applied yet.
-    fn next_job(&mut self, group: &RunningGroup, now: Instant) -> Option<TypedJob<Evaluated>> {
+    fn next_job(
+        &mut self,
+        group: &RunningGroup,
+        verdicts: Vec<SlowVerdict>,
+        now: Instant,
+    ) -> Option<TypedJob<Evaluated>> {
         if self.plain_writes.have_latch(group) {
             return None;
         }
@@ -547,21 +634,10 @@ impl Table {
         if self.job.is_some() || self.entry_bytes >= MAX_WRITE_BYTES {
             return None;
         }
-        let granted = self
-            .latches
-            .granted
-            .iter()
-            .take(MAX_EVALUATIONS)
-            .map(|it| &self.open[it]);
-        let due = Vec::from_iter(
-            granted
-                .take_while(|it| it.after <= group.applied)
-                .map(|it| it.request.clone()),
-        );
+        let due = self.take_due(group.applied, &verdicts);
         if due.is_empty() {
             return None;
         }
-        self.latches.granted.drain(..due.len());
         let begun = Arc::new(AtomicUsize::new(0));
         self.job = Some(RunningEvaluation {
             requests: due.iter().map(|it| it.id).collect(),
@@ -575,6 +651,7 @@ impl Table {
             period: self.period,
             applied: group.applied,
             has_all_latches: self.latches.is_exclusive(),
+            verdicts,
         };
         let group = group.id();
         let period = self.period;
@@ -603,6 +680,7 @@ impl Table {
             (worker.report)(Evaluated {
                 group,
                 period,
+                began: now,
                 attempts,
             });
         }))
@@ -616,6 +694,7 @@ struct Evaluator {
     period: Period,
     applied: LogIndex,
     has_all_latches: bool,
+    verdicts: Vec<SlowVerdict>,
 }
 
 impl Evaluator {
@@ -623,6 +702,9 @@ impl Evaluator {
     fn attempt(&self, request: &TransactionRequest) -> EvaluationOutcome {
         if self.applier.replica.has_result(request.id) {
             return EvaluationOutcome::Duplicate;
+        }
+        if self.verdicts.contains(&SlowVerdict::Fail(request.id)) {
+            return EvaluationOutcome::Done(Evaluation::failure(LEADER_LOST));
         }
         let Some(evaluate) = self.evaluate else {
             return EvaluationOutcome::Done(Evaluation::failure(UNREGISTERED));

@@ -257,6 +257,17 @@ impl<'a> Envelope<'a> {
     }
 }
 
+/// The kinds of entries for a call.
+#[derive(Clone, Copy, Debug)]
+pub enum CallFormat<'a> {
+    /// A call without a key, which all releases can read.
+    Plain,
+    /// Its lists of bytes are packed if that is possible. This needs a finalized upgrade to 0.2.
+    Packed,
+    /// A call with an idempotency key.
+    Keyed(&'a Key),
+}
+
 /// Encodes a call.
 ///
 /// # Errors
@@ -264,11 +275,20 @@ impl<'a> Envelope<'a> {
 /// If the command or the key is too large, or if the hosts could not decode the command.
 pub fn encode_call<S: Service>(
     command: &S::Command,
-    key: Option<&Key>,
+    format: CallFormat<'_>,
 ) -> Result<Bytes, CallError> {
-    let needs = needed_version::<S>(command);
-    let Some(key) = key else {
-        return encode_command::<S>((CALL, needs), command, |_| ());
+    // An older program may ignore a field on which the caller relies.
+    let needs = match S::needs_version(command) {
+        0 => S::VERSION,
+        declared => declared,
+    };
+    let key = match format {
+        CallFormat::Plain | CallFormat::Packed => {
+            let is_packed = matches!(format, CallFormat::Packed);
+            let kind = if is_packed { PACKED_CALL } else { CALL };
+            return encode_command::<S>((kind, needs), command, |_| ());
+        }
+        CallFormat::Keyed(key) => key,
     };
     if !(1..=MAX_KEY_BYTES).contains(&key.name.len()) {
         return Err(CallError::Key);
@@ -292,20 +312,6 @@ pub fn encode_call<S: Service>(
             released.iter().for_each(|it| it.write(out));
         }
     })
-}
-
-/// Like [`encode_call`] without a key, and packs the command if that is possible. Only use this
-/// after the upgrade to 0.2 is finalized.
-pub(crate) fn encode_packed_call<S: Service>(command: &S::Command) -> Result<Bytes, CallError> {
-    encode_command::<S>((PACKED_CALL, needed_version::<S>(command)), command, |_| ())
-}
-
-fn needed_version<S: Service>(command: &S::Command) -> u32 {
-    // An older program may ignore a field on which the caller relies.
-    match S::needs_version(command) {
-        0 => S::VERSION,
-        declared => declared,
-    }
 }
 
 /// Returns whether an encoded command has an idempotency key. Only such calls get a bound.
@@ -537,13 +543,16 @@ fn the_released_bytes_stay() {
         max_bytes: 3,
         format,
     };
-    let call = |key: Option<Key>| encode_call::<Sink>(&4, key.as_ref()).unwrap();
+    let call = |key: Option<Key>| {
+        let format = key.as_ref().map_or(CallFormat::Plain, CallFormat::Keyed);
+        encode_call::<Sink>(&4, format).unwrap()
+    };
     let time = KeyTime {
         lineage: 5,
         passed: 6,
     };
     assert_eq!(encode_completion::<Sink>(&4), Ok(call(None)));
-    assert_eq!(encode_packed_call::<Sink>(&4), Ok(call(None)));
+    assert_eq!(encode_call::<Sink>(&4, CallFormat::Packed), Ok(call(None)));
     let all = [
         with_bound(time, &call(Some(key(KeyFormat::Uncompared)))),
         encode_forgotten(time, 7),
@@ -565,7 +574,7 @@ fn the_released_bytes_stay() {
             released: vec![],
             is_releasable: true,
         }))),
-        encode_packed_call::<Lists>(&vec![200; 64]).unwrap(),
+        encode_call::<Lists>(&vec![200; 64], CallFormat::Packed).unwrap(),
     ];
     samples::pin_kinds("envelope", &all, include_str!("envelope.rs"));
 }

@@ -7,11 +7,9 @@
 use std::io::{self, Read, Write};
 
 use rmp::Marker;
+use twox_hash::XxHash3_64;
 
-use super::value::{MAX_LEVELS, hash_of, head, mix};
-
-/// Longer texts are hashed with CRC-32, which is much faster for them.
-const SHORT_BYTES: usize = 32;
+use super::value::{MAX_LEVELS, head, mix};
 
 #[derive(Default, PartialEq)]
 pub(super) struct Fingerprint {
@@ -42,10 +40,7 @@ impl Fingerprint {
             };
             rest = next;
             match head.parts {
-                0 if own.len() <= SHORT_BYTES => self.add(hash_of(own)),
-                0 => self.add(mix(
-                    (own.len() as u64) << 32 | u64::from(crc32fast::hash(own))
-                )),
+                0 => self.add(XxHash3_64::oneshot(own)),
                 _ if self.open.len() == MAX_LEVELS => self.is_too_deep = true,
                 missing => self.open.push(Container {
                     is_map: matches!(
@@ -54,7 +49,7 @@ impl Fingerprint {
                     ),
                     missing,
                     key: 0,
-                    sum: hash_of(own),
+                    sum: XxHash3_64::oneshot(own),
                 }),
             }
         }
@@ -63,6 +58,7 @@ impl Fingerprint {
 
     /// Adds the hash of a complete value to the innermost open list or map. If that completes the
     /// container, adds its hash to the next outer one.
+    #[inline]
     fn add(&mut self, mut hash: u64) {
         while let Some(container) = self.open.last_mut() {
             container.missing -= 1;

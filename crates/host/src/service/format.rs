@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::depth::{self, MAX_DEPTH};
-use super::fingerprint::{Fingerprint, Fingerprinted};
+use super::fingerprint::Fingerprinted;
 use super::structure::{Difference, differences};
 use super::value::{MAX_LEVELS, is_too_deep};
 use crate::machine::StepCounter;
@@ -40,18 +40,16 @@ pub(super) fn encode_within(
     written.map(|()| true)
 }
 
-/// Writes a value whose shape was checked. Returns the fingerprint of its bytes.
+/// Writes a value whose shape was checked, through a buffer.
 pub(super) fn stream(
     value: &impl Serialize,
     out: &mut dyn Write,
     steps: &StepCounter,
-) -> Result<Fingerprint, String> {
-    let buffered = BufWriter::with_capacity(BUFFER_BYTES, Fingerprinted::new(out));
-    let mut counted = Counted::new(buffered, steps);
+) -> Result<(), String> {
+    let mut counted = Counted::new(BufWriter::with_capacity(BUFFER_BYTES, out), steps);
     write(value, &mut counted)?;
     let flushed = counted.writer.into_inner();
-    let out = flushed.map_err(|failure| failure.error().to_string())?;
-    Ok(out.fingerprint)
+    flushed.map(drop).map_err(|it| it.error().to_string())
 }
 
 /// Decodes all of `from`, without keeping its bytes. Returns `None` unless the value certainly has
@@ -69,8 +67,9 @@ pub(super) fn decode_stream<T: Serialize + DeserializeOwned>(
     io::copy(&mut from, &mut io::sink()).ok()?;
     // serde ignores unknown fields, so only a second encoding shows whether the value has all that
     // was read.
-    let encoded_again = stream(&value, &mut io::sink(), steps).ok()?;
-    (encoded_again == from.get_ref().fingerprint).then_some(value)
+    let mut again = Fingerprinted::new(io::sink());
+    stream(&value, &mut again, steps).ok()?;
+    (again.fingerprint == from.get_ref().fingerprint).then_some(value)
 }
 
 /// Encodes a value without checking its depth first.
@@ -124,6 +123,12 @@ impl<W: Write> Write for Counted<'_, W> {
         self.writer.write(bytes)
     }
 
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.steps.add();
+        self.writer.write_all(bytes)
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -139,11 +144,16 @@ struct Limited<'a> {
 impl Write for Limited<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.room = self.room.and_then(|room| room.checked_sub(bytes.len()));
         if self.room.is_none() {
             return Err(io::ErrorKind::OutOfMemory.into());
         }
-        self.out.write(bytes)
+        self.out.write_all(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -160,8 +170,13 @@ struct Expected<'a> {
 impl Write for Expected<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.rest = self.rest.and_then(|rest| rest.strip_prefix(bytes));
-        Ok(bytes.len())
+        Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -170,9 +185,14 @@ impl Write for Expected<'_> {
 }
 
 /// Returns whether a value is encoded as exactly these bytes.
-pub(super) fn has_encoding(value: &impl Serialize, bytes: &[u8], mode: BytesMode) -> bool {
-    let mut expected = Expected { rest: Some(bytes) };
-    write_with(value, &mut expected, mode).is_ok() && expected.rest.is_some_and(<[u8]>::is_empty)
+pub(super) fn has_encoding(
+    value: &impl Serialize,
+    (bytes, mode): (&[u8], BytesMode),
+    steps: &StepCounter,
+) -> bool {
+    let mut expected = Counted::new(Expected { rest: Some(bytes) }, steps);
+    write_with(value, &mut expected, mode).is_ok()
+        && expected.writer.rest.is_some_and(<[u8]>::is_empty)
 }
 
 /// Decodes a value, and returns how it differs from `bytes`. For this, it encodes the value again.
@@ -182,9 +202,7 @@ pub(super) fn decode_and_compare<T: Serialize + DeserializeOwned>(
     steps: &StepCounter,
 ) -> Result<(T, Vec<Difference>), String> {
     let value = decode(bytes)?;
-    let mut expected = Counted::new(Expected { rest: Some(bytes) }, steps);
-    write(&value, &mut expected)?;
-    if expected.writer.rest.is_some_and(<[u8]>::is_empty) {
+    if has_encoding(&value, (bytes, BytesMode::Normal), steps) {
         return Ok((value, Vec::new()));
     }
     let mut again = Vec::with_capacity(bytes.len());

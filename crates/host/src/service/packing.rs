@@ -42,8 +42,9 @@ pub(super) fn pack<C: Serialize + DeserializeOwned + PartialEq>(
 /// not take a list for a blob, because the ordinary encoding could give it another value.
 pub(super) fn decode_exactly<C: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<C> {
     let command = decode(bytes).ok()?;
-    let has_blob = check(&command, &StepCounter::default()).ok()?.has_blob;
-    (!has_blob && has_encoding(&command, bytes, BytesMode::ForceIterables)).then_some(command)
+    let (steps, packed) = (&StepCounter::default(), (bytes, BytesMode::ForceIterables));
+    let has_blob = check(&command, steps).ok()?.has_blob;
+    (!has_blob && has_encoding(&command, packed, steps)).then_some(command)
 }
 
 /// Returns the ordinary encoding of a packed command. Copies a damaged end as it is.

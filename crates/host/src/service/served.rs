@@ -30,6 +30,7 @@ use crate::machine::{
     CheckKind, Command, EncodingFlaw, EncodingMonitor, HasKey, Losses, Machine, Mismatch,
     NeedsVersion, ServiceHooks, ServiceSchedule, StepCounter, Timestamp,
 };
+use crate::situations::situation;
 use crate::status::notice::LostValue;
 
 /// A [`Service`] as a state machine. [`HostBuilder::serve`](crate::HostBuilder::serve) creates it
@@ -195,7 +196,10 @@ impl<S: Service> Served<S> {
         let command = if is_too_new {
             Err(needs)
         } else if envelope.is_packed {
-            let unpacked = || self.decode(writer, &packing::unpack(envelope.command));
+            let unpacked = || {
+                situation("a program unpacks the command of another one", true);
+                self.decode(writer, &packing::unpack(envelope.command))
+            };
             Ok(packing::decode_exactly(envelope.command).map_or_else(unpacked, Ok)?)
         } else {
             Ok(self.decode(writer, envelope.command)?)

@@ -5,7 +5,7 @@
 //! ignore the extension. All three are encoded with `format`.
 
 use std::fmt::Display;
-use std::io::{self, Chain, Cursor, Read};
+use std::io::{self, Cursor, Read};
 use std::sync::Arc;
 
 use bytes::Buf;
@@ -129,15 +129,14 @@ fn unsavable(why: impl Display) -> io::Error {
     ))
 }
 
-/// Encodes a snapshot, checks that its state can be decoded again, and returns its first part and
-/// its state. Returns `None` if the state is too large for the memory. The `monitor` then has a
-/// function that streams both.
+/// Encodes a snapshot, and checks that its state can be decoded again. Returns `None` if the state
+/// is too large for the memory. The `monitor` then has a function that streams the snapshot.
 fn write<S: Service>(
     header: &SnapshotHeader,
     mut extension: HeaderExtension,
     state: S,
     monitor: &EncodingMonitor,
-) -> Result<Option<[Vec<u8>; 2]>, String> {
+) -> Result<Option<Vec<u8>>, String> {
     let mut out = Vec::new();
     let steps = &monitor.steps;
     // This stays after an error or a panic.
@@ -152,15 +151,18 @@ fn write<S: Service>(
         return Ok(None);
     }
     let state = (out.len() <= MAX_COMPARED_BYTES).then_some(state);
-    // The snapshot replaces log entries, so it must be possible to restore it.
-    let back = DecodedValue::<S>::of(&out, steps)?;
-    back.check_complete()?;
-    let mismatch = state.and_then(|it| equality::mismatch(&it, &back));
-    drop(back);
+    let mut mismatch = None;
+    if state.is_some() || !monitor.is_for_comparison {
+        // The snapshot replaces log entries, so it must be possible to restore it.
+        let back = DecodedValue::<S>::of(&out, steps)?;
+        back.check_complete()?;
+        mismatch = state.and_then(|it| equality::mismatch(&it, &back));
+    }
     extension.has_changed = mismatch.as_ref().is_some_and(|it| !it.has_nan);
     let first = first_part(header, extension, steps)?;
     monitor.set_flaw(mismatch.map(EncodingFlaw::Changes));
-    Ok(Some([first, out]))
+    out.splice(..0, first);
+    Ok(Some(out))
 }
 
 /// Like the end of [`write`], for a large state. Either the clone or its decoded copy is in memory,
@@ -191,16 +193,14 @@ fn stream<S: Service>(
     DecodedValue::<S>::of(&bytes, steps)?.check_complete()
 }
 
-type Encoded = Chain<Cursor<Vec<u8>>, Cursor<Vec<u8>>>;
-
 /// A snapshot that is encoded by the thread that reads it.
 pub(super) struct LazySnapshot<S> {
     /// `None` after the first read.
     unencoded: Option<(SnapshotHeader, HeaderExtension, S, Arc<EncodingMonitor>)>,
-    encoded: Option<Encoded>,
+    encoded: Cursor<Vec<u8>>,
 }
 
-impl<S> LazySnapshot<S> {
+impl<S: Service> LazySnapshot<S> {
     pub(super) const fn new(
         header: SnapshotHeader,
         extension: HeaderExtension,
@@ -209,21 +209,35 @@ impl<S> LazySnapshot<S> {
     ) -> Self {
         Self {
             unencoded: Some((header, extension, state, monitor)),
-            encoded: None,
+            encoded: Cursor::new(Vec::new()),
         }
+    }
+
+    /// Encodes and checks the whole snapshot, unless that was done before. If the state is too
+    /// large, this fails, and the host has to take the stream from the monitor.
+    fn encode(&mut self) -> io::Result<()> {
+        if let Some((header, extension, state, monitor)) = self.unencoded.take() {
+            let bytes = write(&header, extension, state, &monitor).map_err(unsavable)?;
+            self.encoded = Cursor::new(bytes.ok_or(io::ErrorKind::OutOfMemory)?);
+        }
+        Ok(())
     }
 }
 
 impl<S: Service> Read for LazySnapshot<S> {
-    /// The first call encodes and checks the whole snapshot. If the state is too large, it fails,
-    /// and the host has to take the stream from the monitor.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if let Some((header, extension, state, monitor)) = self.unencoded.take() {
-            let parts = write(&header, extension, state, &monitor).map_err(unsavable)?;
-            let [first, state] = parts.ok_or(io::ErrorKind::OutOfMemory)?.map(Cursor::new);
-            self.encoded = Some(Read::chain(first, state));
+        self.encode()?;
+        self.encoded.read(buffer)
+    }
+
+    /// Needs no second buffer for a whole snapshot.
+    fn read_to_end(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+        self.encode()?;
+        if self.encoded.position() > 0 || !buffer.is_empty() {
+            return self.encoded.read_to_end(buffer);
         }
-        self.encoded.as_mut().map_or(Ok(0), |it| it.read(buffer))
+        *buffer = std::mem::take(self.encoded.get_mut());
+        Ok(buffer.len())
     }
 }
 

@@ -57,6 +57,7 @@ fn number(bytes: &[u8]) -> u64 {
 
 /// Reads the MessagePack header at the start of `bytes`. Returns `None` if it is incomplete, or has
 /// the reserved marker.
+#[inline]
 pub(super) fn head(bytes: &[u8]) -> Option<ValueSizes> {
     let length = |size: usize| Some(number(bytes.get(1..=size)?) as usize);
     let (size, data, parts) = match Marker::from_u8(*bytes.first()?) {

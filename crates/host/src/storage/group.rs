@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 
 use super::fetches::Fetches;
 use crate::log::{Batch, Directory, Files, GroupId, GroupLog, LogError};
+use crate::membership::{CATALOG, RESERVED};
 
 /// The key under which the log stores the last snapshot of a group. In addition to the entries, the
 /// log can store a few such values for each group.
@@ -50,6 +51,9 @@ pub(crate) const PLACEHOLDER: &[u8] = b"stream";
 /// An opening reads at most this number of bytes of uncommitted entries in advance.
 const TAIL_BYTES: u64 = 1 << 20;
 
+/// A snapshot is recent while the entries after it have at most this number of bytes.
+const RECENT_BYTES: u64 = 16 << 10;
+
 /// The storage from which the Raft node of a group reads its log.
 #[derive(Clone, Debug)]
 pub struct GroupStorage<F: Files = Directory> {
@@ -67,6 +71,8 @@ pub struct GroupStorage<F: Files = Directory> {
     /// Whether a replica that was added after the last snapshot gets this one, because no later one
     /// can be written.
     pub(crate) has_final_snapshot: bool,
+    /// A snapshot before this index can have the data that a split has dropped.
+    pub(crate) last_split: LogIndex,
     /// Whether the state machine wants to send its snapshots as streams, and whether the next
     /// transfer needs a file anyway.
     pub(crate) streams: bool,
@@ -103,6 +109,7 @@ impl<F: Files> GroupStorage<F> {
             fetches: None,
             ends: Box::default(),
             has_final_snapshot: false,
+            last_split: LogIndex::ZERO,
             streams: false,
             needs_file: false,
         }
@@ -201,6 +208,17 @@ impl<F: Files> GroupStorage<F> {
         let bytes = self.log.value(SNAPSHOT).filter(|bytes| !bytes.is_empty());
         bytes.map(decode).transpose()
     }
+
+    /// Returns whether a new replica can begin with this snapshot, because a later one would hardly
+    /// differ. Only a group that was always placed allows this. It never uses the id of a replica
+    /// twice, so the later entries leave the receiver a member.
+    fn is_recent(&self, snapshot: &Snapshot) -> bool {
+        let first = snapshot.last_included.index.next();
+        RESERVED.contains(&self.id())
+            && self.id() != CATALOG
+            && first > self.last_split
+            && self.log.index_after(first, RECENT_BYTES).is_none()
+    }
 }
 
 impl<F: Files> Storage for GroupStorage<F> {
@@ -266,10 +284,8 @@ impl<F: Files> Storage for GroupStorage<F> {
         let lacks_receiver = |it: &&mut Snapshot| {
             Membership::try_from(&it.conf_state).is_ok_and(|it| !it.contains(to))
         };
-        if let Some(snapshot) = snapshot
-            .as_mut()
-            .filter(|it| self.has_final_snapshot && lacks_receiver(it))
-        {
+        let may_amend = |it: &&mut Snapshot| self.has_final_snapshot || self.is_recent(it);
+        if let Some(snapshot) = snapshot.as_mut().filter(lacks_receiver).filter(may_amend) {
             // A learner takes part in no quorum, and a later entry adds it on all replicas.
             snapshot.conf_state.learners.push(to);
             snapshot.conf_state.learners.sort_unstable();
@@ -278,7 +294,8 @@ impl<F: Files> Storage for GroupStorage<F> {
         snapshot.ok_or(StorageError::TemporarilyUnavailable)
     }
 
-    /// A placeholder names only its receiver, and a final snapshot can name it as a further learner.
+    /// A placeholder names only its receiver, and a final or recent snapshot can name it as a
+    /// further learner.
     fn amends_snapshot_members(&self) -> bool {
         true
     }

@@ -270,7 +270,8 @@ impl Calls {
         ];
         assert!(
             errors.contains(&(error, true)),
-            "a write on {} has failed without a cause: {error}",
+            "a write to group {} on {} has failed without a cause: {error}",
+            call.group,
             name(call.at)
         );
         if !error.may_be_applied() {

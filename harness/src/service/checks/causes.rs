@@ -162,10 +162,15 @@ impl Causes {
     )]
     pub(super) fn check_backup(&self, view: View<'_, '_>, at: usize, error: &BackupError) {
         let operator = view.operator;
-        // The operator can close a further group on all hosts, or open it late.
+        // The operator can close a further group on all hosts, or open it late. An adoption can
+        // rename it while the backup waits for it.
         let may_be_closed = |title: &String| {
             let mut further = operator.groups.keys().chain(operator.deleted.keys());
             further.any(|id| *title == format!("group {id}"))
+                || operator
+                    .placed
+                    .recent_calls("adopt", title.trim_matches('"'))
+                    > 0
         };
         let is_possible = match error {
             BackupError::Unavailable(groups) => {

@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Waker};
 
-use almadia_host::host_engine::{Key, ListedGroup};
+use almadia_host::host_engine::{CallFormat, Key, ListedGroup};
 use almadia_host::{OpenError, ReplicaError};
 use bytes::Bytes;
 
@@ -372,12 +372,17 @@ impl<'c, 'a> Console<'c, 'a> {
         dice: &mut Dice,
         key: Option<&Key>,
     ) -> Option<(Bytes, String)> {
-        let program = self.0.program(at);
+        let (program, first) = (self.0.program(at), self.handle(at, FIRST));
+        let format = match key {
+            Some(key) => CallFormat::Keyed(key),
+            None if first.is_some_and(|it| it.status().has_ended_upgrade) => CallFormat::Packed,
+            None => CallFormat::Plain,
+        };
         match handle {
             Some(handle) => handle
-                .read_stale(|it| program.call(it.state(), dice, key))
+                .read_stale(|it| program.call(it.state(), dice, format))
                 .ok(),
-            None => Some(self.with_state(at, group, |it| program.call(it, dice, key))),
+            None => Some(self.with_state(at, group, |it| program.call(it, dice, format))),
         }
     }
 

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use almadia_host::host_engine::encode_call;
+use almadia_host::host_engine::{CallFormat, encode_call};
 use almadia_host::{Context, EffectId, Served, Service};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
@@ -42,6 +42,8 @@ thread_local! {
     pub(crate) static PROGRAM_BUG: Cell<ProgramBug> = const { Cell::new(ProgramBug::None) };
     /// The machine whose program runs. It decides the order in which a [`Set`] is encoded.
     pub(crate) static MACHINE: Cell<usize> = const { Cell::new(0) };
+    /// The time by which the last timer was late.
+    pub(crate) static TIMER_DELAY: Cell<Option<Duration>> = const { Cell::new(None) };
     /// The sum in the first state that the program supplies.
     pub(super) static FIRST_SUM: Cell<u64> = const { Cell::new(0) };
     /// Whether that state has an outbox.
@@ -154,6 +156,8 @@ editions! {
 pub(crate) struct Command<E: Edition> {
     id: u64,
     action: Action,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    memo: Vec<u8>,
     #[serde(flatten)]
     more: E::Fields,
 }
@@ -182,6 +186,14 @@ pub(crate) struct Reply<E: Edition> {
     more: E::Fields,
 }
 
+/// Some commands have enough bytes to be packed.
+fn memo_of(id: u64, action: Action) -> Vec<u8> {
+    match action {
+        Action::Add(amount) if amount % 4 == 0 => id.to_le_bytes().repeat(8),
+        _ => Vec::new(),
+    }
+}
+
 /// The reply to [`Action::List`] has more bytes than this.
 pub(crate) const LIST_BYTES: usize = 1000;
 
@@ -196,10 +208,12 @@ impl<E: Edition> Service for Ledger<E> {
         Command {
             id,
             action,
+            memo,
             mut more,
         }: Command<E>,
         context: &Context,
     ) -> Reply<E> {
+        assert!(memo == memo_of(id, action), "a list of bytes has changed");
         assert!(
             Some(context.time) >= self.time,
             "the time has gone backwards"
@@ -275,6 +289,7 @@ impl<E: Edition> Service for Ledger<E> {
             Command {
                 id,
                 action: Action::Ring,
+                memo: Vec::new(),
                 more: E::Fields::default(),
             },
         ))
@@ -296,6 +311,7 @@ impl<E: Edition> Ledger<E> {
             alarm.is_some_and(|it| it.0 <= time && it.1 == id),
             "a timer has fired twice, too early, or after its cancellation"
         );
+        TIMER_DELAY.set(alarm.and_then(|it| time.duration_since(it.0).ok()));
     }
 
     /// Remembers the command of a caller. Half of the additions have an effect.
@@ -320,9 +336,10 @@ impl<E: Edition> Ledger<E> {
         let command = Command::<E> {
             id: 0,
             action: Action::Confirm(effect),
+            memo: Vec::new(),
             more: E::Fields::default(),
         };
-        Self::outbox_in(state).and(encode_call::<Self>(&command, None).ok())
+        Self::outbox_in(state).and(encode_call::<Self>(&command, CallFormat::Plain).ok())
     }
 
     fn remember(&mut self, id: u64, time: SystemTime) {
@@ -346,9 +363,11 @@ impl<E: Edition> Ledger<E> {
             4 if is_new => Action::Double,
             _ => Action::Add(dice.below(1000)),
         };
+        let id = dice.below(u64::MAX);
         Command {
-            id: dice.below(u64::MAX),
+            id,
             action,
+            memo: memo_of(id, action),
             more,
         }
     }

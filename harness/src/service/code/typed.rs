@@ -4,7 +4,7 @@ use std::any::Any;
 use std::fmt::Debug;
 
 use almadia_host::host_engine::{
-    Key, answer_of, decode_answer, decode_reply, encode_call, encode_query,
+    CallFormat, answer_of, decode_answer, decode_reply, encode_call, encode_query,
 };
 use almadia_host::{CallError, Placeable, Served, Service};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ pub(crate) trait Program {
     fn version(&self) -> u32;
     fn open(&self) -> Box<dyn Subject>;
     /// Returns a random call for a state of this program, and its description.
-    fn call(&self, state: &dyn Any, dice: &mut Dice, key: Option<&Key>) -> (Bytes, String);
+    fn call(&self, state: &dyn Any, dice: &mut Dice, format: CallFormat<'_>) -> (Bytes, String);
     /// Returns the reason why a caller would get no reply from this result.
     fn lacks_reply(&self, result: &[u8]) -> Option<String>;
     /// Returns whether two states are equal. `None` if one of them belongs to another program.
@@ -38,11 +38,11 @@ where
         Box::new(Served::new(self.0()))
     }
 
-    fn call(&self, state: &dyn Any, dice: &mut Dice, key: Option<&Key>) -> (Bytes, String) {
+    fn call(&self, state: &dyn Any, dice: &mut Dice, format: CallFormat<'_>) -> (Bytes, String) {
         let command = self.1(served::<S>(state), dice);
         let text: String = format!("{command:?}").chars().take(200).collect();
         let bytes =
-            encode_call::<S>(&command, key).unwrap_or_else(|error| panic!("{text} is {error}"));
+            encode_call::<S>(&command, format).unwrap_or_else(|error| panic!("{text} is {error}"));
         (bytes, text)
     }
 

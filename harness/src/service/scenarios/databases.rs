@@ -132,12 +132,16 @@ pub(super) fn transactions_outlast_splits_and_leaders(world: &mut World<'_>) {
     assert_eq!(responses(world), 300);
 }
 
-/// Begins a request that would hang on each replica for 20 seconds.
 fn begin_endless_evaluation(world: &mut World<'_>) -> (u64, [usize; 3]) {
+    begin_slow_evaluation(world, 20 * SECOND)
+}
+
+/// Begins a request that would hang on each replica until this time has passed.
+fn begin_slow_evaluation(world: &mut World<'_>, time: Time) -> (u64, [usize; 3]) {
     let (id, hosts) = begin_database(world);
     // Under a paused planner, a new leader needs a move, which waits for the state machine.
     set_paused(world, false);
-    let hangs = Defect::new(Hook::Answer, FailureMode::Hangs, world.now() + 20 * SECOND);
+    let hangs = Defect::new(Hook::Answer, FailureMode::Hangs, world.now() + time);
     hosts
         .iter()
         .for_each(|&at| world.cluster.machines[at].add_defect(hangs));
@@ -168,6 +172,31 @@ pub(super) fn an_endless_evaluation_stops_one_replica_although_the_leader_moves(
     let hangs = |at| world.has_problem(at, |it| matches!(it, Problem::MachineHanging { .. }));
     assert_eq!(hosts.map(hangs), [true, false, false]);
     assert_eq!(leader_of(world, id), Some(hosts[1]));
+}
+
+pub(super) fn an_endless_evaluation_stops_one_replica_despite_an_election(world: &mut World<'_>) {
+    let (_, hosts) = begin_endless_evaluation(world);
+    world.pass(SECOND / 4);
+    let outage = [3, 8][world.dice.position(2)] * SECOND;
+    (world.cluster.network).isolate(hosts[0], world.cluster.now + outage);
+    wait_for_failure(world);
+    world.pass(6 * SECOND);
+    // The planner may have removed the first replica meanwhile, although its evaluation goes on.
+    let hangs = |at| world.has_problem(at, |it| matches!(it, Problem::MachineHanging { .. }));
+    assert_eq!([hosts[1], hosts[2]].map(hangs), [false, false]);
+}
+
+pub(super) fn a_slow_evaluation_is_repeated_after_an_election(world: &mut World<'_>) {
+    let (_, hosts) = begin_slow_evaluation(world, SECOND);
+    world.pass(SECOND / 4);
+    (world.cluster.network).isolate(hosts[0], world.cluster.now + 2 * SECOND);
+    // A request that the host gives up would end after four seconds.
+    world.wait_until(
+        "the request waits for its time limit",
+        7 * SECOND / 2,
+        |it| !it.is_calling("write"),
+    );
+    assert_eq!(responses(world), 1);
 }
 
 fn break_evaluations(world: &mut World<'_>, hosts: &[usize]) {

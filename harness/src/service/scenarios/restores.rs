@@ -36,7 +36,7 @@ fn back_up(world: &mut World<'_>) -> Rc<BackupFile> {
 }
 
 /// Makes a backup, and deletes all placed groups. Returns their names.
-fn lose_groups(world: &mut World<'_>) -> (Rc<BackupFile>, Vec<String>) {
+pub(super) fn lose_groups(world: &mut World<'_>) -> (Rc<BackupFile>, Vec<String>) {
     let (file, known) = (back_up(world), world.operator.placed.known.clone());
     for (&id, it) in &known {
         world.operate(|operator, console| operator.delete_placed(console, 0, id, it.name.clone()));
@@ -48,7 +48,7 @@ fn lose_groups(world: &mut World<'_>) -> (Rc<BackupFile>, Vec<String>) {
 }
 
 /// Repeats the call if the disk of a simulated state machine is full.
-fn restore(world: &mut World<'_>, at: usize, file: &Rc<BackupFile>) -> Restored {
+pub(super) fn restore(world: &mut World<'_>, at: usize, file: &Rc<BackupFile>) -> Restored {
     let limit = world.now() + 30 * SECOND;
     loop {
         let file = Rc::clone(file);
@@ -68,7 +68,7 @@ fn find(world: &mut World<'_>, at: usize, name: &str) -> Result<PlacedHandle, Pl
     })
 }
 
-fn check_restored(world: &mut World<'_>, at: usize, names: &[String]) {
+pub(super) fn check_restored(world: &mut World<'_>, at: usize, names: &[String]) {
     let groups = names.iter().map(|it| (it.clone(), 3)).collect();
     world.check(|checks, view| checks.process(view, Record::Restored(groups)));
     for name in names {

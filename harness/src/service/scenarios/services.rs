@@ -6,7 +6,7 @@ use almadia_host::{OpenError, Problem, ReplicaError, State};
 
 use crate::service::checks::MAX_OFFSET;
 use crate::service::cluster::{FIRST, SECOND, Signal, name};
-use crate::service::code::ProgramBug;
+use crate::service::code::{ProgramBug, TIMER_DELAY};
 use crate::service::operator::Operator;
 use crate::service::world::{World, stick_timers};
 
@@ -70,6 +70,19 @@ pub(super) fn a_replica_with_other_replies_stops(world: &mut World<'_>) {
 
 pub(super) fn a_replica_with_another_state_stops(world: &mut World<'_>) {
     diverged_replica_stops(world, ProgramBug::State);
+}
+
+pub(super) fn timers_do_not_wait_for_a_tick(world: &mut World<'_>) {
+    (world.cluster.config.job_time, world.cluster.network.latency) = (50, 50);
+    let leader = world.wait_until_healthy();
+    TIMER_DELAY.set(None);
+    let mut delays = Vec::new();
+    while delays.len() < 20 {
+        write_for(world, leader, 1);
+        world.pass(SECOND / 77);
+        delays.extend(TIMER_DELAY.take());
+    }
+    assert!(delays.iter().all(|it| it.as_millis() <= 5), "{delays:?}");
 }
 
 pub(super) fn stuck_timer_is_reported(world: &mut World<'_>) {

@@ -34,6 +34,8 @@ scenarios! {
     databases::transactions_outlast_splits_and_leaders: Placement, BOTH;
     databases::an_endless_evaluation_fails_its_request: Placement, BOTH;
     databases::an_endless_evaluation_stops_one_replica_although_the_leader_moves: Placement, BOTH;
+    databases::an_endless_evaluation_stops_one_replica_despite_an_election: Placement, BOTH;
+    databases::a_slow_evaluation_is_repeated_after_an_election: Placement, BOTH;
     databases::a_leader_with_a_broken_engine_is_replaced_each_time: Placement, BOTH;
     databases::errors_on_all_replicas_move_the_leader_only_at_first: Placement, BOTH;
     databases::a_full_queue_asks_for_the_transactions_that_it_has_dropped: Placement, BOTH;
@@ -50,6 +52,7 @@ scenarios! {
     disk_space::a_full_host_does_not_get_the_same_data_again_and_again: Placement, ALL;
     disk_space::deleted_groups_keep_no_memory: Placement, ALL;
     disk_space::a_move_to_a_host_with_a_full_log_ends: Placement, MEMORY;
+    distance::procedures_work_across_regions: Placement, ALL;
     flapping::a_host_with_a_flapping_link_waits_ever_longer_for_leaders: Placement, BOTH;
     flapping::a_host_that_keeps_crashing_waits_ever_longer_for_leaders: Placement, BOTH;
     flapping::a_host_that_waits_to_join_puts_nobody_on_probation: Hosts(3), BOTH;
@@ -208,6 +211,7 @@ scenarios! {
     services::replicas_that_all_differ_continue: Services(Upgrade::None), SERVICE;
     services::late_clock_does_not_stop_the_time: Services(Upgrade::None), SERVICE;
     services::first_command_has_the_version_of_the_programs: Services(Upgrade::None), SERVICE;
+    services::timers_do_not_wait_for_a_tick: Services(Upgrade::None), SERVICE;
     services::stuck_timer_is_reported: Services(Upgrade::None), SERVICE;
     services::idle_services_outlive_a_host: Services(Upgrade::None), SERVICE;
     services::old_program_is_refused: Services(Upgrade::Declared), SERVICE;

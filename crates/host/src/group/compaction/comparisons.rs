@@ -26,8 +26,6 @@ struct Planned {
     due: Tick,
     /// The duration of its trial encoding.
     ticks: f64,
-    /// Whether it was due while its group slept.
-    has_slept: bool,
 }
 
 #[derive(Default)]
@@ -48,12 +46,7 @@ impl Comparisons {
         let saving = &mut group.saving;
         if saving.is_uncompared && !mem::replace(&mut saving.awaits_comparison, true) {
             let (key, due) = (group.key(), now + COMPARISON_DELAY_TICKS);
-            self.planned.push_back(Planned {
-                key,
-                due,
-                ticks,
-                has_slept: false,
-            });
+            self.planned.push_back(Planned { key, due, ticks });
         }
     }
 
@@ -69,8 +62,9 @@ impl Comparisons {
         while self.next <= now {
             // The sleepers go first. Their rate is limited, and busy groups are always due.
             let may_wake = self.sleepers_paid_until <= now + PROMPT_SLEEPERS * SLEEPER_TICKS;
+            let has_slept = may_wake && !self.sleeping.is_empty();
             let queue = match self.planned.front() {
-                _ if may_wake && !self.sleeping.is_empty() => &mut self.sleeping,
+                _ if has_slept => &mut self.sleeping,
                 Some(first) if first.due <= now => &mut self.planned,
                 Some(_) | None => break,
             };
@@ -80,30 +74,28 @@ impl Comparisons {
             if queue.is_empty() {
                 queue.shrink_to_fit();
             }
-            self.begin(planned, groups, may_wake, is_finalized);
+            let key = planned.key;
+            if let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) {
+                match has_slept {
+                    true => group.saving.awaits_waking = false,
+                    false => group.saving.awaits_comparison = false,
+                }
+                self.begin(planned, groups, may_wake, is_finalized);
+            }
         }
     }
 
     /// Begins a comparison that is due, postpones it, or drops it.
     fn begin(&mut self, planned: Planned, groups: &mut Groups, may_wake: bool, is_finalized: bool) {
         let (Planned { key, ticks, .. }, now) = (planned, groups.now());
-        let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
+        let is_needed = |it: &&mut RunningGroup| it.saving.is_uncompared && it.leads_comparisons();
+        let Some(group) = groups.get_mut(key.group).filter(is_needed) else {
             return;
         };
-        match planned.has_slept {
-            true => group.saving.awaits_waking = false,
-            false => group.saving.awaits_comparison = false,
-        }
-        if !group.saving.is_uncompared || !group.leads_comparisons() {
-            return;
-        }
         let is_asleep = group.raft.is_asleep();
         if is_asleep && !may_wake {
             let is_new = !mem::replace(&mut group.saving.awaits_waking, true);
-            return self.sleeping.extend(is_new.then_some(Planned {
-                has_slept: true,
-                ..planned
-            }));
+            return self.sleeping.extend(is_new.then_some(planned));
         }
         if !group.may_compare_states() || !(group.is_service || is_finalized) {
             // A replica is behind or has another version, which usually passes.

@@ -252,8 +252,12 @@ impl Compaction {
                 let applier = Arc::clone(&group.applier);
                 let reasons = self.replacement_reasons(group);
                 // The job reports its progress through the monitor. A state above this size is
-                // streamed instead of being encoded in memory.
-                let monitor = EncodingMonitor::streaming(self.settings.limits.large_state_bytes);
+                // streamed instead of being encoded in memory. One that was large last time need
+                // not find that out again.
+                let monitor = EncodingMonitor::streaming(match self.is_large(id) {
+                    true => 0,
+                    false => self.settings.limits.large_state_bytes,
+                });
                 // The save also tests the encoding, so the state needs no separate trial.
                 group.saving.is_untried = false;
                 let queue = match group.service() {

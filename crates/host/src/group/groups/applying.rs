@@ -26,7 +26,7 @@ use crate::machine::{
     Answerer, Applied, Applier, ApplyScope, Caller, CheckKind, MachineReport, StateSummary, Task,
     answer,
 };
-use crate::membership::{CATALOG, ReplicaKey};
+use crate::membership::ReplicaKey;
 use crate::storage::Storage;
 use crate::transport::Transport;
 use crate::tuning::APPLY_PERIOD;
@@ -127,8 +127,7 @@ impl Applying {
         group.handed = last.map_or(group.handed, |it| it.index);
         let restores = tasks.iter().any(|it| matches!(it, Task::Restore(_)));
         // No further task follows those of a group that has fallen asleep.
-        let is_urgent =
-            mem::take(&mut group.raft.has_urgent_entry) || restores || group.id() == CATALOG;
+        let is_urgent = mem::take(&mut group.raft.has_urgent_entry) || restores;
         let can_wait = group.is_passive_follower() && !is_urgent && !group.raft.is_asleep();
         if can_wait && (tasks.is_empty() || group.can_apply_late()) {
             for task in tasks.drain(..) {

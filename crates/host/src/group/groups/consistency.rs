@@ -4,6 +4,7 @@
 //! [`Checks`](crate::service::consistency::Checks) keeps the knowledge of each group. This module
 //! passes notes and results to it, and acts on its conclusions.
 
+use std::io::Read;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -252,12 +253,12 @@ impl Groups {
         storage: &mut Storage,
         transport: &mut Transport,
     ) {
-        let clock = ClockSample::of(&self.view.settings, self.view.instant).clock;
-        if let Some(group) = current(&mut self.view.running, id, self.view.now) {
-            group.tick_checks(clock, id != FIRST_GROUP, hosts);
+        if current(&mut self.view.running, id, self.view.now).is_some() {
+            self.tick_checks(id, hosts, storage, transport);
+        }
+        if let Some(group) = self.view.running.get_mut(&id) {
             // The next tick decides whether the group can sleep.
             group.is_checking = true;
-            self.act_on_checks(id, storage, transport);
         }
     }
 
@@ -385,10 +386,8 @@ impl Groups {
                 let (steps, start) = (&monitor.steps, (worker.now)());
                 if is_decoded && !is_chosen {
                     let mut bytes = Vec::new();
-                    let read = copy.and_then(|it| {
-                        applier.read_copy(it, steps, &mut |it| bytes.extend_from_slice(it))
-                    });
-                    let items = read.inspect_err(warn).map(|()| Items::single(last, bytes));
+                    let read = copy.and_then(|mut it| it.read_to_end(&mut bytes));
+                    let items = read.inspect_err(warn).map(|_| Items::single(last, bytes));
                     return (worker.report)(GroupDone::State(key, last, items.ok()));
                 }
                 let hashes = copy

@@ -215,6 +215,7 @@ impl Groups {
         let batch_bytes = storage.batch.size_bytes();
         let OutputBuffers { pool, work } = &mut self.buffers;
         let ready_loop = group.raft.with_buffers(pool, |raft| {
+            raft.hasten_member_change(hosts);
             raft.ready_loop(&mut storage.batch, &mut plan.room, work)
         });
         if let Err(error) = ready_loop {

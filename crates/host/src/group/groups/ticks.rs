@@ -240,7 +240,7 @@ impl Groups {
     }
 
     /// Passes a tick to the consistency checks of a group, and acts on the outcome.
-    fn tick_checks(
+    pub(super) fn tick_checks(
         &mut self,
         id: GroupId,
         hosts: &Liveness,

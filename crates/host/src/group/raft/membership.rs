@@ -13,7 +13,7 @@ use almadia::{MemberChange, NodeId, Progress, RoleKind, Term};
 use super::Group;
 use crate::log::Files;
 use crate::membership::{
-    Goal, HostId, LeaderView, Member, Members, NO_ROLES, ReplicaId, Roles, Step, Wanted,
+    Goal, HostId, LeaderView, Liveness, Member, Members, NO_ROLES, ReplicaId, Roles, Step, Wanted,
     known_host, naming,
 };
 use crate::tuning::RECENT_TICKS;
@@ -37,6 +37,8 @@ pub(super) struct Roster {
     roles: Option<Arc<Roles>>,
     /// Whether a step towards the wanted members can have become possible since the last tick.
     pub(super) has_news: bool,
+    /// The last term in which such a step was a transfer of the leadership.
+    transfer_term: Term,
     /// The number of the last `Ready` that has committed the reset of a recovery, until its commit
     /// index is durable.
     pub(super) unstored_reset: Option<u64>,
@@ -53,6 +55,7 @@ impl Roster {
             renamed: None,
             roles: None,
             has_news: false,
+            transfer_term: Term(0),
             unstored_reset: None,
         }
     }
@@ -231,38 +234,42 @@ impl<F: Files> Group<F> {
         self.peers
             .tick(self.node.membership(), self.node.commit_index(), self.now);
         self.roster.has_news = false;
-        // A leader that has to leave hands over in the middle of a move. Its successor only waits to
-        // learn which members run, and knows that as soon as all have answered.
-        if !self.peers.are_known() && self.is_moving() && self.have_all_answered() {
-            self.peers.all_have_answered();
-        }
-        match self.next_member_step() {
-            // If this is refused, the next tick tries it again.
-            Some(Step::Change(change)) => drop(self.node.propose_conf_change("", change)),
-            Some(Step::Transfer(to)) if self.is_placed() => {
-                self.hand_over(to, "the placement wants the peer to lead")
-            }
-            Some(Step::Transfer(to)) => self.hand_over(to, "it is going to lose its vote"),
-            None => {}
-        }
+        self.take_member_step(true);
     }
 
     /// Takes the next step of a move, or of a change of the members, without waiting for a tick.
     ///
-    /// This is safe, because a step has the same conditions as at a tick. Two steps do wait for one.
-    /// Only a tick notes whether the host of a new learner is healthy, and writes must get their turn
-    /// after a transfer that has failed.
-    pub(super) fn continue_member_change(&mut self) {
-        // A new name shows only when it is applied, so its step would be repeated.
-        if self.node.role() != RoleKind::Leader || self.roster.renamed.is_some() {
-            return;
-        }
+    /// This is safe, because a step has the same conditions as at a tick. Only the first transfer
+    /// of a term begins here, because writes must get their turn after one that has failed.
+    pub(crate) fn hasten_member_change(&mut self, hosts: &Liveness) {
         let is_changing = self.is_moving() || self.roster.has_news && !self.is_placed();
-        let mut learners = self.node.membership().learners().iter();
-        if is_changing && learners.all(|&it| self.peers.has_listed(it)) {
-            if let Some(Step::Change(change)) = self.next_member_step() {
-                drop(self.node.propose_conf_change("", change));
+        // A new name shows only when it is applied, so its step would be repeated.
+        if is_changing && self.node.role() == RoleKind::Leader && self.roster.renamed.is_none() {
+            self.peers.list(self.node.membership(), self.now);
+            self.note_ineligible_hosts(hosts);
+            self.take_member_step(self.roster.transfer_term != self.node.current_term());
+        }
+    }
+
+    fn take_member_step(&mut self, may_transfer: bool) {
+        // A new leader only waits to learn which members run, and knows that as soon as all have
+        // answered. Without a move or a shutdown, the wait keeps leaders from changing too often.
+        let is_urgent = || self.is_moving() || self.eligibility.is_leaving;
+        if !self.peers.are_known() && is_urgent() && self.have_all_answered() {
+            self.peers.end_wait(self.node.commit_index());
+        }
+        match self.next_member_step() {
+            // If this is refused, the next tick tries it again.
+            Some(Step::Change(change)) => drop(self.node.propose_conf_change("", change)),
+            Some(Step::Transfer(to)) if may_transfer => {
+                self.roster.transfer_term = self.node.current_term();
+                let reason = match self.is_placed() {
+                    true => "the placement wants the peer to lead",
+                    false => "it is going to lose its vote",
+                };
+                self.hand_over(to, reason);
             }
+            Some(Step::Transfer(_)) | None => {}
         }
     }
 

@@ -52,7 +52,6 @@ impl<F: Files> Group<F> {
         if let Some(mut earlier) = self.work.take() {
             work.append(&mut earlier);
         }
-        self.continue_member_change();
         loop {
             self.send_writes(work, room);
             self.request_read_index();
@@ -206,7 +205,7 @@ impl<F: Files> Group<F> {
         }
         for entry in ready.committed_entries.iter().flatten() {
             if let Payload::Data(data) = &entry.payload {
-                self.has_urgent_entry |= !is_write(data);
+                self.has_urgent_entry |= self.is_for_engine(is_write(data));
                 if let Some(reset) = reset_in(data) {
                     has_reset = true;
                     self.apply_reset(&reset, entry.id)?;
@@ -220,7 +219,9 @@ impl<F: Files> Group<F> {
                 // If this leader fails before the others know the change, they may need members
                 // that are gone.
                 self.broadcast_commits();
-                self.peers.forget_former(self.node.membership());
+                if self.node.role() == RoleKind::Leader {
+                    self.peers.list(self.node.membership(), self.now);
+                }
                 (self.roster.has_news, self.has_urgent_entry) = (true, true);
             }
         }

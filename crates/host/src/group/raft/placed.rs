@@ -72,6 +72,7 @@ impl<F: Files> Group<F> {
         let has_changed = self.split() != directed.split;
         self.placed.get_or_insert_default().directed = directed;
         if has_changed {
+            self.node.storage_mut().last_split = self.node.commit_index();
             // A frozen group skips writes.
             self.send_again();
             // The skipped write may have carried the initial state of a service, so the next one

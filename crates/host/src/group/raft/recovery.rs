@@ -101,6 +101,16 @@ impl<F: Files> Group<F> {
         self.node.tick_many(1)
     }
 
+    /// Lets the only voter after a recovery campaign, as soon as its reset is durable. No other
+    /// replica can lead, so it has nothing to wait for. The node itself waits for any lease.
+    pub(super) fn lead_after_recovery(&mut self) {
+        let term = self.node.current_term().0;
+        let is_reset = term > 0 && term == self.recovery_term() && self.pipeline.is_empty();
+        if is_reset && self.node.membership().voters() == [self.node.id()] {
+            self.campaign();
+        }
+    }
+
     /// Replaces the members with those in the committed entry of a recovery. This replica may then
     /// start elections again.
     pub(super) fn apply_reset(&mut self, reset: &Reset, entry: LogId) -> Result<(), Halted> {

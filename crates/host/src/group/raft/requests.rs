@@ -319,7 +319,7 @@ impl<F: Files> Group<F> {
 
     /// Takes the commands of callers on another host, if this node is the leader. The writes wait
     /// until [`ready_loop`](Self::ready_loop) has room for them. Other commands are appended at
-    /// once. On a full disk, writes are dropped: their hosts know of it, and retry soon or fail them.
+    /// once.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
         self.wake_for_request();
         // The leader itself sends the results of routed writes.
@@ -336,7 +336,7 @@ impl<F: Files> Group<F> {
             };
             if !is_write(&command) {
                 drop(self.node.propose("", command));
-            } else if !self.disks.is_full {
+            } else {
                 let forwarded = self.writing.forwarded.get_or_insert_default();
                 forwarded.commands.push(id, command);
             }
@@ -352,6 +352,14 @@ impl<F: Files> Group<F> {
             .get_or_insert_default()
             .commands
             .push(id, entry);
+    }
+
+    /// Drops the writes of other hosts, because the disk stays full. These hosts fail them, or send
+    /// them again when it has room.
+    pub(crate) fn drop_forwarded_writes(&mut self) {
+        if let Some(forwarded) = &mut self.writing.forwarded {
+            forwarded.commands.retain(|_| false);
+        }
     }
 
     pub(crate) fn has_forwarded_writes(&self) -> bool {

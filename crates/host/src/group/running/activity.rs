@@ -44,6 +44,7 @@ pub(crate) enum TickPause {
 }
 
 /// Which ticks of the engine a group has had, and which ones it gets.
+#[derive(Debug)]
 pub(in crate::group) struct TickState {
     /// The tick of the engine up to which the clock of the group has advanced.
     pub(super) ticked: Tick,

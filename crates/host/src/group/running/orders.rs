@@ -9,7 +9,7 @@ use crate::group::proposals::WriteNumber;
 use crate::log::GroupId;
 use crate::machine::RequestId;
 use crate::membership::{
-    CATALOG, ClusterChange, Directive, Features, HostId, Member, NamesChange, ReplicaId, Target,
+    ClusterChange, Directive, Features, HostId, Member, NamesChange, ReplicaId, Target,
 };
 use crate::transport::{Frame, Transport};
 use crate::tuning::ELECTION_TICKS;
@@ -27,8 +27,7 @@ impl RunningGroup {
     /// Sends a command of the engine through the log, with retries like a caller's write. Returns
     /// the number of the write, or `None` if too many earlier ones are unfinished.
     pub(crate) fn propose(&mut self, command: OwnCommand<'_>) -> Option<WriteNumber> {
-        // Other hosts act on these commands, and a caller waits for that.
-        if self.id() == CATALOG || !matches!(command, OwnCommand::Write(_)) {
+        if (self.raft).is_for_engine(matches!(command, OwnCommand::Write(_))) {
             self.raft.broadcast_commits();
         }
         let number = match command {

@@ -43,13 +43,13 @@ impl<M: Machine> Replica<M> {
 
     /// Makes a copy of another group the initial state of this one, with `replicas` as its members.
     /// For a split, `child` is the id of this group. The copy must then come from the time in which
-    /// the parent was frozen for this split.
+    /// the parent was frozen for this split. Returns whether the copy had entries after its snapshot.
     pub(crate) fn begin_with_copy(
         &mut self,
         mut from: impl Read,
         replicas: ConfState,
         child: Option<GroupId>,
-    ) -> Result<(), ReplicaError> {
+    ) -> Result<bool, ReplicaError> {
         let (has_entries, mut from) = Self::detect_backup(&mut from)?;
         if has_entries {
             // This backup is a snapshot with entries. After they are applied, only the state
@@ -63,7 +63,7 @@ impl<M: Machine> Replica<M> {
                 owner: self.owner,
                 ..ReplicatedState::default()
             };
-            return Ok(());
+            return Ok(true);
         }
         let mut copied = ReplicatedState::default();
         copied.read(&mut from)?;
@@ -89,6 +89,6 @@ impl<M: Machine> Replica<M> {
         if child.is_none() {
             self.machine.leave_cluster();
         }
-        Ok(())
+        Ok(false)
     }
 }

@@ -3,13 +3,14 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use almadia::{ConfState, Config, LogIndex};
+use almadia::{ConfState, Config, LogIndex, Payload};
 
 use super::*;
 use crate::clock::Tick;
 use crate::group::raft::Work;
 use crate::log::{Batch, Directory, GroupId, Log, Options};
 use crate::machine::results::Origin;
+use crate::machine::{LogCommand, RequestId, Task, request_id};
 use crate::membership::{HostId, ReplicaId};
 use crate::storage::group::GroupStorage;
 
@@ -296,4 +297,34 @@ fn a_host_gets_its_leaders_back_only_when_it_has_caught_up() {
         leader.skip(2);
         assert_eq!(leader.sleep_as_leader(&hosts).is_some(), is_behind);
     }
+}
+
+#[test]
+fn forwarded_writes_keep_their_order_while_the_disk_is_full_for_a_moment() {
+    let me = NodeId::new(1).unwrap();
+    let mut group = open(me, ConfState::of_voters([me]));
+    group.campaign();
+    let mut committed = Vec::new();
+    for (number, is_full) in (0..).zip([false, false, false, true, true, false, false]) {
+        let origin = Origin {
+            replica: 2,
+            start: 1,
+        };
+        let (id, chunk) = (RequestId { origin, number }, &mut bytes::BytesMut::new());
+        group.set_disk_full(is_full);
+        group.forward(vec![LogCommand::write_in(None, chunk, id, 0, b"x")]);
+        let work = group.write_work();
+        for task in work.tasks {
+            let Task::Apply(runs) = task else { continue };
+            let data = runs.iter().flatten().filter_map(|it| match &it.payload {
+                Payload::Data(data) => request_id(data),
+                Payload::Change(_) => None,
+            });
+            committed.extend(data.map(|it| it.number));
+        }
+        work.written
+            .into_iter()
+            .for_each(|it| drop(group.written(it)));
+    }
+    assert!(committed.ends_with(&[2, 3, 4, 5]), "{committed:?}");
 }
