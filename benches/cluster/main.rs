@@ -7,7 +7,7 @@
 //! in memory, and etcd in its database on the disk. If the program `etcd` is not installed, only
 //! the hosts are measured.
 //!
-//! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `rates`,
+//! Without names, it runs `writers`, `services`, `groups` and `idle`. `openraft`, `rates`,
 //! `snapshots`, `state`, `many`, `busy`, `floor`, `servers`, `overload`, `tenants`, `placement` and
 //! `growth` take minutes each.
 
@@ -96,9 +96,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     if is_wanted("writers") || is_named("openraft") {
         compare(directory.path(), is_named("openraft"))?;
     }
-    if is_wanted("reads") {
-        measure_reads(directory.path())?;
-    }
     if is_wanted("services") {
         typed::compare(directory.path())?;
     }
@@ -182,24 +179,6 @@ fn compare(directory: &Path, has_openraft: bool) -> Result<(), Box<dyn Error>> {
         }
         println!();
     }
-    Ok(())
-}
-
-fn measure_reads(directory: &Path) -> Result<(), Box<dyn Error>> {
-    let mut hosts = Hosts::start(directory)?;
-    hosts.answer(0, "lead 0")?;
-    for (place, at) in [("the leader", 0), ("a follower", 1)] {
-        for readers in [1, 64] {
-            let line = format!("read {readers} {at}");
-            let rounds = (0..3).map(|_| hosts.measure_line(&line));
-            let report = Report::median_of(rounds.collect::<Result<_, _>>()?);
-            let (speed, latency) = (report.per_second(), report.latency(50));
-            println!(
-                "{readers} readers on {place}: {speed:.0} reads/s, median latency {latency} µs"
-            );
-        }
-    }
-    println!();
     Ok(())
 }
 

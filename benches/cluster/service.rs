@@ -44,7 +44,7 @@ impl StateMachine for Values {
 }
 
 /// Answers each line of the input with one line. `lead BYTES` makes this host the leader, with so
-/// much ballast in its snapshots. `term` returns the term. `read READERS HOST`, `rate WRITES BYTES`
+/// much ballast in its snapshots. `term` returns the term. `rate WRITES BYTES`
 /// and a [`Load`] return the latencies of one round.
 pub(crate) fn serve(
     directory: &str,
@@ -75,15 +75,6 @@ pub(crate) fn serve(
                 let (host, command) = (host.clone(), Bytes::from(vec![7; bytes.parse()?]));
                 let write = async move || host.write(command.clone()).await.expect("the host runs");
                 runtime.block_on(writers::run_at(rate, write))
-            }
-            ["read", readers, at] => {
-                let is_here = cluster[at.parse::<usize>()?] == address;
-                let reader = |_| {
-                    let host = host.clone();
-                    async move || host.read(|_| ()).await.expect("the host runs")
-                };
-                let readers = 0..if is_here { readers.parse()? } else { 0 };
-                runtime.block_on(writers::run(readers.map(reader).collect()))
             }
             _ => {
                 let load = Load::parse(&line).ok_or("an unknown load")?;

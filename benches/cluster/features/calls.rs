@@ -55,6 +55,20 @@ async fn ask_thread() -> Duration {
     each_of(200_000, 256, ask).await
 }
 
+async fn report_queries<T>(
+    case: &str,
+    query: impl AsyncFn(usize) -> T,
+    (trips, ask): (Duration, Duration),
+) {
+    report(case, 1, median_of(2000, &query).await, trips);
+    report(
+        case,
+        256,
+        each_of(200_000, 256, &query).await,
+        ask + trips / 256,
+    );
+}
+
 /// Linearizable queries. The leader needs one round trip, and another host two. With 256 callers,
 /// the time is that for each query. They share the round trips, but each one has to reach the host.
 pub(crate) async fn queries() {
@@ -62,33 +76,11 @@ pub(crate) async fn queries() {
     let mut cluster = Cluster::with_placement().await;
     let shards = cluster.shard("queried").await;
     for (host, role) in [(0, "leader"), (1, "follower")] {
-        let floor = trip * (host as u32 + 1);
+        let floors = (trip * (host as u32 + 1), ask);
         let first = async |_| cluster[host].query(Question::Count).await.unwrap();
-        report(
-            &format!("query-{role}"),
-            1,
-            median_of(2000, first).await,
-            floor,
-        );
-        report(
-            &format!("query-{role}"),
-            256,
-            each_of(200_000, 256, first).await,
-            ask + floor / 256,
-        );
+        report_queries(&format!("query-{role}"), first, floors).await;
         let placed = async |_| shards[host].query(Question::Count).await.unwrap();
-        report(
-            &format!("query-placed-{role}"),
-            1,
-            median_of(2000, placed).await,
-            floor,
-        );
-        report(
-            &format!("query-placed-{role}"),
-            256,
-            each_of(200_000, 256, placed).await,
-            ask + floor / 256,
-        );
+        report_queries(&format!("query-placed-{role}"), placed, floors).await;
     }
     cluster.stop_all().await;
 }

@@ -8,9 +8,6 @@ use crate::http::http;
 use crate::store::Order;
 use crate::timing::{each_of, median, median_of, pause, report, sizes, time, time_blocking, until};
 
-/// With more groups, a restore would take more than a minute.
-const MAX_RESTORED_GROUPS: usize = 1000;
-
 pub(crate) async fn groups() {
     for groups in sizes(&[10, 1000, 10_000]) {
         let mut cluster = Cluster::with_placement().await;
@@ -25,9 +22,7 @@ pub(crate) async fn groups() {
         let file = backup(&cluster, groups);
         members(&mut cluster, groups).await;
         cluster.stop_all().await;
-        if groups <= MAX_RESTORED_GROUPS {
-            restore(&file, groups).await;
-        }
+        restore(&file, groups).await;
     }
 }
 

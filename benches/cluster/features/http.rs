@@ -16,25 +16,45 @@ use crate::timing::{median, median_of, report, time_blocking, until};
 const CALLER_TOKEN: &str = "the-token-of-the-caller-in-this-benchmark";
 const TOKEN: &str = "the-token-of-the-operator-in-this-benchmark";
 
-/// Returns the median time of a GET on a connection that stays open.
-fn get(address: &str, path: &str) -> Duration {
-    let mut stream = BufReader::new(TcpStream::connect(address).unwrap());
-    let request =
-        format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {TOKEN}\r\n\r\n");
-    let mut exchange = || {
-        stream.get_mut().write_all(request.as_bytes()).unwrap();
-        let lines = (&mut stream).lines().map(|it| it.unwrap().to_lowercase());
+/// A connection that stays open. Unlike a library, it adds almost nothing to the times.
+pub(crate) struct Connection(BufReader<TcpStream>);
+
+impl Connection {
+    pub(crate) fn open(address: &str) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
+        stream.set_nodelay(true).unwrap();
+        Self(BufReader::new(stream))
+    }
+
+    /// `target` has the method and the path.
+    pub(crate) fn request(&self, target: &str, body: &str) -> String {
+        let (host, length) = (self.0.get_ref().peer_addr().unwrap(), body.len());
+        format!(
+            "{target} HTTP/1.1\r\nHost: {host}\r\nAuthorization: Bearer {TOKEN}\r\n\
+             Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
+        )
+    }
+
+    /// Returns the body of the response.
+    pub(crate) fn exchange(&mut self, request: &str) -> String {
+        self.0.get_mut().write_all(request.as_bytes()).unwrap();
+        let lines = (&mut self.0).lines().map(|it| it.unwrap().to_lowercase());
         let head = Vec::from_iter(lines.take_while(|it| !it.is_empty()));
-        assert!(head[0].contains("200"), "{path}: {}", head[0]);
-        let length = head
+        assert!(head[0].contains("200"), "{request}: {}", head[0]);
+        let mut lengths = head
             .iter()
-            .find_map(|it| it.strip_prefix("content-length: "))
-            .unwrap();
-        stream
-            .read_exact(&mut vec![0; length.parse().unwrap()])
-            .unwrap();
-    };
-    median((0..51).map(|_| time_blocking(&mut exchange)))
+            .filter_map(|it| it.strip_prefix("content-length: "));
+        let mut body = vec![0; lengths.next().unwrap().parse().unwrap()];
+        self.0.read_exact(&mut body).unwrap();
+        String::from_utf8(body).unwrap()
+    }
+}
+
+/// Returns the median time of a GET.
+fn get(address: &str, path: &str) -> Duration {
+    let mut connection = Connection::open(address);
+    let request = connection.request(&format!("GET {path}"), "");
+    median((0..51).map(|_| time_blocking(|| connection.exchange(&request))))
 }
 
 /// The floor of a request is one to a route that does nothing, plus the work of the group.

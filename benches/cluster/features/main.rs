@@ -13,11 +13,14 @@
 //! All hosts have default settings, and share one process, one disk and the loopback address. Their
 //! directories are below `TMPDIR`, and are removed after each case.
 //! `FEATURE_SIZE` replaces the sizes of most cases by one number, of bytes or of items.
-//! The case `groups` also times `almadiactl`, if the variable `ALMADIACTL` names that program.
+//! The case `groups` also times `almadiactl`, if the variable `ALMADIACTL` names that program. The
+//! case `store` builds `almadia-store`, unless `ALMADIA_STORE` names it.
 
 mod bulk;
 mod calls;
 mod cluster;
+mod database;
+mod drop_in;
 mod floor;
 mod groups;
 mod http;
@@ -50,6 +53,8 @@ const CASES: &[(&str, Case)] = &[
     ("splits", || Box::pin(ranges::splits())),
     ("recovery", || Box::pin(groups::recovery())),
     ("tls", || Box::pin(calls::tls())),
+    ("store", || Box::pin(database::database())),
+    ("drop-in", || Box::pin(async { drop_in::drop_in() })),
     ("core", || Box::pin(async { node::core() })),
 ];
 
