@@ -298,10 +298,7 @@ impl Engine {
             // This host is the third one between two that cannot reach each other. It forwards only
             // what comes directly from its origin.
             Relay::Via(origin, to, _) => {
-                if origin != from {
-                    return;
-                }
-                if let Some(to) = to.non_zero() {
+                if let Some(to) = to.non_zero().filter(|_| origin == from) {
                     self.transport.send(to, relay.to_frame(id));
                 }
             }
