@@ -188,9 +188,10 @@ pub(crate) struct Reply<E: Edition> {
 
 /// Some commands have enough bytes to be packed.
 fn memo_of(id: u64, action: Action) -> Vec<u8> {
-    match action {
-        Action::Add(amount) if amount % 4 == 0 => id.to_le_bytes().repeat(8),
-        _ => Vec::new(),
+    if matches!(action, Action::Add(amount) if amount % 4 == 0) {
+        id.to_le_bytes().repeat(8)
+    } else {
+        Vec::new()
     }
 }
 
