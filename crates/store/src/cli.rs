@@ -24,6 +24,7 @@ use crate::tls::ClientTls;
 mod backup;
 mod files;
 mod formats;
+mod importer;
 mod output;
 mod regions;
 mod salvage;
@@ -44,9 +45,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const ANOTHER_MAY: [i64; 3] = [UNAVAILABLE, -32001, -32004];
 /// The code of a call that had no effect.
 const UNAVAILABLE: i64 = -32000;
-
-/// The code of a numbered write that a region refuses, usually because it does not know the client.
-const OUT_OF_SEQUENCE: i64 = -32003;
 
 /// A node has refused a call, and no other node would accept it.
 #[derive(Debug, Error)]

@@ -129,6 +129,60 @@ fn swallow_calls() -> (String, mpsc::Receiver<Value>) {
 }
 
 #[tokio::test]
+async fn an_import_reaches_all_regions_and_keeps_the_order_of_each_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(dir.path()).await;
+    let (node, file) = (cluster.nodes[0].client.clone(), dir.path().join("keys.csv"));
+    let path = file.to_str().unwrap();
+    said(&node, &["put", "0000", "first"]);
+    let mut client = cluster.client(0, Duration::from_secs(60));
+    for key in ["0300", "0301", "0750"] {
+        client
+            .call("cluster.split", json!({ "key": key }))
+            .await
+            .unwrap();
+    }
+    let import = |rows: &[(usize, &str)], options: &[&str]| {
+        let rows = rows
+            .iter()
+            .map(|(key, value)| format!("{key:04},{value}\n"));
+        std::fs::write(&file, format!("key,value\n{}", String::from_iter(rows))).unwrap();
+        cli(&node, &[&["import", path], options].concat())
+    };
+    let shuffled = |value| (0..900).map(move |it| (it * 7 % 900, value));
+    let thirds = shuffled("old")
+        .chain(shuffled("a"))
+        .filter(|it| it.0 % 3 == 0);
+    assert!(import(&Vec::from_iter(thirds), &[]).status.success());
+    let mut rows = Vec::from_iter(shuffled("b").chain(shuffled("late")));
+    let kept = import(&rows, &["--keep-existing"]);
+    assert!(kept.stderr.ends_with(b"600 keys set\n"), "{kept:?}");
+    let expect = |value: &dyn Fn(usize) -> &'static str| {
+        let exported = said(&node, &["export", "--format", "jsonl", "-"]);
+        let found = exported.lines().map(|it| it.parse::<Value>().unwrap());
+        let expected = (0..900).map(|it| json!({ "key": format!("{it:04}"), "value": value(it) }));
+        assert!(found.eq(expected), "{exported}");
+    };
+    expect(&|key| if key % 3 == 0 { "a" } else { "b" });
+
+    let large = "v".repeat(2 << 20);
+    rows[1000].1 = &large;
+    let reason = String::from_utf8(import(&rows, &[]).stderr).unwrap();
+    assert!(
+        reason.contains("line 1002: the values are too large"),
+        "{reason}"
+    );
+    expect(&|key| {
+        if key % 7 == 0 && key < 700 {
+            "late"
+        } else {
+            "b"
+        }
+    });
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
 async fn a_late_write_of_an_import_overwrites_no_newer_value() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(dir.path()).await;
@@ -159,9 +213,13 @@ async fn a_late_write_of_an_import_overwrites_no_newer_value() {
             &["import", file.to_str().unwrap()],
         );
         let late = calls.try_recv().unwrap()["params"].take();
-        let refusal = client.call("put", late).await.unwrap_err();
-        assert!(refusal.to_string().contains("-32003"), "{refusal}");
         assert_eq!(said(&node, &["get", "fruit"]), "pear\n");
+        said(&node, &["put", "fruit", "plum"]);
+        // The last batch of the import gets its stored result, and an earlier one is refused.
+        if let Err(refusal) = client.call("batch", late).await {
+            assert!(refusal.to_string().contains("-32003"), "{refusal}");
+        }
+        assert_eq!(said(&node, &["get", "fruit"]), "plum\n");
     }
     cluster.stop_all().await;
 }

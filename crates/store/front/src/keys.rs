@@ -185,6 +185,15 @@ pub fn check_writes(writes: &[Write]) -> Result<(), ServiceError> {
             } => length(expected).max(length(value)),
         };
     }
+    check_values(bytes)
+}
+
+/// Checks the total length of the values of one write.
+///
+/// # Errors
+///
+/// If they are too long.
+pub fn check_values(bytes: usize) -> Result<(), ServiceError> {
     match bytes > MAX_VALUE {
         true => Err(ServiceError::Invalid(format!(
             "the values are too large: they have {bytes} bytes, and the maximum for one write is {MAX_VALUE} bytes"

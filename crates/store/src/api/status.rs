@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use almadia_host::Status;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
 
 use crate::database::{Database, Route, are_whole, group_in};
@@ -30,6 +32,7 @@ pub(super) async fn status(database: &Database) -> Value {
             show(&route.range.start).into(),
             route.range.end.as_ref().map(show).into(),
         );
+        json["start_base64"] = BASE64.encode(&route.range.start).into();
         if let Some(group) = route
             .placed()
             .and_then(|it| group_in(report.as_ref()?, it.name()))

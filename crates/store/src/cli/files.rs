@@ -10,24 +10,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base64::Engine as _;
+use almadia_store_front::keys::{check_key, check_values};
 use clap::Args;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use serde_json::json;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
 use super::formats::{Format, Row, Writer, rows};
+use super::importer::{Importer, bytes_of};
 use super::output::{about, is_stream, open_stream, replace};
-use super::{
-    ANSWER_TIMEOUT, BASE64, Nodes, OUT_OF_SEQUENCE, Refused, decode, is_done, new_client, page_of,
-};
+use super::{ANSWER_TIMEOUT, Nodes, decode, page_of};
 use crate::Failure;
 
 /// The number of keys that an export reads with each request.
 const PAGE: usize = 1_000;
-/// The number of keys that an import writes at the same time.
+/// The number of batches that an import writes at the same time.
 const WRITERS: usize = 16;
+/// The size of the rows that an import has read, but not written yet.
+const WAITING_BYTES: usize = 32 << 20;
 /// The time between two reports about the progress.
 const REPORT: Duration = Duration::from_secs(2);
 
@@ -134,31 +136,32 @@ pub(super) async fn import(
     let (progress, mut senders) = (Arc::new(Mutex::new(Progress::new())), Vec::new());
     let mut writers = JoinSet::new();
     for _ in 0..WRITERS {
-        let (sender, mut rows) = mpsc::channel(WRITERS);
+        let (sender, mut receiver) = mpsc::unbounded_channel();
         senders.push(sender);
-        let mut importer = Importer {
-            nodes: nodes.again(ANSWER_TIMEOUT),
-            client: new_client(),
-            sequence: 1,
-        };
+        let mut importer = Importer::new(nodes.again(ANSWER_TIMEOUT), keeps_existing);
         let progress = Arc::clone(&progress);
         writers.spawn(async move {
-            while let Some(row) = rows.recv().await {
-                let is_set = importer
-                    .put(&row, keeps_existing || row.is_salvaged)
-                    .await?;
-                progress.lock().add(usize::from(is_set));
+            let mut waiting = Vec::new();
+            while receiver.recv_many(&mut waiting, usize::MAX).await > 0 {
+                let (rows, _memory): (Vec<Row>, Vec<_>) = waiting.drain(..).unzip();
+                importer.set(rows, |keys| progress.lock().add(keys)).await?;
             }
             Ok(())
         });
     }
+    let (memory, runtime) = (Arc::new(Semaphore::new(WAITING_BYTES)), Handle::current());
     writers.spawn_blocking(move || {
         for row in rows(format, input)? {
             let row: Row = row?;
+            // The writers sort their rows, so they could not stop exactly at an invalid one.
+            let checked = check_key(&row.key).and_then(|()| check_values(row.value.len()));
+            checked.map_err(|error| format!("line {}: {error}", row.line))?;
+            let bytes = u32::try_from(bytes_of(&row))?;
+            let permit = runtime.block_on(Arc::clone(&memory).acquire_many_owned(bytes))?;
             // If a key occurs twice, the last value has to win. So one writer receives both rows.
             let writer = crc32fast::hash(&row.key) as usize % WRITERS;
             // A writer ends early only after an error of its own.
-            if senders[writer].blocking_send(row).is_err() {
+            if senders[writer].send((row, permit)).is_err() {
                 break;
             }
         }
@@ -167,46 +170,4 @@ pub(super) async fn import(
     let ended: Vec<Result<(), Failure>> = writers.join_all().await;
     eprintln!("{} keys set", progress.lock().rows);
     ended.into_iter().collect()
-}
-
-/// One writer of an import. It numbers its writes, because a node that has not answered can still
-/// apply one later, over a newer value.
-///
-/// Invariant: no row has the number 1, which even a region that has forgotten the client accepts.
-struct Importer {
-    nodes: Nodes,
-    client: String,
-    /// The number of the last row.
-    sequence: u64,
-}
-
-impl Importer {
-    /// Returns whether the key was set.
-    async fn put(&mut self, row: &Row, keeps_existing: bool) -> Result<bool, Failure> {
-        let result = self
-            .write(if keeps_existing { "cas" } else { "put" }, row)
-            .await;
-        let is_set = result.and_then(|it| match keeps_existing && it["done"] == false {
-            true => Ok(false),
-            false => is_done(&it).map(|()| true),
-        });
-        Ok(is_set.map_err(|error| format!("line {}: {error}", row.line))?)
-    }
-
-    async fn write(&mut self, method: &str, row: &Row) -> Result<Value, Failure> {
-        self.sequence += 1;
-        let (client, key) = (&self.client, BASE64.encode(&row.key));
-        let numbered = |sequence: u64| json!({ "key": key, "encoding": "base64", "client": client, "sequence": sequence });
-        let mut params = numbered(self.sequence);
-        params["value"] = BASE64.encode(&row.value).into();
-        let is_unknown = |it: &Refused| it.code == OUT_OF_SEQUENCE;
-        match self.nodes.call(method, &params).await {
-            Err(error) if error.downcast_ref().is_some_and(is_unknown) => {}
-            result => return result,
-        }
-        // A `cas` without values changes no key, but the region then knows the client. If this
-        // fails, the next call shows it.
-        drop(self.nodes.call("cas", &numbered(1)).await);
-        self.nodes.call(method, &params).await
-    }
 }
