@@ -172,7 +172,10 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             let lacking = listing.lacking(&leaders);
             let is_available = listing.is_available(&leaders);
             if is_available || is_partial || !self.saved.is_empty() {
-                self.catch_up(&leaders).await?;
+                // The cut has to wait, and the hosts could remove entries meanwhile.
+                if !lacking.is_empty() {
+                    self.catch_up(&leaders).await?;
+                }
                 self.copy(&listing, &leaders).await?;
             }
             let unreadable = listing
@@ -503,8 +506,9 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
     /// and saves the entries up to them. Returns the summary, or `None` if the caller must retry.
     /// With `skips`, leaves out groups that are leaderless, splitting or unreadable.
     async fn try_consistent_cut(&mut self, skips: bool) -> BackupResult<Option<BackupSummary>> {
-        let leaders = self.find_leaders().await?;
-        self.catch_up(&leaders).await?;
+        // The entries come afterwards. On a full link, each fetch before the cut would leave more to
+        // fetch.
+        self.find_leaders().await?;
         let before = self.list().await?;
         // A silent host would use up the time for which writes may wait. Each cut pauses under a
         // new random session. `Begin` pauses the writes, and `End` reports the positions and

@@ -245,10 +245,7 @@ impl<F: Files> Group<F> {
     /// If the storage cannot be read.
     pub(crate) fn tick(&mut self, ticks: u32, hosts: &Liveness) -> Result<bool, Halted> {
         self.now += u64::from(ticks);
-        let is_leader_full = self.node.leader().is_some_and(|it| hosts.is_full(it));
-        if std::mem::replace(&mut self.disks.is_leader_full, is_leader_full) && !is_leader_full {
-            self.send_again();
-        }
+        self.disks.is_leader_full = self.node.leader().is_some_and(|it| hosts.is_full(it));
         if self.awaits_disk() || !self.is_due(hosts) {
             return Ok(false);
         }

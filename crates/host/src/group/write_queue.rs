@@ -3,7 +3,7 @@
 //! **Invariant:** the queue drops no write for which a caller waits. Its host would only notice
 //! that after a long timeout, and its later writes would overtake it. The admission control of each
 //! host limits these writes. The queue drops those whose callers have given up, as soon as they
-//! take much memory. The one exception is a leader that cannot hand over, and whose disk stays full.
+//! take much memory.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -53,21 +53,17 @@ impl WriteQueue {
         Some(command)
     }
 
-    /// Drops the writes before the oldest unfinished one of their host, which each write names.
+    /// Drops the writes before the oldest unfinished one of their host, which each write names. The
+    /// entry of a transaction stays, because its latches are only released when it is applied.
     fn drop_abandoned(&mut self) {
         let mut oldest = BTreeMap::<u64, (u32, u64)>::new();
         for it in self.commands.iter().filter_map(|(_, it)| Decoded::of(it)) {
             let known = oldest.entry(it.id.origin.replica).or_default();
             *known = (it.id.origin.start, it.oldest).max(*known);
         }
-        self.retain(|id| oldest.get(&id.origin.replica) <= Some(&(id.origin.start, id.number)));
-    }
-
-    /// Drops the writes that are not wanted. The entry of a transaction stays, because its latches
-    /// are only released when it is applied.
-    pub(crate) fn retain(&mut self, is_wanted: impl Fn(RequestId) -> bool) {
         self.commands.retain(|(id, command)| {
-            let stays = is_wanted(*id) || is_transaction_entry(command);
+            let is_wanted = oldest.get(&id.origin.replica) <= Some(&(id.origin.start, id.number));
+            let stays = is_wanted || is_transaction_entry(command);
             if !stays {
                 self.bytes -= command.len();
                 self.ids.remove(id);

@@ -143,10 +143,6 @@ impl Engine {
             Frame::Needed(id, voters) => life_cycle.learn_needed(id, voters),
             Frame::Ineligible(id) => _ = groups.get_mut(id).map(|it| it.note_ineligible(from)),
             Frame::Alive(keepalive) => {
-                // A host with a full disk has dropped calls.
-                if neighbors.hosts.is_host_full(from) && !keepalive.is_disk_full {
-                    self.placement.router.suspect(from);
-                }
                 let can_lead_again = neighbors.note_keepalive(from, keepalive);
                 if can_lead_again {
                     self.offer_leadership(from);

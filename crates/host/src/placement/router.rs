@@ -354,7 +354,7 @@ impl Router {
             let Some(route) = self.routes.get_mut(&id) else {
                 continue;
             };
-            // A leader with a full disk drops commands without a sign.
+            // A leader of release 0.1 drops commands without a sign while its disk is full.
             let leader = route
                 .leader
                 .map(ReplicaId::host)

@@ -22,6 +22,7 @@
 //! The leader drops requests while its queue is full. When half of the queue is free again, it asks
 //! their hosts to retry.
 
+mod gaps;
 mod latches;
 mod plain_writes;
 mod slow_requests;
@@ -36,6 +37,7 @@ use almadia::LogIndex;
 use bytes::Bytes;
 use metrics::counter;
 
+use self::gaps::Gaps;
 use self::latches::Latches;
 use self::plain_writes::PlainWrites;
 use self::slow_requests::{SlowRequests, SlowVerdict};
@@ -137,6 +139,7 @@ pub(crate) struct Transactions {
     tables: BTreeMap<GroupId, Table>,
     /// For each group with a full queue, the hosts whose requests it has dropped.
     turned_away: BTreeMap<GroupId, BTreeSet<HostId>>,
+    gaps: Gaps,
     slow: SlowRequests,
     event_log: EventLog,
     pub(crate) jobs: Jobs<Evaluated>,
@@ -178,6 +181,7 @@ impl Transactions {
         Self {
             tables: BTreeMap::new(),
             turned_away: BTreeMap::new(),
+            gaps: Gaps::default(),
             slow: SlowRequests::default(),
             event_log,
             jobs: Jobs::new(),
@@ -225,9 +229,9 @@ impl Transactions {
         }
     }
 
-    /// Queues requests of transactions for a group that this host leads. Drops them if the disk or
-    /// the queue is full, and their hosts then retry. Returns `None` if no job was started, which
-    /// is not an error.
+    /// Queues requests of transactions for a group that this host leads. Drops them if the queue is
+    /// full, and `tick` asks for them when there is room. Returns `None` if no job was started,
+    /// which is not an error.
     fn add(
         &mut self,
         id: GroupId,
@@ -237,7 +241,7 @@ impl Transactions {
     ) -> Option<()> {
         // This only drops an outdated table, so that the requests get one of the current period.
         self.table(id, groups);
-        let group = groups.get(id).filter(|it| !it.is_disk_full())?;
+        let group = groups.get(id)?;
         let period = leading_period(group)?;
         let kind = reconciler.kind_of(reconciler.metadata_of(id)?)?;
         let table = self
@@ -256,8 +260,9 @@ impl Transactions {
             // would take all room from those that wait.
             let is_full = table.request_bytes >= limit || self.turned_away.contains_key(&id);
             let share = is_full.then_some(limit / RESERVED_QUEUE_PARTS);
-            let host = request.id.origin.replica_id().host();
-            if !table.add(request, keys, group.committed(), share) {
+            let (host, request_id) = (request.id.origin.replica_id().host(), request.id);
+            let add = || table.add(request, keys, group.committed(), share);
+            if !self.gaps.add_in_order(id, request_id, add) {
                 situation("a full queue drops a transaction", true);
                 self.turned_away.entry(id).or_default().insert(host);
             }
@@ -356,6 +361,8 @@ impl Transactions {
         for id in Vec::from_iter(self.tables.keys().copied()) {
             self.advance(id, groups);
         }
+        self.gaps
+            .retain(|id| groups.get(id).is_some_and(RunningGroup::is_leader));
         let half = groups.settings.limits.request_bytes / 2;
         self.turned_away.retain(|&id, hosts| {
             // The server informs the hosts of another leader.

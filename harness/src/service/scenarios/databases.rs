@@ -265,6 +265,27 @@ pub(super) fn a_full_queue_asks_for_the_transactions_that_it_has_dropped(world: 
     assert_eq!(responses(world), 40);
 }
 
+/// No replica can take over, and the connections work. So the host of the callers would not send a
+/// dropped call again for a minute.
+pub(super) fn calls_go_on_when_the_disks_have_room_again(world: &mut World<'_>) {
+    let (id, hosts) = begin_database(world);
+    let until = world.now() + 20 * SECOND;
+    for at in hosts {
+        world.cluster.machines[at].fill_disk(until);
+    }
+    let mut was_full = false;
+    while world.now() < until + SECOND {
+        execute(world, 0, id, 1);
+        world.write(0, id, 4 << 10);
+        world.pass(SECOND / 10);
+        was_full |= world.has_problem(hosts[0], |it| *it == Problem::DiskFull);
+    }
+    assert!(was_full, "the disk does not fill");
+    world.wait_until("a dropped call waits", 15 * SECOND, |it| {
+        !it.is_calling("write")
+    });
+}
+
 /// One request of machine 0 waits behind a crowd, while its later ones get their responses.
 pub(super) fn a_waiting_transaction_lets_no_position_grow(world: &mut World<'_>) {
     world.cluster.config.limits.unreleased_bytes = 256;

@@ -263,6 +263,30 @@ pub(super) fn leaders_return_after_the_backlog_is_applied(world: &mut World<'_>)
     );
 }
 
+/// The entries until its cut share the link with the writes, so a late cut makes the backup long.
+pub(super) fn a_backup_ends_beside_a_full_link(world: &mut World<'_>) {
+    let mut callers = with_limited_links(world);
+    callers.run(2 * CAPACITY, 5 * SECOND);
+    let start = callers.world.now();
+    let backup = callers
+        .world
+        .call_on(1, "backup beside writes", |it| async move {
+            it.back_up_cluster(&mut Vec::new(), false).await
+        });
+    let mut result = None;
+    while result.is_none() && callers.world.now() < start + 120 * SECOND {
+        callers.run(2 * CAPACITY, SECOND);
+        result = backup.take();
+    }
+    callers.expect(
+        (callers.world.now() - start) / SECOND,
+        ..120,
+        "s for a backup",
+    );
+    assert!(matches!(result, Some(Ok(_))), "{result:?}");
+    callers.pass(TIMEOUT + SECOND);
+}
+
 pub(super) fn a_backup_works_across_regions(world: &mut World<'_>) {
     let callers = Callers::new(world);
     callers.world.cluster.network.latency = 150 * MILLISECOND;

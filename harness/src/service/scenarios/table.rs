@@ -32,6 +32,7 @@ scenarios! {
     databases::a_fenced_write_on_a_failed_host_asks_for_no_upgrade: Placement, MEMORY;
     databases::a_split_outdates_a_fence: Placement, ALL;
     databases::transactions_outlast_splits_and_leaders: Placement, BOTH;
+    databases::calls_go_on_when_the_disks_have_room_again: Placement, BOTH;
     databases::an_endless_evaluation_fails_its_request: Placement, BOTH;
     databases::an_endless_evaluation_stops_one_replica_although_the_leader_moves: Placement, BOTH;
     databases::an_endless_evaluation_stops_one_replica_despite_an_election: Placement, BOTH;
@@ -99,6 +100,7 @@ scenarios! {
     load::leaders_stay_on_equally_slow_disks: Load, MEMORY;
     load::leaders_leave_a_slow_disk_and_stay_away: Load, MEMORY;
     load::leaders_return_after_the_backlog_is_applied: Load, MEMORY;
+    load::a_backup_ends_beside_a_full_link: Load, MEMORY;
     load::a_backup_works_across_regions: Load, MEMORY;
     load::groups_sleep_beside_a_full_disk: Load, MEMORY;
     load::the_goodput_returns_after_an_outage_under_overload: Load, MEMORY;

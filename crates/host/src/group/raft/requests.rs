@@ -354,14 +354,6 @@ impl<F: Files> Group<F> {
             .push(id, entry);
     }
 
-    /// Drops the writes of other hosts, because the disk stays full. These hosts fail them, or send
-    /// them again when it has room.
-    pub(crate) fn drop_forwarded_writes(&mut self) {
-        if let Some(forwarded) = &mut self.writing.forwarded {
-            forwarded.commands.retain(|_| false);
-        }
-    }
-
     pub(crate) fn has_forwarded_writes(&self) -> bool {
         let forwarded = self.writing.forwarded.as_ref();
         forwarded.is_some_and(|it| !it.commands.is_empty())
@@ -497,13 +489,9 @@ impl<F: Files> Group<F> {
             || self.has_split_completion()
     }
 
-    /// Returns whether writes of this host or of other hosts have no result yet.
+    /// Returns whether writes of this host or of other hosts have no result yet. Those of other
+    /// hosts do not count while the disk is full, because their callers may have left long ago.
     pub(crate) fn has_writes(&self) -> bool {
-        !self.writing.writes.is_empty()
-            || self
-                .writing
-                .forwarded
-                .as_ref()
-                .is_some_and(|it| !it.is_empty())
+        !self.writing.writes.is_empty() || self.has_forwarded_writes() && !self.disks.is_full
     }
 }

@@ -197,10 +197,6 @@ impl RunningGroup {
         self.raft.split()
     }
 
-    pub(crate) fn is_disk_full(&self) -> bool {
-        self.raft.is_disk_full()
-    }
-
     /// Returns whether the group accepts no writes because of an unfinished split.
     pub(crate) fn is_frozen(&self) -> bool {
         self.raft.frozen().is_some()

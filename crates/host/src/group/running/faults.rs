@@ -233,7 +233,6 @@ impl RunningGroup {
         if is_long_full {
             // The remaining writes may have to wait for a long time.
             self.applier.callers.fail(WriteError::DiskHasFilled);
-            self.raft.drop_forwarded_writes();
         }
         // A follower with a full disk stores no new entries, so its reads may never reach their
         // index.
