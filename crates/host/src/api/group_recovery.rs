@@ -54,7 +54,16 @@ impl Placement {
                     .map(|(id, _)| (id, context.view.catalog.with_only(id)))
             });
             let (id, catalog) = found.await??;
-            recover_group(&mut self.client.clone(), catalog, &lost).await?;
+            let recovered = recover_group(&mut self.client.clone(), catalog, &lost).await;
+            if matches!(recovered, Err(PlacementError::Recovery(_))) {
+                // A deletion takes the replicas away, which looks like the work of a rival.
+                self.client.try_sync_catalog().await?;
+                let is_deleted = (self.client).inspect(move |it| it.view.catalog.get(id).is_none());
+                if is_deleted.await? {
+                    return Err(PlacementError::NoSuchGroup(name.to_owned()));
+                }
+            }
+            recovered?;
             planted!(RecoveryUnawaited => return Ok(()));
             // Without a retirement in the catalog, each retry would begin the wait again, and a
             // short timeout could never succeed.

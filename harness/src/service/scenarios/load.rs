@@ -280,7 +280,7 @@ pub(super) fn a_backup_ends_beside_a_full_link(world: &mut World<'_>) {
     }
     callers.expect(
         (callers.world.now() - start) / SECOND,
-        ..120,
+        ..=8,
         "s for a backup",
     );
     assert!(matches!(result, Some(Ok(_))), "{result:?}");

@@ -33,6 +33,8 @@ pub(super) struct Versions {
     replicas: SortedMap<String, KindReplicas>,
     kinds: SortedMap<String, KindVersion>,
     programs: SortedMap<String, Program>,
+    /// Until the first review, `programs` would show version 1 for each kind, and no pin.
+    is_reviewed: bool,
 }
 
 impl Versions {
@@ -106,9 +108,10 @@ impl Reconciler {
         storage: &Storage,
     ) {
         let now = groups.now();
-        if now % PLAN_TICKS != 0 || !catalog.is_usable() {
+        if self.versions.is_reviewed && now % PLAN_TICKS != 0 || !catalog.is_usable() {
             return;
         }
+        self.versions.is_reviewed = true;
         let head = &catalog.view.catalog.head;
         // A scan visits all local replicas, so its interval grows with their number.
         let limits = &groups.settings.limits;
@@ -168,8 +171,9 @@ impl Reconciler {
         }
     }
 
-    /// Returns the programs for the profile of this host.
+    /// Returns the programs for the profile of this host. Call `review_versions` first.
     pub(crate) const fn programs(&self) -> &SortedMap<String, Program> {
+        assert!(self.versions.is_reviewed, "the programs are not known yet");
         &self.versions.programs
     }
 
