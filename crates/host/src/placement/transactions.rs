@@ -729,6 +729,7 @@ impl Evaluator {
                         Err(error) => {
                             let error = shorten(&error.to_string());
                             EvaluationOutcome::Failed(FailedEvaluation {
+                                id: request.id,
                                 response: Evaluation::failure(&error).response.into(),
                                 request: crc32fast::hash(request.content()),
                                 error,

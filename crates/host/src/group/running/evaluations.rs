@@ -14,12 +14,14 @@ use bytes::Bytes;
 
 use super::RunningGroup;
 use crate::clock::Tick;
-use crate::machine::{Applied, fenced_output};
+use crate::machine::{Applied, Origin, RequestId, fenced_output};
+use crate::small::SortedMap;
 use crate::status::problem::{Operation, Problem};
 use crate::tuning::{FAILING_EVALUATIONS, FAILING_TICKS, MAX_SUSPICION_FACTOR};
 
 /// An error or a panic of `evaluate`.
 pub(crate) struct FailedEvaluation {
+    pub(crate) id: RequestId,
     pub(crate) error: String,
     /// The response for the caller, which the log contains too.
     pub(crate) response: Bytes,
@@ -57,11 +59,16 @@ struct Suspicion {
 pub(super) struct EvaluationHealth {
     run: Option<FailureRun>,
     suspicion: Option<Suspicion>,
+    /// The highest number of a request that has failed here. If the next leader gets such a request
+    /// again, its result is still the error of this replica.
+    last_failed: SortedMap<Origin, u64>,
 }
 
 impl EvaluationHealth {
     /// Notes a failure in this term. `first_ticks` is the time of a first suspicion.
     fn failed(&mut self, failure: FailedEvaluation, term: Term, first_ticks: u64, now: Tick) {
+        let last = self.last_failed.entry(failure.id.origin).or_default();
+        *last = failure.id.number.max(*last);
         let max_ticks = MAX_SUSPICION_FACTOR * first_ticks;
         let (since, count, has_several_requests) = self.run.take().map_or((now, 0, false), |it| {
             let is_other = it.last.request != failure.request;
@@ -106,7 +113,11 @@ impl EvaluationHealth {
         if suspicion.term < term {
             (suspicion.term, suspicion.is_shared) = (term, false);
         }
-        let results = writes.iter().filter_map(|it| it.result.clone());
+        let is_new = |it: &&Applied| self.last_failed.get(&it.id.origin) < Some(&it.id.number);
+        let results = writes
+            .iter()
+            .filter(is_new)
+            .filter_map(|it| it.result.clone());
         let mut responses = results.filter_map(fenced_output);
         suspicion.is_shared |= responses.any(|it| it == suspicion.cause.response);
     }
@@ -194,14 +205,23 @@ impl RunningGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::{Origin, RequestId, applied_result};
+    use crate::machine::applied_result;
     use crate::tuning::FIRST_SUSPICION_TICKS;
+
+    const fn id(number: u64) -> RequestId {
+        let origin = Origin {
+            replica: 1,
+            start: 1,
+        };
+        RequestId { origin, number }
+    }
 
     /// Lets one request fail at each tick from `start` on. Returns the end of the suspicion.
     fn fail(health: &mut EvaluationHealth, term: u64, start: u64) -> Option<u64> {
         let end = start + FAILING_TICKS;
         for now in (start..=end).map(Tick::after_start) {
             let failure = FailedEvaluation {
+                id: id(0),
                 error: "damaged".to_owned(),
                 response: "damaged".into(),
                 request: 7,
@@ -213,12 +233,8 @@ mod tests {
     }
 
     fn observe(health: &mut EvaluationHealth, term: u64, response: &str) {
-        let origin = Origin {
-            replica: 1,
-            start: 1,
-        };
         let write = Applied {
-            id: RequestId { origin, number: 0 },
+            id: id(1),
             result: Some(applied_result(response.as_bytes())),
         };
         health.observe(&[write], Term(term));
@@ -234,6 +250,15 @@ mod tests {
         assert_eq!(health.error(Tick::after_start(end - 1)), None);
         assert_eq!(fail(&mut health, 3, end), None);
         assert_eq!(health.error(Tick::after_start(end + FAILING_TICKS)), None);
+    }
+
+    #[test]
+    fn a_duplicate_of_a_failed_request_excuses_no_replica() {
+        let mut health = EvaluationHealth::default();
+        let end = fail(&mut health, 1, 0).unwrap();
+        let (id, result) = (id(0), Some(applied_result(b"damaged")));
+        health.observe(&[Applied { id, result }], Term(2));
+        assert!(health.error(Tick::after_start(end - 1)).is_some());
     }
 
     #[test]
