@@ -187,7 +187,9 @@ async fn a_late_write_of_an_import_overwrites_no_newer_value() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(dir.path()).await;
     let (node, file) = (cluster.nodes[0].client.clone(), dir.path().join("keys.csv"));
-    std::fs::write(&file, "key,value\nfruit,apple\nfruit,pear\n").unwrap();
+    // The first value fills a batch.
+    let apples = "apple".repeat(50_000);
+    std::fs::write(&file, format!("key,value\nfruit,{apples}\nfruit,pear\n")).unwrap();
     let mut client = cluster.client(0, Duration::from_secs(60));
     for has_forgotten_clients in [false, true] {
         if has_forgotten_clients {
@@ -213,13 +215,9 @@ async fn a_late_write_of_an_import_overwrites_no_newer_value() {
             &["import", file.to_str().unwrap()],
         );
         let late = calls.try_recv().unwrap()["params"].take();
+        let refusal = client.call("batch", late).await.unwrap_err();
+        assert!(refusal.to_string().contains("-32003"), "{refusal}");
         assert_eq!(said(&node, &["get", "fruit"]), "pear\n");
-        said(&node, &["put", "fruit", "plum"]);
-        // The last batch of the import gets its stored result, and an earlier one is refused.
-        if let Err(refusal) = client.call("batch", late).await {
-            assert!(refusal.to_string().contains("-32003"), "{refusal}");
-        }
-        assert_eq!(said(&node, &["get", "fruit"]), "plum\n");
     }
     cluster.stop_all().await;
 }

@@ -32,8 +32,7 @@ impl Engine {
     pub(super) fn continue_member_change(&mut self) {
         let (parts, groups) = (&mut self.placement, &self.groups);
         if groups.now() < self.expects_members_until && parts.catalog.is_enabled() {
-            let (catalog, reconciler) = (&mut parts.catalog, &mut parts.reconciler);
-            reconciler.review_versions(catalog, groups, &self.storage);
+            let (catalog, reconciler) = (&mut parts.catalog, &parts.reconciler);
             let changes =
                 (parts.coordinator).follow_members(catalog, reconciler, groups, &self.storage);
             changes

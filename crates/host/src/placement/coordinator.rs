@@ -326,7 +326,7 @@ impl Coordinator {
             zone: groups.settings.zone.clone(),
             kinds: reconciler.kinds.0.keys().cloned().collect(),
             is_nearly_full,
-            programs: reconciler.programs().clone(),
+            programs: reconciler.programs(groups.held_version),
             failing: reconciler.failing_kinds().collect(),
             ..Profile::default()
         };

@@ -22,13 +22,13 @@
 //! The leader drops requests while its queue is full. When half of the queue is free again, it asks
 //! their hosts to retry.
 
-mod gaps;
 mod latches;
 mod plain_writes;
 mod slow_requests;
+mod turned_away;
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
@@ -37,10 +37,10 @@ use almadia::LogIndex;
 use bytes::Bytes;
 use metrics::counter;
 
-use self::gaps::Gaps;
 use self::latches::Latches;
 use self::plain_writes::PlainWrites;
 use self::slow_requests::{SlowRequests, SlowVerdict};
+use self::turned_away::Gaps;
 use super::reconciler::Reconciler;
 use super::relay::{Relay, RelayOutbox, RpcId};
 use super::server::send_results;
@@ -137,9 +137,8 @@ pub(crate) struct Evaluated {
 
 pub(crate) struct Transactions {
     tables: BTreeMap<GroupId, Table>,
-    /// For each group with a full queue, the hosts whose requests it has dropped.
-    turned_away: BTreeMap<GroupId, BTreeSet<HostId>>,
-    gaps: Gaps,
+    /// These outlast a table, which ends with its last transaction.
+    turned_away: BTreeMap<GroupId, Gaps>,
     slow: SlowRequests,
     event_log: EventLog,
     pub(crate) jobs: Jobs<Evaluated>,
@@ -181,7 +180,6 @@ impl Transactions {
         Self {
             tables: BTreeMap::new(),
             turned_away: BTreeMap::new(),
-            gaps: Gaps::default(),
             slow: SlowRequests::default(),
             event_log,
             jobs: Jobs::new(),
@@ -258,13 +256,16 @@ impl Transactions {
             };
             // The queue stays closed until `tick` opens it. Otherwise the hosts that keep sending
             // would take all room from those that wait.
-            let is_full = table.request_bytes >= limit || self.turned_away.contains_key(&id);
+            let gaps = self.turned_away.get_mut(&id);
+            let is_closed = gaps.as_ref().is_some_and(|it| it.await_room());
+            let is_full = table.request_bytes >= limit || is_closed;
             let share = is_full.then_some(limit / RESERVED_QUEUE_PARTS);
-            let (host, request_id) = (request.id.origin.replica_id().host(), request.id);
-            let add = || table.add(request, keys, group.committed(), share);
-            if !self.gaps.add_in_order(id, request_id, add) {
+            let request_id = request.id;
+            let is_in_order = gaps.is_none_or(|it| it.admit(request_id));
+            if !(is_in_order && table.add(request, keys, group.committed(), share)) {
                 situation("a full queue drops a transaction", true);
-                self.turned_away.entry(id).or_default().insert(host);
+                let gaps = self.turned_away.entry(id).or_default();
+                gaps.note_dropped(request_id);
             }
         }
         self.advance(id, groups)
@@ -361,20 +362,19 @@ impl Transactions {
         for id in Vec::from_iter(self.tables.keys().copied()) {
             self.advance(id, groups);
         }
-        self.gaps
-            .retain(|id| groups.get(id).is_some_and(RunningGroup::is_leader));
         let half = groups.settings.limits.request_bytes / 2;
-        self.turned_away.retain(|&id, hosts| {
+        self.turned_away.retain(|&id, gaps| {
             // The server informs the hosts of another leader.
             let Some(group) = groups.get(id).filter(|it| it.is_leader()) else {
                 return false;
             };
-            let is_full = (self.tables.get(&id)).is_some_and(|it| it.request_bytes > half);
-            for &host in hosts.iter().filter(|_| !is_full) {
-                outbox.push_back((host, id, Relay::Dropped(group.replica_id())));
-                outbox.push_back((host, id, Relay::Leads(group.replica_id())));
+            if (self.tables.get(&id)).is_none_or(|it| it.request_bytes <= half) {
+                for host in gaps.ask(groups.now()) {
+                    outbox.push_back((host, id, Relay::Dropped(group.replica_id())));
+                    outbox.push_back((host, id, Relay::Leads(group.replica_id())));
+                }
             }
-            is_full
+            !gaps.is_empty()
         });
     }
 

@@ -2,6 +2,9 @@
 //!
 //! Owns the division of rows into batches, each for one region, and the numbers of these batches.
 
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
+
 use base64::Engine as _;
 use serde_json::{Value, json};
 
@@ -37,8 +40,8 @@ pub(super) struct Importer {
     client: String,
     /// The number of the last batch.
     sequence: u64,
-    /// The first keys of the regions, in order. If one is missing, a batch is only refused.
-    starts: Vec<Vec<u8>>,
+    /// The first keys of the regions. If one is missing, a batch is only refused.
+    starts: BTreeSet<Vec<u8>>,
     /// The most rows of the next batch. It is halved after a refusal, and doubled after a success.
     limit: usize,
 }
@@ -50,7 +53,7 @@ impl Importer {
             keeps_existing,
             client: new_client(),
             sequence: 1,
-            starts: Vec::new(),
+            starts: BTreeSet::new(),
             limit: usize::MAX,
         }
     }
@@ -94,8 +97,8 @@ impl Importer {
 
     /// Returns how many of these sorted rows form the next batch, which has at least one.
     fn next_length(&self, rows: &[Row]) -> usize {
-        let next = self.starts.partition_point(|it| *it <= rows[0].key);
-        let (end, mut bytes) = (self.starts.get(next), 0);
+        let later = (Excluded(&rows[0].key), Unbounded);
+        let (end, mut bytes) = (self.starts.range::<Vec<u8>, _>(later).next(), 0);
         let fitting = rows.iter().take(self.limit).take_while(|row| {
             bytes += bytes_of(row);
             bytes <= BATCH_BYTES && end.is_none_or(|it| row.key < *it)
@@ -109,8 +112,6 @@ impl Importer {
         let (status, known) = (status.unwrap_or_default(), self.starts.len());
         let regions = list(&status, "regions").unwrap_or_default().iter();
         (self.starts).extend(regions.filter_map(|it| decode(&it["start_base64"]).ok()));
-        self.starts.sort();
-        self.starts.dedup();
         self.starts.len() > known
     }
 

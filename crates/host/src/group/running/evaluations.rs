@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::RunningGroup;
 use crate::clock::Tick;
-use crate::machine::{Applied, Origin, RequestId, fenced_output};
+use crate::machine::{Applied, RequestId, fenced_output};
 use crate::small::SortedMap;
 use crate::status::problem::{Operation, Problem};
 use crate::tuning::{FAILING_EVALUATIONS, FAILING_TICKS, MAX_SUSPICION_FACTOR};
@@ -59,16 +59,16 @@ struct Suspicion {
 pub(super) struct EvaluationHealth {
     run: Option<FailureRun>,
     suspicion: Option<Suspicion>,
-    /// The highest number of a request that has failed here. If the next leader gets such a request
+    /// The latest request of each host that has failed here. If the next leader gets such a request
     /// again, its result is still the error of this replica.
-    last_failed: SortedMap<Origin, u64>,
+    last_failed: SortedMap<u64, RequestId>,
 }
 
 impl EvaluationHealth {
     /// Notes a failure in this term. `first_ticks` is the time of a first suspicion.
     fn failed(&mut self, failure: FailedEvaluation, term: Term, first_ticks: u64, now: Tick) {
-        let last = self.last_failed.entry(failure.id.origin).or_default();
-        *last = failure.id.number.max(*last);
+        let last = (self.last_failed.entry(failure.id.origin.replica)).or_insert(failure.id);
+        *last = failure.id.max(*last);
         let max_ticks = MAX_SUSPICION_FACTOR * first_ticks;
         let (since, count, has_several_requests) = self.run.take().map_or((now, 0, false), |it| {
             let is_other = it.last.request != failure.request;
@@ -113,7 +113,7 @@ impl EvaluationHealth {
         if suspicion.term < term {
             (suspicion.term, suspicion.is_shared) = (term, false);
         }
-        let is_new = |it: &&Applied| self.last_failed.get(&it.id.origin) < Some(&it.id.number);
+        let is_new = |it: &&Applied| self.last_failed.get(&it.id.origin.replica) < Some(&it.id);
         let results = writes
             .iter()
             .filter(is_new)
@@ -205,7 +205,7 @@ impl RunningGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::applied_result;
+    use crate::machine::{Origin, applied_result};
     use crate::tuning::FIRST_SUSPICION_TICKS;
 
     const fn id(number: u64) -> RequestId {

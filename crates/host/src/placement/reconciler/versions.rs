@@ -32,27 +32,8 @@ struct KindReplicas {
 pub(super) struct Versions {
     replicas: SortedMap<String, KindReplicas>,
     kinds: SortedMap<String, KindVersion>,
-    programs: SortedMap<String, Program>,
-    /// Until the first review, `programs` would show version 1 for each kind, and no pin.
-    is_reviewed: bool,
-}
-
-impl Versions {
-    /// Records for the profile of this host that no service may rise above `version`. `u32::MAX`
-    /// means that this host has no pin, and removes the entry.
-    ///
-    /// The pin is stored as the `Program` of the pseudo-kind `PIN_KEY`, because earlier releases
-    /// refuse a profile with a further field. They take this key for a kind that no host has. Only
-    /// the `version` of the entry matters. `ready: 1` is the neutral value, which lets no kind
-    /// rise.
-    fn set_pin(&mut self, version: u32) {
-        if version == u32::MAX {
-            self.programs.remove(PIN_KEY);
-        } else {
-            let pin = Program { version, ready: 1 };
-            self.programs.insert(PIN_KEY.to_owned(), pin);
-        }
-    }
+    /// The versions to which this host lets the kinds rise, if these are above 1.
+    ready: SortedMap<String, u32>,
 }
 
 /// Returns the hosts that keep a kind at its `current` version: those with an older program, or
@@ -108,15 +89,13 @@ impl Reconciler {
         storage: &Storage,
     ) {
         let now = groups.now();
-        if self.versions.is_reviewed && now % PLAN_TICKS != 0 || !catalog.is_usable() {
+        if now % PLAN_TICKS != 0 || !catalog.is_usable() {
             return;
         }
-        self.versions.is_reviewed = true;
         let head = &catalog.view.catalog.head;
         // A scan visits all local replicas, so its interval grows with their number.
         let limits = &groups.settings.limits;
         let may_scan = limits.is_time_for(self.incarnations.len(), PLAN_TICKS, now);
-        self.versions.set_pin(groups.held_version);
         let pins = head.pins().map(|(_, version)| version);
         let lowest_pin = pins.fold(groups.held_version, u32::min);
         for (name, own) in Vec::from_iter(self.kinds.services()) {
@@ -158,23 +137,30 @@ impl Reconciler {
             let have_reported = head
                 .programs_of(&name)
                 .all(|(_, program)| program.is_some());
-            let is_ready = has_read && have_reported && possible > current;
-            // Version 1 needs no entry, which keeps the profile readable for earlier releases.
-            if own > 1 {
-                let ready = if is_ready { possible } else { 1 };
-                let program = Program {
-                    version: own,
-                    ready,
-                };
-                self.versions.programs.insert(name, program);
+            if has_read && have_reported && possible > current {
+                self.versions.ready.insert(name, possible);
+            } else {
+                self.versions.ready.remove(&name);
             }
         }
     }
 
-    /// Returns the programs for the profile of this host. Call `review_versions` first.
-    pub(crate) const fn programs(&self) -> &SortedMap<String, Program> {
-        assert!(self.versions.is_reviewed, "the programs are not known yet");
-        &self.versions.programs
+    /// Returns the programs for the profile of this host, whose services may not rise above the
+    /// version `pin`. `u32::MAX` means that it has no pin.
+    ///
+    /// The pin is stored as the `Program` of the pseudo-kind `PIN_KEY`, because earlier releases
+    /// refuse a profile with a further field. They take this key for a kind that no host has. Only
+    /// the `version` of the entry matters. `ready: 1` is the neutral value, which lets no kind
+    /// rise.
+    pub(crate) fn programs(&self, pin: u32) -> SortedMap<String, Program> {
+        // Version 1 needs no entry, which keeps the profile readable for earlier releases.
+        let services = self.kinds.services().filter(|&(_, version)| version > 1);
+        let pin = (pin != u32::MAX).then(|| (PIN_KEY.to_owned(), pin));
+        let program = |(name, version)| {
+            let ready = self.versions.ready.get(&name).copied().unwrap_or(1);
+            (name, Program { version, ready })
+        };
+        services.chain(pin).map(program).collect()
     }
 
     /// Passes the allowed version of its kind to a running replica, if that kind is a service.
@@ -191,26 +177,23 @@ impl Reconciler {
     /// members for which the upgrade waits.
     pub(crate) fn notices(&self, catalog: &CatalogCopy) -> impl Iterator<Item = Notice> {
         let head = &catalog.view.catalog.head;
-        self.versions
-            .programs
-            .iter()
-            .filter_map(move |(name, own)| {
-                let allowed = self.versions.kinds.get(name)?.allowed;
-                let current = head.version_of(name).max(allowed);
-                if own.version <= current {
-                    return None;
-                }
-                let awaited = hosts_delaying_upgrade(head, name, current);
-                if awaited.is_empty() {
-                    return None;
-                }
-                Some(Notice::VersionWaits {
-                    of_kind: Some(name.clone()),
-                    members: awaited
-                        .into_iter()
-                        .map(|host| catalog.view.name(host))
-                        .collect(),
-                })
+        self.kinds.services().filter_map(move |(name, own)| {
+            let allowed = self.versions.kinds.get(&name)?.allowed;
+            let current = head.version_of(&name).max(allowed);
+            if own <= current {
+                return None;
+            }
+            let awaited = hosts_delaying_upgrade(head, &name, current);
+            if awaited.is_empty() {
+                return None;
+            }
+            Some(Notice::VersionWaits {
+                of_kind: Some(name),
+                members: awaited
+                    .into_iter()
+                    .map(|host| catalog.view.name(host))
+                    .collect(),
             })
+        })
     }
 }

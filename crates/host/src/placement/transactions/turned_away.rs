@@ -1,0 +1,119 @@
+//! The hosts whose requests a full queue has dropped. The leader asks them to retry when it has room.
+//!
+//! **Invariant:** after such a gap, the queue takes no request of that host until the host begins to
+//! send its requests again. It sends them in order, so a number that does not rise shows this.
+
+use std::collections::BTreeMap;
+
+use crate::clock::Tick;
+use crate::machine::{Origin, RequestId};
+use crate::membership::HostId;
+use crate::tuning::{ELECTION_TICKS, MAX_RETRY_TIMEOUT_TICKS};
+
+struct Gap {
+    /// The number of the last dropped request.
+    last: u64,
+    /// Whether a request was dropped after the host was last asked.
+    has_dropped: bool,
+    /// When the host was last asked, and the ticks until it may be asked again. Requests in flight
+    /// are dropped meanwhile, but its retry contains them. Only a host whose callers have all left
+    /// has nothing to retry, and has to be asked again for its next request.
+    asked: Option<(Tick, u64)>,
+}
+
+impl Gap {
+    /// Returns whether the host has to be asked now.
+    fn ask(&mut self, now: Tick) -> bool {
+        let pause = self.asked.map_or(0, |it| it.1);
+        let is_due = self.has_dropped && self.asked.is_none_or(|it| now - it.0 >= pause);
+        if is_due {
+            let pause = (2 * pause).clamp(ELECTION_TICKS, MAX_RETRY_TIMEOUT_TICKS);
+            (self.has_dropped, self.asked) = (false, Some((now, pause)));
+        }
+        is_due
+    }
+}
+
+/// The gaps of one group.
+#[derive(Default)]
+pub(super) struct Gaps(BTreeMap<Origin, Gap>);
+
+impl Gaps {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether a host still waits until the queue has room.
+    pub(super) fn await_room(&self) -> bool {
+        self.0.values().any(|it| it.asked.is_none())
+    }
+
+    /// Returns whether a request overtakes no dropped one. It then ends the gap of its host.
+    pub(super) fn admit(&mut self, request: RequestId) -> bool {
+        let gap = self.0.get(&request.origin);
+        let is_in_order = gap.is_none_or(|it| request.number <= it.last);
+        if is_in_order {
+            self.0.remove(&request.origin);
+        }
+        is_in_order
+    }
+
+    pub(super) fn note_dropped(&mut self, request: RequestId) {
+        let gap = Gap {
+            last: request.number,
+            has_dropped: true,
+            asked: self.0.get(&request.origin).and_then(|it| it.asked),
+        };
+        self.0.insert(request.origin, gap);
+    }
+
+    /// Returns the hosts that have to be asked for a retry now. Call this while the queue has room.
+    pub(super) fn ask(&mut self, now: Tick) -> impl Iterator<Item = HostId> {
+        let all = self.0.iter_mut();
+        all.filter_map(move |(origin, gap)| gap.ask(now).then(|| origin.replica_id().host()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn request(replica: u64, number: u64) -> RequestId {
+        let origin = Origin { replica, start: 1 };
+        RequestId { origin, number }
+    }
+
+    /// Offers a request to a queue with room.
+    fn offer(gaps: &mut Gaps, request: RequestId) -> bool {
+        let is_added = gaps.admit(request);
+        if !is_added {
+            gaps.note_dropped(request);
+        }
+        is_added
+    }
+
+    #[test]
+    fn no_request_overtakes_a_dropped_one() {
+        let gaps = &mut Gaps::default();
+        gaps.note_dropped(request(1, 1));
+        assert!(!offer(gaps, request(1, 2)) && !offer(gaps, request(1, 3)));
+        assert!(offer(gaps, request(2, 4)), "another host has no gap");
+        // The caller of the first dropped request has left.
+        assert!((2..=5).all(|number| offer(gaps, request(1, number))));
+        assert!(gaps.is_empty());
+    }
+
+    #[test]
+    fn requests_in_flight_cause_no_further_retry() {
+        let gaps = &mut Gaps::default();
+        gaps.note_dropped(request(1, 0));
+        assert!(gaps.await_room());
+        let asks = |&tick: &u64| {
+            assert!(!offer(gaps, request(1, tick + 1)));
+            gaps.ask(Tick::after_start(tick)).count() > 0
+        };
+        let asked = Vec::from_iter((0..2 * ELECTION_TICKS).filter(asks));
+        assert_eq!(asked, [0, ELECTION_TICKS]);
+        assert!(!gaps.await_room());
+    }
+}
