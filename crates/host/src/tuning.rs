@@ -712,6 +712,8 @@ pub(crate) const BACKUP_BATCH: usize = 1024;
 /// After this number of bytes, a backup fetches the new entries of the groups that it has copied. A
 /// log is usually four times as large.
 pub(crate) const BACKUP_CATCH_UP_BYTES: u64 = 64 << 20;
+/// It also fetches them each time that this number of consistent cuts has failed.
+pub(crate) const BACKUP_CATCH_UP_CUTS: usize = 8;
 
 /// The pause before the next attempt, and the number of consistent cuts that may fail.
 pub(crate) const BACKUP_RETRY_TICKS: u64 = 4;

@@ -25,8 +25,8 @@ use crate::recovery::{
 use crate::small::SortedMap;
 use crate::storage::EntryId;
 use crate::tuning::{
-    BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_RETRY_TICKS, BACKUP_SPLIT_TICKS,
-    BACKUP_START_TIMEOUT_TICKS, BACKUP_TICKS, MAX_CONSISTENT_CUTS, MAX_COPIES,
+    BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_CATCH_UP_CUTS, BACKUP_RETRY_TICKS,
+    BACKUP_SPLIT_TICKS, BACKUP_START_TIMEOUT_TICKS, BACKUP_TICKS, MAX_CONSISTENT_CUTS, MAX_COPIES,
 };
 
 /// How far a backup or a restore has come.
@@ -172,8 +172,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             let lacking = listing.lacking(&leaders);
             let is_available = listing.is_available(&leaders);
             if is_available || is_partial || !self.saved.is_empty() {
-                // The cut has to wait, and the hosts could remove entries meanwhile.
-                if !lacking.is_empty() {
+                // While the cut waits or keeps failing, the hosts could remove entries.
+                if !lacking.is_empty() || failed_cuts % BACKUP_CATCH_UP_CUTS == 0 {
                     self.catch_up(&leaders).await?;
                 }
                 self.copy(&listing, &leaders).await?;

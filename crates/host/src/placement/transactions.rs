@@ -261,7 +261,7 @@ impl Transactions {
             let is_full = table.request_bytes >= limit || is_closed;
             let share = is_full.then_some(limit / RESERVED_QUEUE_PARTS);
             let request_id = request.id;
-            let is_in_order = gaps.is_none_or(|it| it.admit(request_id));
+            let is_in_order = gaps.is_none_or(|it| it.admit(request_id, request.oldest));
             if !(is_in_order && table.add(request, keys, group.committed(), share)) {
                 situation("a full queue drops a transaction", true);
                 let gaps = self.turned_away.entry(id).or_default();
@@ -362,17 +362,16 @@ impl Transactions {
         for id in Vec::from_iter(self.tables.keys().copied()) {
             self.advance(id, groups);
         }
-        let half = groups.settings.limits.request_bytes / 2;
+        let limit = groups.settings.limits.request_bytes;
         self.turned_away.retain(|&id, gaps| {
             // The server informs the hosts of another leader.
             let Some(group) = groups.get(id).filter(|it| it.is_leader()) else {
                 return false;
             };
-            if (self.tables.get(&id)).is_none_or(|it| it.request_bytes <= half) {
-                for host in gaps.ask(groups.now()) {
-                    outbox.push_back((host, id, Relay::Dropped(group.replica_id())));
-                    outbox.push_back((host, id, Relay::Leads(group.replica_id())));
-                }
+            let bytes = self.tables.get(&id).map_or(0, |it| it.request_bytes);
+            for host in gaps.ask((bytes, limit), groups.now()) {
+                outbox.push_back((host, id, Relay::Dropped(group.replica_id())));
+                outbox.push_back((host, id, Relay::Leads(group.replica_id())));
             }
             !gaps.is_empty()
         });

@@ -150,7 +150,7 @@ pub(super) async fn import(
         });
     }
     let (memory, runtime) = (Arc::new(Semaphore::new(WAITING_BYTES)), Handle::current());
-    writers.spawn_blocking(move || {
+    let reader = tokio::task::spawn_blocking(move || {
         for row in rows(format, input)? {
             let row: Row = row?;
             // The writers sort their rows, so they could not stop exactly at an invalid one.
@@ -169,5 +169,7 @@ pub(super) async fn import(
     });
     let ended: Vec<Result<(), Failure>> = writers.join_all().await;
     eprintln!("{} keys set", progress.lock().rows);
-    ended.into_iter().collect()
+    // An invalid line promises that the earlier ones are written, so its error comes last.
+    let read = reader.await?;
+    ended.into_iter().chain([read]).collect()
 }

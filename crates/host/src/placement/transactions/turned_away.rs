@@ -1,7 +1,8 @@
 //! The hosts whose requests a full queue has dropped. The leader asks them to retry when it has room.
 //!
 //! **Invariant:** after such a gap, the queue takes no request of that host until the host begins to
-//! send its requests again. It sends them in order, so a number that does not rise shows this.
+//! send its requests again. It sends them in order, so a number that does not rise shows this. A gap
+//! also ends when no caller waits for its requests.
 
 use std::collections::BTreeMap;
 
@@ -48,10 +49,11 @@ impl Gaps {
         self.0.values().any(|it| it.asked.is_none())
     }
 
-    /// Returns whether a request overtakes no dropped one. It then ends the gap of its host.
-    pub(super) fn admit(&mut self, request: RequestId) -> bool {
+    /// Returns whether a request overtakes no dropped one. It then ends the gap of its host. No
+    /// caller waits for the requests before `oldest`.
+    pub(super) fn admit(&mut self, request: RequestId, oldest: u64) -> bool {
         let gap = self.0.get(&request.origin);
-        let is_in_order = gap.is_none_or(|it| request.number <= it.last);
+        let is_in_order = gap.is_none_or(|it| request.number <= it.last || it.last < oldest);
         if is_in_order {
             self.0.remove(&request.origin);
         }
@@ -67,10 +69,17 @@ impl Gaps {
         self.0.insert(request.origin, gap);
     }
 
-    /// Returns the hosts that have to be asked for a retry now. Call this while the queue has room.
-    pub(super) fn ask(&mut self, now: Tick) -> impl Iterator<Item = HostId> {
-        let all = self.0.iter_mut();
-        all.filter_map(move |(origin, gap)| gap.ask(now).then(|| origin.replica_id().host()))
+    /// Returns the hosts that have to be asked for a retry now. The queue has `bytes` of its `limit`.
+    pub(super) fn ask(&mut self, (bytes, limit): (usize, usize), now: Tick) -> Vec<HostId> {
+        // After the first retry, requests are dropped for their order, and the queue is open.
+        let has_room = |gap: &Gap| bytes <= limit / 2 || gap.asked.is_some() && bytes < limit;
+        let mut hosts = Vec::new();
+        for (origin, gap) in &mut self.0 {
+            if has_room(gap) && gap.ask(now) {
+                hosts.push(origin.replica_id().host());
+            }
+        }
+        hosts
     }
 }
 
@@ -85,7 +94,7 @@ mod tests {
 
     /// Offers a request to a queue with room.
     fn offer(gaps: &mut Gaps, request: RequestId) -> bool {
-        let is_added = gaps.admit(request);
+        let is_added = gaps.admit(request, 0);
         if !is_added {
             gaps.note_dropped(request);
         }
@@ -104,13 +113,25 @@ mod tests {
     }
 
     #[test]
+    fn a_host_whose_callers_have_left_does_not_wait_for_half_of_the_queue() {
+        let gaps = &mut Gaps::default();
+        gaps.note_dropped(request(1, 1));
+        assert_eq!(gaps.ask((70, 100), Tick::START), []);
+        assert_eq!(gaps.ask((50, 100), Tick::START).len(), 1);
+        assert!(!offer(gaps, request(1, 2)));
+        let later = Tick::after_start(ELECTION_TICKS);
+        assert_eq!(gaps.ask((70, 100), later).len(), 1);
+        assert!(gaps.admit(request(1, 3), 3) && gaps.is_empty());
+    }
+
+    #[test]
     fn requests_in_flight_cause_no_further_retry() {
         let gaps = &mut Gaps::default();
         gaps.note_dropped(request(1, 0));
         assert!(gaps.await_room());
         let asks = |&tick: &u64| {
             assert!(!offer(gaps, request(1, tick + 1)));
-            gaps.ask(Tick::after_start(tick)).count() > 0
+            !gaps.ask((0, 100), Tick::after_start(tick)).is_empty()
         };
         let asked = Vec::from_iter((0..2 * ELECTION_TICKS).filter(asks));
         assert_eq!(asked, [0, ELECTION_TICKS]);
