@@ -173,7 +173,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             let is_available = listing.is_available(&leaders);
             if is_available || is_partial || !self.saved.is_empty() {
                 // While the cut waits or keeps failing, the hosts could remove entries.
-                if !lacking.is_empty() || failed_cuts % BACKUP_CATCH_UP_CUTS == 0 {
+                let keeps_failing = failed_cuts > 0 && failed_cuts % BACKUP_CATCH_UP_CUTS == 0;
+                if !lacking.is_empty() || keeps_failing {
                     self.catch_up(&leaders).await?;
                 }
                 self.copy(&listing, &leaders).await?;

@@ -14,24 +14,40 @@ use crate::tuning::{ELECTION_TICKS, MAX_RETRY_TIMEOUT_TICKS};
 struct Gap {
     /// The number of the last dropped request.
     last: u64,
-    /// Whether a request was dropped after the host was last asked.
-    has_dropped: bool,
-    /// When the host was last asked, and the ticks until it may be asked again. Requests in flight
-    /// are dropped meanwhile, but its retry contains them. Only a host whose callers have all left
-    /// has nothing to retry, and has to be asked again for its next request.
-    asked: Option<(Tick, u64)>,
+    asked: Asked,
+}
+
+/// Whether the host of a gap was asked to retry.
+#[derive(Clone, Copy, PartialEq)]
+enum Asked {
+    Never,
+    /// No request was dropped since.
+    Last(Pause),
+    /// Requests in flight are dropped too, but the retry contains them. Only a host whose callers
+    /// have all left has nothing to retry, and has to be asked again for its next request.
+    BeforeDrop(Pause),
+}
+
+/// The time in which a host is not asked again.
+#[derive(Clone, Copy, PartialEq)]
+struct Pause {
+    start: Tick,
+    ticks: u64,
 }
 
 impl Gap {
     /// Returns whether the host has to be asked now.
     fn ask(&mut self, now: Tick) -> bool {
-        let pause = self.asked.map_or(0, |it| it.1);
-        let is_due = self.has_dropped && self.asked.is_none_or(|it| now - it.0 >= pause);
-        if is_due {
-            let pause = (2 * pause).clamp(ELECTION_TICKS, MAX_RETRY_TIMEOUT_TICKS);
-            (self.has_dropped, self.asked) = (false, Some((now, pause)));
-        }
-        is_due
+        let ticks = match self.asked {
+            Asked::Never => ELECTION_TICKS,
+            Asked::BeforeDrop(it) if now - it.start >= it.ticks => 2 * it.ticks,
+            Asked::BeforeDrop(_) | Asked::Last(_) => return false,
+        };
+        self.asked = Asked::Last(Pause {
+            start: now,
+            ticks: ticks.min(MAX_RETRY_TIMEOUT_TICKS),
+        });
+        true
     }
 }
 
@@ -46,7 +62,7 @@ impl Gaps {
 
     /// Returns whether a host still waits until the queue has room.
     pub(super) fn await_room(&self) -> bool {
-        self.0.values().any(|it| it.asked.is_none())
+        self.0.values().any(|it| it.asked == Asked::Never)
     }
 
     /// Returns whether a request overtakes no dropped one. It then ends the gap of its host. No
@@ -61,18 +77,18 @@ impl Gaps {
     }
 
     pub(super) fn note_dropped(&mut self, request: RequestId) {
-        let gap = Gap {
-            last: request.number,
-            has_dropped: true,
-            asked: self.0.get(&request.origin).and_then(|it| it.asked),
+        let asked = match self.0.get(&request.origin).map(|it| it.asked) {
+            None | Some(Asked::Never) => Asked::Never,
+            Some(Asked::Last(pause) | Asked::BeforeDrop(pause)) => Asked::BeforeDrop(pause),
         };
-        self.0.insert(request.origin, gap);
+        let last = request.number;
+        self.0.insert(request.origin, Gap { last, asked });
     }
 
     /// Returns the hosts that have to be asked for a retry now. The queue has `bytes` of its `limit`.
     pub(super) fn ask(&mut self, (bytes, limit): (usize, usize), now: Tick) -> Vec<HostId> {
         // After the first retry, requests are dropped for their order, and the queue is open.
-        let has_room = |gap: &Gap| bytes <= limit / 2 || gap.asked.is_some() && bytes < limit;
+        let has_room = |gap: &Gap| bytes <= limit / 2 || gap.asked != Asked::Never && bytes < limit;
         let mut hosts = Vec::new();
         for (origin, gap) in &mut self.0 {
             if has_room(gap) && gap.ask(now) {
