@@ -70,6 +70,7 @@ mod operator;
 mod pairs;
 mod plan;
 mod scenarios;
+mod subscribers;
 mod totals;
 mod transactions;
 mod world;

@@ -7,6 +7,7 @@ mod databases;
 mod directory;
 mod disasters;
 mod encodings;
+mod feeds;
 mod groups;
 mod life_cycle;
 mod limits;

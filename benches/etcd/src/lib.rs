@@ -1,6 +1,6 @@
 //! Three servers of etcd on this machine, and the gRPC calls of their users.
 //!
-//! The benchmarks of `almadia-host` and of `almadia-store` compare with them.
+//! The benchmarks of `almadia-host`, `almadia-http` and `almadia-store` compare with them.
 
 #![expect(clippy::missing_errors_doc, reason = "each error ends the benchmark")]
 
@@ -10,8 +10,9 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use almadia_processes::Process;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use h2::client::SendRequest;
+use h2::{RecvStream, SendStream};
 use http::Request;
 use prost::Message;
 use tokio::net::TcpStream;
@@ -40,6 +41,35 @@ struct Status {
 struct Header {
     #[prost(uint64, tag = "2")]
     member: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WatchRequest {
+    /// The fields `key` and `range_end` of a new watch have the numbers of those of a put.
+    #[prost(message, optional, tag = "1")]
+    create: Option<Put>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WatchResponse {
+    #[prost(bool, tag = "4")]
+    is_canceled: bool,
+    #[prost(message, repeated, tag = "11")]
+    events: Vec<Event>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Event {
+    #[prost(message, optional, tag = "2")]
+    pair: Option<Pair>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Pair {
+    #[prost(bytes = "bytes", tag = "1")]
+    key: Bytes,
+    #[prost(bytes = "bytes", tag = "5")]
+    value: Bytes,
 }
 
 /// The servers. They end when this is dropped.
@@ -108,6 +138,11 @@ impl Servers {
         self.0.iter().map(|server| server.process.id())
     }
 
+    /// Returns the addresses for clients.
+    pub fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|server| &*server.address)
+    }
+
     /// Returns the address of the server that leads.
     pub async fn leader(&self) -> Result<String, Box<dyn Error>> {
         let start = Instant::now();
@@ -164,13 +199,63 @@ pub async fn put(
         .map(drop)
 }
 
-/// Calls a method, and returns its answer.
-async fn call(
+/// The changes of a range of keys.
+pub struct Watch {
+    _requests: SendStream<Bytes>,
+    responses: RecvStream,
+    buffer: BytesMut,
+}
+
+impl Watch {
+    /// Returns when the server watches the keys from `first` to before `end`.
+    pub async fn begin(
+        client: &Connection,
+        address: &str,
+        (first, end): (Bytes, Bytes),
+    ) -> Result<Self, Box<dyn Error>> {
+        let (key, value) = (first, end);
+        let request = WatchRequest {
+            create: Some(Put { key, value }),
+        };
+        let (method, is_last) = ("etcdserverpb.Watch/Watch", false);
+        let (_requests, responses) = send(client, address, method, &request, is_last).await?;
+        let mut watch = Self {
+            _requests,
+            responses,
+            buffer: BytesMut::new(),
+        };
+        watch.next().await?;
+        Ok(watch)
+    }
+
+    /// Returns the keys and the values in the next message.
+    pub async fn next(&mut self) -> Result<Vec<(Bytes, Bytes)>, Box<dyn Error>> {
+        let size = |it: &[u8]| Some(5 + u32::from_be_bytes(*it.get(1..)?.first_chunk()?) as usize);
+        loop {
+            if let Some(size) = size(&self.buffer).filter(|&it| it <= self.buffer.len()) {
+                let message = self.buffer.split_to(size).freeze();
+                let response = WatchResponse::decode(message.slice(5..))?;
+                if response.is_canceled {
+                    return Err("etcd has ended a watch".into());
+                }
+                let pairs = response.events.into_iter().filter_map(|it| it.pair);
+                return Ok(pairs.map(|it| (it.key, it.value)).collect());
+            }
+            let data = self.responses.data().await.ok_or("the watch has ended")??;
+            self.responses.flow_control().release_capacity(data.len())?;
+            self.buffer.extend_from_slice(&data);
+        }
+    }
+}
+
+/// Sends the first message of a call, and returns its two streams.
+async fn send(
     client: &Connection,
     address: &str,
     method: &str,
     message: &impl Message,
-) -> Result<Bytes, Box<dyn Error>> {
+    is_last: bool,
+) -> Result<(SendStream<Bytes>, RecvStream), Box<dyn Error>> {
     let request = Request::post(format!("http://{address}/{method}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -182,8 +267,19 @@ async fn call(
     framed[1..5].copy_from_slice(&length.to_be_bytes());
     let mut client = client.clone().ready().await?;
     let (response, mut body) = client.send_request(request, false)?;
-    body.send_data(framed.into(), true)?;
-    let mut response = response.await?.into_body();
+    body.send_data(framed.into(), is_last)?;
+    Ok((body, response.await?.into_body()))
+}
+
+/// Calls a method, and returns its answer.
+async fn call(
+    client: &Connection,
+    address: &str,
+    method: &str,
+    message: &impl Message,
+) -> Result<Bytes, Box<dyn Error>> {
+    let is_last = true;
+    let (_, mut response) = send(client, address, method, message, is_last).await?;
     let mut answer = Vec::new();
     while let Some(data) = response.data().await {
         let data = data?;

@@ -65,7 +65,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     placement.enable().await?;
     for number in 0..60 {
         let tenant: Tenant = placement
-            .create("notes", &format!("tenant {number}"), Policy::replicas(3))
+            .create("notes", &format!("tenant {number}"), Policy::up_to(3))
             .await?;
         tenant.call(format!("hello from {number}")).await?;
     }

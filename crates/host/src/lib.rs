@@ -24,6 +24,7 @@ mod cluster;
 mod error;
 mod escape;
 mod event_log;
+mod feed;
 mod flow;
 mod group;
 mod health;
@@ -55,9 +56,9 @@ use almadia_wal::internal::files;
 pub use almadia::LogIndex;
 pub use api::{
     Admin, BackupFile, ClusterBackup, ClusterRestore, Config, DirectorySummary, EffectRunner,
-    Fence, Finding, FirstMember, Health, Host, HostBuilder, ListenAddress, LocalReplica, NewBackup,
-    Placed, Placement, Replicated, Restore, Restored, ServiceHandle, StoredGroup, Watch,
-    check_backup, inspect_directory, register_counters,
+    FeedError, Fence, Finding, FirstMember, Health, Host, HostBuilder, ListenAddress, LocalReplica,
+    NewBackup, Placed, Placement, Replicated, Restore, Restored, ServiceHandle, StoredGroup,
+    Subscription, Watch, check_backup, inspect_directory, register_counters,
 };
 pub use backup::format::{BackupSummary, GroupBackup};
 pub use backup::saving::BackupProgress;
@@ -67,6 +68,7 @@ pub use error::backup::BackupError;
 pub use error::recovery::RecoveryError;
 pub use error::replica::ReplicaError;
 pub use error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
+pub use feed::{Cursor, EventLog, EventStore, Feed, ParseCursorError};
 pub use health::checksums::{ChecksumFault, ChecksumReport, ChecksumSource};
 pub use health::local::{GroupVerification, HostVerification, NotReady, UnreadyGroup};
 pub use health::stopping::{GroupAtRisk, StopCheck};
@@ -80,7 +82,7 @@ pub use recovery::offline::RecoveredGroup;
 pub use recovery::plan::{GroupRecovery, RecoveryOutcome, RecoveryPlan};
 pub use runtime::connector::Acceptor;
 pub use runtime::tls::pem;
-pub use service::{Context, EffectId, Effects, Served, Service, Work};
+pub use service::{Context, EffectId, Effects, History, Revisions, Served, Service, Uptime, Work};
 pub use settings::Divergence;
 pub use status::notice::{LostValue, Notice};
 pub use status::problem::{Bottleneck, Obstacle, Operation, Problem};

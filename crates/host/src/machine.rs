@@ -87,7 +87,7 @@ pub(crate) use self::opening::{Backup, Create, Opening, PlacedSource, StateSourc
 pub use self::output::Output;
 pub(crate) use self::recovery::{begin_with_state, replace_log, replay};
 pub(crate) use self::replaced::Replaced;
-pub(crate) use self::replica::{Applied, Replica, ReplicaBackup, Task, first_voters};
+pub(crate) use self::replica::{Applied, Progress, Replica, ReplicaBackup, Task, first_voters};
 pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId, stored_bytes};
 pub(crate) use self::saving::{Saved, Saving};
 pub use self::service::{

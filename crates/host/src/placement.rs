@@ -35,6 +35,8 @@ mod coordinator;
 mod copy;
 mod drains;
 mod error;
+pub(crate) mod feeds;
+mod growth;
 mod health;
 mod inbox;
 pub(crate) mod kinds;
@@ -175,10 +177,13 @@ pub(crate) type Remove = dyn Fn(&GroupInfo) -> io::Result<()> + Send + Sync;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Policy {
-    /// The number of replicas.
+    /// The number of replicas. With `max_replicas`, the cluster chooses it.
     pub replicas: usize,
     /// The zone in which the leader should be.
     pub leader_zone: Option<String>,
+    /// The limit of a policy from [`up_to`](Self::up_to).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_replicas: Option<usize>,
 }
 
 impl Policy {
@@ -189,6 +194,29 @@ impl Policy {
         Self {
             replicas,
             leader_zone: None,
+            max_replicas: None,
+        }
+    }
+
+    /// Creates a policy with a replica on each host, up to this number. The group starts on the
+    /// hosts that exist, and grows when further ones join.
+    ///
+    /// It shrinks only when you remove members, so a lost host still counts as a missing replica.
+    /// This policy needs a cluster whose upgrade is [finalized](crate::Status::has_ended_upgrade).
+    #[must_use]
+    pub const fn up_to(replicas: usize) -> Self {
+        Self {
+            replicas,
+            leader_zone: None,
+            max_replicas: Some(replicas),
+        }
+    }
+
+    /// Returns the number of replicas that the removal of a member has to leave room for.
+    const fn min_replicas(&self) -> usize {
+        match self.max_replicas {
+            Some(_) => 1,
+            None => self.replicas,
         }
     }
 

@@ -14,7 +14,7 @@
 //!
 //! `snapshot` encodes the whole state, and checks that it comes back. For a large one, it compares
 //! only a `fingerprint`. `effects` is the work that follows a command outside of the state.
-//! `own_types` decodes the messages of the host itself.
+//! `uptime` and `history` are parts of the [`Context`]. `own_types` decodes the messages of the host itself.
 
 mod bounds;
 pub(crate) mod consistency;
@@ -24,6 +24,7 @@ mod envelope;
 mod equality;
 mod fingerprint;
 pub(crate) mod format;
+mod history;
 mod keys;
 pub(crate) mod own_types;
 mod packing;
@@ -32,6 +33,7 @@ mod served;
 pub(crate) mod sets;
 mod snapshot;
 mod structure;
+mod uptime;
 mod value;
 
 use std::time::{Duration, SystemTime};
@@ -52,7 +54,10 @@ pub use self::envelope::{
 };
 pub(crate) use self::envelope::{MAX_RELEASES, encode_completion};
 pub(crate) use self::equality::check_encoding;
+pub(crate) use self::history::ClusterEra;
+pub use self::history::{History, Revisions};
 pub use self::served::Served;
+pub use self::uptime::Uptime;
 
 /// A replicated service with typed commands. The host encodes commands, replies and snapshots with
 /// serde.
@@ -173,6 +178,16 @@ pub trait Service:
     fn next_timer(&self) -> Option<(SystemTime, Self::Command)> {
         None
     }
+
+    /// Like [`next_timer`](Self::next_timer), on the [clock](Context::uptime) that stands still
+    /// while the group has no working leader. Use this for the end of a lease.
+    ///
+    /// While such a timer is pending, an idle leader appends an entry after each eighth of the
+    /// remaining time, but at most two in an election timeout. A failover loses the time since the
+    /// last entry, so the timer can be late.
+    fn next_uptime_timer(&self) -> Option<(Uptime, Self::Command)> {
+        None
+    }
 }
 
 /// The circumstances of a command. They are the same on all hosts.
@@ -187,6 +202,12 @@ pub struct Context {
     /// The version of the group. It is at most the [`VERSION`](Service::VERSION) of each program
     /// that applies the command.
     pub version: u32,
+    /// The time in which the group has had a working leader. It never goes backwards. Use it for
+    /// leases, with [`Service::next_uptime_timer`].
+    pub uptime: Uptime,
+    /// The history to which the command belongs. The [cursors](crate::Cursor) of the group name the
+    /// same one.
+    pub history: History,
     lineage: u64,
 }
 
@@ -198,6 +219,8 @@ impl Context {
             index,
             time,
             version,
+            uptime: Uptime(0),
+            history: History(0),
             lineage: 0,
         }
     }

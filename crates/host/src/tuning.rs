@@ -253,6 +253,17 @@ pub(crate) const STATE_LIMITS: (usize, u64) = (0, 600 * ELECTION_TICKS);
 /// A timer is reported if commands leave it due for this number of ticks.
 pub(crate) const OVERDUE_TICKS: u64 = 10 * ELECTION_TICKS;
 
+/// While a timer waits for the uptime, a leader appends a checkpoint after this fraction of the
+/// remaining time, but not before this number of ticks.
+pub(crate) const CHECKPOINT_SHARE: u32 = 8;
+pub(crate) const CHECKPOINT_TICKS: u32 = ELECTION_TICKS as u32 / 2;
+
+/// A batch of a feed tests at most this number of events, because commands wait meanwhile.
+pub(crate) const MAX_SCANNED_EVENTS: usize = 8192;
+/// A subscriber gets a later cursor when this number of events have not matched its filter. Until
+/// then, each review tests them again.
+pub(crate) const MAX_QUIET_EVENTS: usize = 256;
+
 /// The number of commands for overdue timers that a leader adds at once.
 pub(crate) const MAX_TIMERS: u64 = 64;
 

@@ -26,7 +26,7 @@ const OUTSIDE_WORLD: [&str; 13] = [
 
 /// The modules at the top of the crate, and the exports for the simulator. Each one uses only those
 /// before it.
-const LAYERS: [&str; 29] = [
+const LAYERS: [&str; 30] = [
     "planted",
     "situations",
     "small",
@@ -46,6 +46,7 @@ const LAYERS: [&str; 29] = [
     "transport",
     "machine",
     "service",
+    "feed",
     "group",
     "cluster",
     "placement",

@@ -2,11 +2,13 @@
 //!
 //! `connection` sends one request to one host. This module chooses the host, and repeats the
 //! request. `leaders` knows the best host for each group. `releases` lets groups forget keys.
-//! `watch` follows a query.
+//! `watch` follows a query and `subscription` a feed, both through `events`.
 
 pub(crate) mod connection;
+mod events;
 mod leaders;
 mod releases;
+mod subscription;
 mod watch;
 
 use std::fmt;
@@ -27,6 +29,7 @@ use tokio::time::{sleep, timeout};
 use self::connection::{Connector, Request, escape, read_all};
 use self::leaders::Leaders;
 use self::releases::Releases;
+pub use self::subscription::RemoteSubscription;
 pub use self::watch::RemoteWatch;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::TIMEOUT;

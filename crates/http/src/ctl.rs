@@ -204,7 +204,8 @@ async fn group(session: &Session, command: GroupCommand) -> Result<Reply, Error>
     let call = match command {
         GroupCommand::Show { name } => get(&path(&name, "")),
         GroupCommand::Create { kind, name, policy } => {
-            let body = json!({ "kind": kind, "replicas": policy.replicas, "leader_zone": policy.leader_zone });
+            let (field, number) = policy.number();
+            let body = json!({ "kind": kind, field: number, "leader_zone": policy.leader_zone });
             Call::new(Method::PUT, &path(&name, ""), Some(body)).once()
         }
         GroupCommand::Restore {
@@ -238,19 +239,14 @@ async fn group(session: &Session, command: GroupCommand) -> Result<Reply, Error>
         }
         GroupCommand::Policy { name, change } => {
             // The route replaces the whole policy.
-            let mut policy =
-                json!({ "replicas": change.replicas, "leader_zone": change.leader_zone });
-            let keeps_zone = change.leader_zone.is_none() && !change.no_leader_zone;
-            if keeps_zone || change.replicas.is_none() {
-                let old = &session.value(&get(&path(&name, ""))).await?["policy"];
-                for (field, stays) in [
-                    ("replicas", change.replicas.is_none()),
-                    ("leader_zone", keeps_zone),
-                ] {
-                    if stays {
-                        policy[field] = old[field].clone();
-                    }
-                }
+            let mut policy = session.value(&get(&path(&name, ""))).await?["policy"].take();
+            let replicas = change.replicas.map(|it| ("replicas", it));
+            if let Some((field, number)) = replicas.or(change.up_to.map(|it| ("max_replicas", it)))
+            {
+                policy = json!({ field: number, "leader_zone": policy["leader_zone"] });
+            }
+            if change.leader_zone.is_some() || change.no_leader_zone {
+                policy["leader_zone"] = change.leader_zone.into();
             }
             post(&path(&name, "/policy"), policy)
         }

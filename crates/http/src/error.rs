@@ -39,6 +39,13 @@ pub enum ErrorKind {
     Conflict,
     /// The group may have forgotten the key of the command, so the retry was not sent. Status 410.
     KeyForgotten,
+    /// The group has dropped events that follow the cursor. Status 410.
+    CursorTooOld,
+    /// The cursor belongs to another group, or to the time before a restore or a recovery.
+    /// Status 410.
+    OtherHistory,
+    /// The group has split after the cursor. Status 410.
+    Split,
     /// The request is too large. Status 413.
     TooLarge,
     /// The content type is neither JSON nor MessagePack. Status 415.
@@ -86,6 +93,14 @@ impl Error {
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         self.kind
+    }
+
+    /// Returns whether a feed cannot continue at its cursor. Then read the state again, and
+    /// subscribe with the new cursor.
+    #[must_use]
+    pub const fn ends_feed(&self) -> bool {
+        use ErrorKind::{CursorTooOld, OtherHistory, Split};
+        matches!(self.kind, CursorTooOld | OtherHistory | Split)
     }
 
     /// Returns whether the command may have been applied, or may still be applied later.

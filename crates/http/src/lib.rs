@@ -22,6 +22,8 @@ mod metrics;
 mod protocol;
 #[cfg(feature = "server")]
 mod server;
+#[cfg(feature = "server")]
+mod shared_port;
 #[cfg(any(feature = "server", feature = "cli"))]
 mod signals;
 mod stderr;
@@ -33,7 +35,7 @@ mod throttle;
 pub use axum;
 
 #[cfg(feature = "client")]
-pub use self::client::{Client, ClientBuilder, RemoteGroup, RemoteWatch};
+pub use self::client::{Client, ClientBuilder, RemoteGroup, RemoteSubscription, RemoteWatch};
 #[cfg(any(feature = "server", feature = "client"))]
 pub use self::error::{Error, ErrorKind};
 #[doc(hidden)]
@@ -42,6 +44,8 @@ pub use self::json::json_mistake;
 pub use self::metrics::Metrics;
 #[cfg(feature = "server")]
 pub use self::server::{Access, Api, Attempt, Limits, Operation, ServerConfig, Settings};
+#[cfg(feature = "server")]
+pub use self::shared_port::share_port;
 #[doc(hidden)]
 pub use self::stderr::LogWriter;
 #[doc(hidden)]

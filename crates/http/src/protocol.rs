@@ -17,6 +17,8 @@ pub(crate) const RELEASED: &str = "almadia-released-keys";
 pub(crate) const TIMEOUT: &str = "almadia-timeout-ms";
 /// Marks the reply to a call that a host has passed on. The value is the id of the leader's host.
 pub(crate) const LEADER: &str = "almadia-leader";
+/// Has the cursor of the state that has answered a query.
+pub(crate) const CURSOR: &str = "almadia-cursor";
 /// The route that returns the id of a host.
 pub(crate) const HOST_ID: &str = "/id";
 /// Marks the result of a check that has found something wrong.

@@ -9,7 +9,7 @@
 //!    the user (`tenants`).
 //! 3. `calls`, `watches` or `admin` receives the `body`. `format` decodes it, with the checks in
 //!    `depth` and `unchanged`.
-//! 4. `services` finds the group, and hides its type. Queries wait for their `turns`.
+//! 4. `services` finds the group, and hides its type, as `feeds` does for its feed. Queries wait for their `turns`.
 //! 5. `failure` turns an error of the host into a response, and `refusal` counts those of the
 //!    server.
 //!
@@ -29,6 +29,7 @@ mod connection;
 mod credentials;
 mod depth;
 mod failure;
+mod feeds;
 mod format;
 mod gate;
 mod listener;
@@ -55,7 +56,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use almadia_host::{Machine, Placeable, Policy, Replicated, Service, ServiceHandle};
+use almadia_host::{Feed, Machine, Placeable, Policy, Replicated, Service, ServiceHandle};
 use axum::Router;
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
@@ -173,6 +174,16 @@ impl<M: Machine> Api<M> {
         self
     }
 
+    /// Lets callers subscribe to the [`Feed`] of each group with the service `S`, if they may query
+    /// it. Placed groups also need [`HostBuilder::feed`](almadia_host::HostBuilder::feed).
+    pub fn feed<S>(mut self) -> Self
+    where
+        S: Service + Placeable<Question: Send, Answer: Send> + Feed,
+    {
+        self.services.feeds.push(feeds::find_feed::<S>);
+        self
+    }
+
     /// Adds the commands, replies, queries and answers of a service to the OpenAPI document. Call
     /// this for each service of the API.
     ///
@@ -191,8 +202,8 @@ impl<M: Machine> Api<M> {
     /// Lets `decide` choose which requests reach a group. By default, each token of a caller opens
     /// all groups, and no other token does.
     ///
-    /// The function sees each [`Operation`] before its body, and a watch again before each further
-    /// answer. It never sees the token of an operator or of a monitor. After `false`, the status is
+    /// The function sees each [`Operation`] before its body, and a watch or a subscription again
+    /// before each further message. It never sees the token of an operator or of a monitor. After `false`, the status is
     /// 401 without a token, and 403 with one. An error becomes the response, so `?` turns a failed
     /// query of another group into 503.
     ///

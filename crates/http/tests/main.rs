@@ -6,6 +6,7 @@ mod backups;
 mod calls;
 mod evictions;
 mod exactly_once;
+mod feeds;
 #[cfg(unix)]
 mod files;
 mod leaders;
@@ -21,6 +22,8 @@ mod proxies;
 #[cfg(unix)]
 mod released;
 mod single;
+#[path = "../examples/coordination/store.rs"]
+mod store;
 mod tenants;
 #[cfg(unix)]
 mod tool;

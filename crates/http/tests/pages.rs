@@ -17,6 +17,20 @@ fn the_program_knows_the_commands_of_the_pages() {
 }
 
 #[test]
+fn the_page_on_feeds_shows_tested_code() {
+    let code = read("examples/coordination/store.rs") + &read("tests/feeds/cache.rs");
+    let (code, page) = (
+        code.replace("pub(crate) ", ""),
+        read("../../docs/coordination.md"),
+    );
+    let blocks = Vec::from_iter(page.split("```rust\n").skip(1));
+    assert_eq!(blocks.len(), 3);
+    for block in blocks.iter().map(|it| it.split("```").next().unwrap()) {
+        assert!(code.contains(block), "the code lacks this:\n{block}");
+    }
+}
+
+#[test]
 fn the_tutorial_shows_the_code_of_the_wallet() {
     let main = read("examples/wallet/main.rs");
     assert!(main.lines().count() <= 40);

@@ -1,4 +1,5 @@
-//! The clients that run beside a host for as long as it does: watchers, and runners of effects.
+//! The clients that run beside a host for as long as it does: watchers, subscribers, and runners of
+//! effects.
 //! Like the other clients, they have only a [`Console`].
 
 use std::cell::RefCell;
@@ -17,6 +18,7 @@ use super::cluster::{Console, Either, Handle, Signal, either, name};
 use super::code::{PANIC, Sort, Wrapped, confirmation, encode, outbox_of};
 use super::history::{History, Point};
 use super::operator::{Operator, find_placed};
+use super::subscribers::Subscribers;
 use super::transactions::Database;
 
 /// The kind of the calls of background clients. They need not return.
@@ -29,6 +31,7 @@ pub(crate) struct BackgroundClients {
     pub(crate) watches: Rc<RefCell<BTreeMap<u64, Option<Point>>>>,
     /// The groups with a runner. 0 stands for the placed ones.
     runners: Rc<RefCell<BTreeSet<u64>>>,
+    pub(crate) subscribers: Subscribers,
     pub(crate) database: Database,
 }
 
@@ -131,7 +134,8 @@ impl BackgroundClients {
     }
 }
 
-/// Starts the background clients that do not run. Each member watches half of the groups.
+/// Starts the background clients that do not run. Each member watches half of the groups, and
+/// subscribes to the others.
 pub(crate) fn start(operator: &Operator, console: &mut Console<'_, '_>) {
     for &at in &operator.members {
         let Some(application) = console.application(at).filter(|it| !it.is_leaving) else {
@@ -154,8 +158,12 @@ pub(crate) fn start(operator: &Operator, console: &mut Console<'_, '_>) {
             .keys()
             .copied()
             .chain(operator.group_ids());
-        for group in all.filter(|it| (it ^ at as u64) % 2 == 0) {
-            background_clients.watch(operator, console, at, group);
+        for group in all {
+            if (group ^ at as u64) % 2 == 0 {
+                background_clients.watch(operator, console, at, group);
+            } else {
+                (background_clients.subscribers).start(operator, console, (at, group));
+            }
         }
     }
 }

@@ -38,7 +38,7 @@ pub(crate) use self::machine::{ClusterConfig, Machine, SCRUB_RATE, SMALL_LOG_BYT
 use self::network::{Direction, Network};
 pub(crate) use self::network::{FOREVER, MILLISECOND, ProcessId, SECOND, Time};
 pub(crate) use self::process::{Call, Running};
-use super::code::{Code, Disks, PlacedProgram, Program, Upgrade};
+use super::code::{Code, Disks, FASTEST_CLOCK, PlacedProgram, Program, Upgrade};
 use super::history::History;
 use super::totals::Totals;
 use crate::Dice;
@@ -62,7 +62,7 @@ enum ScheduledEvent {
 }
 
 pub(crate) struct Cluster<'a> {
-    code: Code<'a>,
+    pub(crate) code: Code<'a>,
     dice: Dice,
     pub(crate) config: ClusterConfig,
     pub(crate) history: History,
@@ -296,11 +296,11 @@ impl<'a> Cluster<'a> {
             .first_entry()
             .filter(|it| it.key().0 <= end)
         else {
-            self.now = self.now.max(end);
+            self.set_time(self.now.max(end));
             return false;
         };
         let ((time, _), event) = next.remove_entry();
-        self.now = time;
+        self.set_time(time);
         match event {
             ScheduledEvent::Wake(process) => self.wake(process),
             ScheduledEvent::Job(process, queue) => self.run_job(process, queue),
@@ -310,6 +310,12 @@ impl<'a> Cluster<'a> {
             ScheduledEvent::Resolve(process, address) => self.resolve(process, address),
         }
         true
+    }
+
+    fn set_time(&mut self, now: Time) {
+        self.now = now;
+        let fastest = self.machines.iter().map(|it| it.clock_speed).max();
+        FASTEST_CLOCK.set(now * fastest.unwrap_or(1000) / 1000);
     }
 
     fn resolve(&mut self, process: ProcessId, address: String) {
@@ -391,6 +397,7 @@ impl<'a> Cluster<'a> {
         let facts = self.history.lock();
         (self.totals.timers, self.totals.links) = (facts.timers_fired, facts.links);
         (self.totals.answers, self.totals.effects) = (facts.answers, facts.effects.len() as u64);
+        (self.totals.events, self.totals.ended_feeds) = (facts.events, facts.ended_feeds);
         self.totals
     }
 }

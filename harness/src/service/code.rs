@@ -4,7 +4,7 @@
 //!   `almadia-host` itself. The functions `simulate` and `simulate_service` replace them by those
 //!   of their caller. `typed` hides the type of a service.
 //! * `observed` wraps each state machine. It reports each command to the history.
-//! * `transaction` lets them evaluate transactions.
+//! * `transaction` lets them evaluate transactions, and `feed` gives them events.
 //! * `engine` is the storage engine of a user. `duties` tests its single calls, without a cluster.
 //! * `checkpoint` has the snapshots that only their own machine can restore.
 //! * `costly` is the state machine of the mixes, whose calls take time.
@@ -18,6 +18,7 @@ mod costly;
 mod duties;
 mod engine;
 mod factory;
+mod feed;
 mod injector;
 mod ledger;
 mod observed;
@@ -34,9 +35,12 @@ pub(crate) use self::duties::Duties;
 pub(crate) use self::engine::{AnyEngine, EngineDisks};
 pub use self::engine::{Engine, Location};
 pub(crate) use self::factory::{COPY, KindCall, StateMachineFactory};
+pub(crate) use self::feed::{Change, KEPT_COMMANDS, UNRECORDED, changes_of};
 pub(crate) use self::injector::{Crashing, Defect, FailureMode, FaultInjector, Hook, PANIC};
 use self::ledger::{Declared, First, Ledger, Undeclared};
-pub(crate) use self::ledger::{LIST_BYTES, ProgramBug, TIMER_DELAY, confirmation, outbox_of};
+pub(crate) use self::ledger::{
+    FASTEST_CLOCK, LIST_BYTES, ProgramBug, TIMER_DELAY, confirmation, lease, outbox_of,
+};
 pub(crate) use self::observed::{Observed, Wrapped, contains_command, encode};
 pub(crate) use self::subject::Subject;
 pub(crate) use self::transaction::{Request, Response};

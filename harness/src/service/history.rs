@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::isolation::Transaction;
 use super::code::KindCall;
+use super::subscribers::Bookmark;
 
 /// The advice for the author of a state machine, which is shown if two hosts differ.
 pub(crate) const ADVICE: &str = "`apply` must depend only on the state and the command, and `snapshot` must contain the whole state. \
@@ -64,6 +65,10 @@ pub(crate) struct Facts {
     pub(crate) effects: BTreeMap<EffectId, u64>,
     /// The number of the answers of all watches.
     pub(crate) answers: u64,
+    /// What the subscribers have stored, by the name of the group and the filter.
+    pub(crate) bookmarks: BTreeMap<(String, u64), Bookmark>,
+    pub(crate) events: u64,
+    pub(crate) ended_feeds: u64,
     /// The group of each fenced write and the state from which it was computed, by its number.
     pub(crate) fenced: BTreeMap<u64, (u64, Point)>,
     /// Those of them that a recovered group has refused.
@@ -424,6 +429,18 @@ impl Order {
         self.current().tip().count
     }
 
+    /// Returns the number of the commands in the longest branch.
+    pub(crate) fn longest(&self) -> u64 {
+        let tips = self.branches.iter().map(|it| it.tip().count);
+        tips.fold(0, u64::max)
+    }
+
+    /// Returns the commands of this group that have led to a state.
+    pub(crate) fn steps_until(&self, point: Point) -> Option<&[Step]> {
+        let branch = self.branches.iter().rfind(|it| it.has(point))?;
+        Some(&branch.steps[..(point.count - branch.base.count) as usize])
+    }
+
     fn steps_of(&self, number: u64) -> impl DoubleEndedIterator<Item = &Step> {
         self.branches
             .iter()
@@ -466,7 +483,7 @@ impl Order {
         (self.inherited, self.seen, self.branches[0].base) = (Some(point.count), point, point);
     }
 
-    fn follows(&self, later: Point, earlier: Point) -> bool {
+    pub(crate) fn follows(&self, later: Point, earlier: Point) -> bool {
         let is_before_all = earlier.count == 0 || self.earlier_bases.contains(&earlier);
         let has_both = |it: &Branch| it.has(later) && (is_before_all || it.has(earlier));
         later == earlier || earlier.count <= later.count && self.branches.iter().any(has_both)
@@ -690,11 +707,7 @@ impl Order {
 
     pub(crate) fn heal(&mut self) {
         if self.is_recovering() {
-            self.healed_length = self
-                .branches
-                .iter()
-                .map(|it| it.tip().count)
-                .fold(0, u64::max);
+            self.healed_length = self.longest();
         }
         self.healed = self.recoveries.len();
     }
@@ -706,6 +719,11 @@ impl Order {
 
     pub(crate) fn is_recovered_since(&self, settled: usize) -> bool {
         self.lowest_floor(settled).is_some()
+    }
+
+    /// Returns whether a recovery or a restore has begun, even one that was refused.
+    pub(crate) fn has_seen_recovery(&self) -> bool {
+        !self.recoveries.is_empty()
     }
 
     /// Returns whether the group may have gone back at some time.

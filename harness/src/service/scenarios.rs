@@ -20,6 +20,7 @@ mod health;
 mod idempotency_keys;
 mod large_cluster;
 mod leaders;
+mod leases;
 mod load;
 mod members;
 mod name_reuse;

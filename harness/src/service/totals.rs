@@ -61,6 +61,10 @@ totals! {
     reads: "reads answered",
     /// The number of answers that watches have delivered.
     answers: "answers of watches",
+    /// The number of events that subscribers have received.
+    events: "events of feeds",
+    /// The number of subscribers that had to read the state again.
+    ended_feeds: "ended feeds",
     /// The number of writes that have returned a result.
     writes: "writes answered",
     /// The number of bytes that the connections have delivered.

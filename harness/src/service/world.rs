@@ -92,6 +92,7 @@ impl<'a> World<'a> {
         totals.add(self.checks.totals);
         let facts = self.cluster.history.lock();
         (totals.answers, totals.effects) = (facts.answers, facts.effects.len() as u64);
+        (totals.events, totals.ended_feeds) = (facts.events, facts.ended_feeds);
         totals.links = facts.links;
         totals
     }

@@ -2,7 +2,6 @@
 
 mod faults;
 mod site;
-mod upgrade;
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -244,13 +243,4 @@ fn a_connector_over_tcp_works_with_a_host_that_listens() {
     let connecting = connecting.open(Counter::default()).unwrap();
     assert_eq!(listening.write_blocking("x"), Ok(1));
     assert_eq!(connecting.write_blocking("x"), Ok(2));
-}
-
-#[test]
-fn the_manual_shows_the_tested_code() {
-    let (_comment, code) = include_str!("streams/upgrade.rs")
-        .split_once("\n\n")
-        .unwrap();
-    let page = include_str!("../../../docs/streams.md");
-    assert!(page.contains(&format!("```rust\n{code}```")));
 }

@@ -47,7 +47,7 @@ pub struct HostBuilder {
     has_incomplete_tls: bool,
     /// Whether a `Config` lists addresses that are all empty.
     has_only_empty_addresses: bool,
-    kinds: Kinds,
+    pub(super) kinds: Kinds,
 }
 
 impl Host {

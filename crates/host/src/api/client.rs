@@ -18,7 +18,7 @@ use crate::machine::Backup;
 use crate::membership::HostId;
 use crate::placement::{
     AnswerSender, Description, Order, OrderSender, PlacementError, PlacementReport,
-    PlacementRequest, ReadRequest, Record, WatchContext, decode_verification,
+    PlacementRequest, Policy, ReadRequest, Record, WatchContext, decode_verification,
 };
 use crate::status::Verification;
 use crate::tuning::{ELECTION_TICKS, VERSION_WAIT_TICKS};
@@ -342,12 +342,27 @@ impl Client {
         if self.is_finalized().await? || !self.ask(request).await?? {
             return Ok(());
         }
+        let reason = "cannot be restored before the upgrade of this cluster is finalized, because 0.1.4 cannot read its backup. \
+            Run all members with 0.2 and without `compatible_with`, or use an earlier backup";
+        self.require_finalized(name, reason).await
+    }
+
+    /// Like [`check_formats`](Self::check_formats), for a policy that 0.1.4 cannot read.
+    pub(super) async fn check_policy(&self, name: &str, policy: &Policy) -> PlacementResult<()> {
+        if policy.max_replicas.is_none() {
+            return Ok(());
+        }
+        let reason = "can have a policy of up to a number of replicas only when the upgrade of this cluster is finalized. \
+            Run all members with 0.2 and without `compatible_with`, or use a fixed number";
+        Box::pin(self.require_finalized(name, reason)).await
+    }
+
+    /// Refuses a group for this reason, unless the upgrade is finalized within `VERSION_WAIT_TICKS`.
+    async fn require_finalized(&self, name: &str, reason: &'static str) -> PlacementResult<()> {
         let is_finalized = self.wait_until(|context| {
             let is_finalized = context.view.has_safe_defaults;
             (is_finalized || context.waited > VERSION_WAIT_TICKS).then_some(is_finalized)
         });
-        let reason = "cannot be restored before the upgrade of this cluster is finalized, because 0.1.4 cannot read its backup. \
-            Run all members with 0.2 and without `compatible_with`, or use an earlier backup";
         if !is_finalized.await? {
             return Err(PlacementError::Group(name.to_owned(), reason));
         }

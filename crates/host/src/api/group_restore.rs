@@ -63,6 +63,7 @@ impl Placement {
             if self.must_be_inert(backup(), name).await? {
                 description.origin = Some(RestoreOrigin::INERT);
             }
+            self.client.check_policy(name, &description.policy).await?;
             self.client.wait_for_version(&description).await?;
             self.client.check_formats(name, backup()).await?;
             self.client.restore(description, backup).await

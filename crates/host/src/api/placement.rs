@@ -62,7 +62,7 @@ use crate::status::published::{GroupStatus, Published};
 /// let placement = host.placement();
 /// placement.enable().await?;
 ///
-/// let account: Placed<Served<Account>> = placement.create("account", "4711", Policy::replicas(1)).await?;
+/// let account: Placed<Served<Account>> = placement.create("account", "4711", Policy::up_to(3)).await?;
 /// account.call(30).await?;
 /// assert_eq!(account.query(()).await?, 30);
 /// placement.delete("4711").await?;
@@ -193,6 +193,11 @@ impl Placement {
         // turn.
         let create = pin!(async move {
             let _permit = self.client.host.creations.acquire().await;
+            if let Err(error) = self.client.check_policy(name, &policy).await {
+                // Many programs call this at each start, also during an upgrade.
+                let found = Box::pin(self.look_up(name)).await;
+                return Err(found.map_or(error, |_| PlacementError::Exists(name.to_owned())));
+            }
             let order = self
                 .describe::<M>(kind, name, policy)
                 .map(|it| Box::pin(self.client.submit(Order::Create(it))))?;
@@ -474,6 +479,8 @@ impl Placement {
     ///
     /// If there is no such group, or if the cluster cannot meet the policy.
     pub async fn set_policy(&self, name: &str, policy: Policy) -> Result<(), PlacementError> {
+        let check = self.client.check_policy(name, &policy);
+        self.client.within_timeout(check).await?;
         self.change(name, GroupOrder::Policy(policy)).await
     }
 
@@ -592,6 +599,7 @@ impl Placement {
             return Err(error("needs a handle of this host"));
         }
         let adopt = async {
+            self.client.check_policy(name, &description.policy).await?;
             loop {
                 // Afterwards, a majority has the first state of a derived group.
                 let needs_majority = true;

@@ -299,7 +299,9 @@ impl<'a> RestoreJob<'a> {
     fn describe(&self, saved: &GroupBackup) -> Option<Description> {
         let name = self.name_of(saved)?;
         let mut policy = saved.policy.clone().unwrap_or(Policy::replicas(1));
-        policy.replicas = self.replicas.unwrap_or(policy.replicas);
+        if let Some(replicas) = self.replicas {
+            (policy.replicas, policy.max_replicas) = (replicas, None);
+        }
         let is_copy = saved.name.as_ref() != Some(name);
         planted!(CopyActive => let is_copy = false);
         // By the origin, a repeated restore recognizes its own groups.
@@ -352,6 +354,9 @@ impl<'a> RestoreJob<'a> {
             })?;
         }
         let purpose = self.prepare(client, &groups).await.map_err(refused)?;
+        for Description { name, policy, .. } in groups.iter() {
+            client.check_policy(name, policy).await.map_err(refused)?;
+        }
         self.check_formats(client).await?;
         let skipped = self.reserve(client, purpose).await?;
         self.fill(client, &skipped, progress).await?;

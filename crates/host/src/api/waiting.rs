@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::replicated::Replicated;
 use super::timeout::within;
 use crate::error::ReadError;
-use crate::machine::Machine;
+use crate::machine::{Machine, Replica};
 use crate::status::{State, Status};
 
 impl<M: Machine> Replicated<M> {
@@ -63,14 +63,28 @@ impl<M: Machine> Replicated<M> {
         &self,
         mut condition: impl FnMut(&M) -> Option<R>,
     ) -> Result<R, ReadError> {
+        let needs_read = true;
+        let wait = self.wait_for_replica(needs_read, |it| condition(it.machine()));
+        wait.await
+    }
+
+    /// Like [`wait_until`](Self::wait_until), with the data beside the state machine. Without
+    /// `needs_read`, the first state can be stale.
+    pub(super) async fn wait_for_replica<R>(
+        &self,
+        needs_read: bool,
+        mut condition: impl FnMut(&Replica<M>) -> Option<R>,
+    ) -> Result<R, ReadError> {
         let wait = async {
-            let needs_majority = false;
-            self.await_read_index(needs_majority).await?;
+            if needs_read {
+                let needs_majority = false;
+                self.await_read_index(needs_majority).await?;
+            }
             loop {
                 // The subscription comes before the read, so that no change between the two is
                 // missed.
                 let changed = self.replica.changed.notified();
-                let found = self.replica.read_async(&mut condition).await;
+                let found = self.replica.read_whole(&mut condition).await;
                 if let Some(found) = found.ok_or_else(|| self.unreadable())? {
                     return Ok(found);
                 }

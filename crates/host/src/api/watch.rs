@@ -1,6 +1,7 @@
 //! Queries and watches.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -19,8 +20,7 @@ use crate::service::digest_of;
 ///
 /// A watch costs nothing while its group is idle, and keeps no answers for a slow caller: each call
 /// of [`next`](Self::next) returns the current one. So it can miss an answer that lasts only for a
-/// moment. To see every event, keep a numbered list in the state, and ask for those after the last
-/// one.
+/// moment. A [`Feed`](crate::Feed) delivers every change.
 ///
 /// ```no_run
 /// # async fn follow<M: almadia_host::Machine + almadia_host::Placeable<Question = (), Answer = i64>>(
@@ -33,7 +33,7 @@ use crate::service::digest_of;
 /// # }
 /// ```
 #[must_use = "nothing is watched before `next`"]
-#[doc(alias = "subscribe", alias = "long_poll")]
+#[doc(alias = "long_poll")]
 pub struct Watch<M> {
     group: WatchedGroup<M>,
     query: Result<Bytes, String>,
@@ -41,19 +41,43 @@ pub struct Watch<M> {
     seen: Option<u64>,
 }
 
-enum WatchedGroup<M> {
+pub(super) enum WatchedGroup<M> {
     Placed(Placed<M>),
     Local(Replicated<M>),
 }
 
+impl<M> WatchedGroup<M> {
+    pub(super) const fn timeout(&self) -> Option<Duration> {
+        match self {
+            Self::Placed(group) => group.client.timeout,
+            Self::Local(group) => group.timeout,
+        }
+    }
+}
+
+impl<M> fmt::Debug for WatchedGroup<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Placed(group) => group.fmt(f),
+            Self::Local(group) => group.fmt(f),
+        }
+    }
+}
+
 impl<M> fmt::Debug for Watch<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut out = f.debug_struct("Watch");
-        match &self.group {
-            WatchedGroup::Placed(group) => out.field("group", group),
-            WatchedGroup::Local(group) => out.field("group", group),
-        };
-        out.finish_non_exhaustive()
+        f.debug_struct("Watch")
+            .field("group", &self.group)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Returns the error of a watch whose group is not placed.
+pub(super) fn watch_error(error: ReadError) -> PlacementError {
+    if error.is_timed_out() {
+        PlacementError::TimedOut
+    } else {
+        PlacementError::Read(error)
     }
 }
 
@@ -150,10 +174,7 @@ impl<M: Machine + Placeable> Replicated<M> {
             let is_known = answer.as_ref().is_ok_and(|it| Some(digest_of(it)) == seen);
             (!is_known).then_some(answer)
         });
-        match changed.await {
-            Ok(answer) => answer.map_err(PlacementError::Machine),
-            Err(error) if error.is_timed_out() => Err(PlacementError::TimedOut),
-            Err(error) => Err(PlacementError::Read(error)),
-        }
+        let answer = changed.await.map_err(watch_error)?;
+        answer.map_err(PlacementError::Machine)
     }
 }

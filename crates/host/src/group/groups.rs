@@ -53,7 +53,7 @@ use crate::jobs::Jobs;
 use crate::log::GroupId;
 use crate::machine::{Items, MachineReport, StateSummary};
 use crate::membership::{CATALOG, CallTarget, FIRST_GROUP, ReplicaKey, Wanted};
-use crate::service::{CheckResult, Checksum, Clocks};
+use crate::service::{CheckResult, Checksum, Clocks, ClusterEra};
 use crate::settings::Settings;
 use crate::small::{IdMap, SortedMap};
 use crate::status::problem::Problem;
@@ -93,6 +93,7 @@ pub(crate) struct Groups {
     /// The metrics of all groups except the first one, until one of them has output.
     further_leaders: Option<status::Leaders>,
     pub(crate) clocks: Clocks,
+    pub(crate) era: ClusterEra,
     /// Whether this host has opened a service, and so needs a correct clock.
     has_services: bool,
     /// No service has a later time than this. While it is ahead of the clocks, `ahead` has the
@@ -149,6 +150,7 @@ impl Groups {
     pub(crate) fn new(settings: Arc<Settings>, storage: &Storage, instant: Instant) -> Self {
         Self {
             clocks: Clocks::new(settings.max_clock_offset),
+            era: ClusterEra::default(),
             has_services: false,
             latest_time: 0,
             ahead: Vec::new(),

@@ -1,16 +1,21 @@
 //! A round: it collects the output of all parts, and orders the actions by their urgency.
 
+use std::mem;
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::Engine;
 use super::event::{Action, Job, JobOutcome};
 use crate::group::RunningGroup;
 use crate::jobs::Jobs;
 use crate::log::GroupId;
+use crate::service::ClusterEra;
 
 impl Engine {
     /// Lets every group with pending work produce its output, and queues the resulting messages and
     /// jobs as actions. All groups share one write of the WAL.
     pub(super) fn round(&mut self) {
         self.linger.round_begins();
+        self.note_era();
         // These callers can prepare their next writes during the round.
         let answered = self.groups.answer_callers();
         self.linger.answered(answered, self.groups.instant);
@@ -48,6 +53,15 @@ impl Engine {
         self.needs_round |= self.groups.can_wake_queued() || self.placement.has_work();
         self.collect_actions();
         self.flush_event_log();
+    }
+
+    /// Tells the groups and the handles of a new cluster or a recovery, which changes all histories.
+    fn note_era(&mut self) {
+        let recovery = self.transport.fence().map(|it| it.id);
+        let era = ClusterEra::new(self.storage.cluster(), recovery);
+        if mem::replace(&mut self.groups.era, era) != era {
+            self.reporter.published.era.store(era.0, Relaxed);
+        }
     }
 
     /// Processes the pending Raft output of one group: entries to persist, messages to send and

@@ -8,6 +8,7 @@ mod backup;
 mod beginning;
 mod placed;
 mod position;
+mod progress;
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read};
@@ -34,6 +35,7 @@ use crate::snapshots::{Snapshots, is_permanent};
 use crate::storage::GroupStorage;
 
 pub(crate) use self::backup::ReplicaBackup;
+pub(crate) use self::progress::Progress;
 
 /// A task that changes the replicated state of a group.
 #[derive(Debug)]
@@ -83,6 +85,7 @@ pub struct Replica<M> {
     pub(crate) verified: Option<(LogIndex, ComparisonCause)>,
     /// Only the running first group has this file, and only if its state machine has a disk.
     pub(crate) group_file: Option<Arc<GroupFile>>,
+    unsplit: progress::Unsplit,
 }
 
 /// One of the methods with which a state machine reads a snapshot.
@@ -121,6 +124,7 @@ impl<M: Machine> Replica<M> {
             unknown: None,
             verified: None,
             group_file: None,
+            unsplit: progress::Unsplit::default(),
         }
     }
 
@@ -496,7 +500,7 @@ impl<M: Machine> Replica<M> {
             Content::ChangeNames(change) => self.state.change_names(change, index.0).into_bytes(),
             Content::ChangeCluster(change) => self.state.change_cluster(change).into_bytes(),
             Content::Directive(directive) => {
-                self.state.directed_mut().apply(directive, index.0);
+                self.apply_directive(directive, index.0);
                 Bytes::new()
             }
             Content::Reset(reset) => {

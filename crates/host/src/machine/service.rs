@@ -26,11 +26,11 @@ pub struct Timestamp {
     /// The version that all members have.
     pub version: u32,
     /// The milliseconds that the monotonic clock of the leader has counted since its last
-    /// timestamp, or since its election. The sum of all timestamps measures the age of idempotency
-    /// keys, because a wall clock can stand still and then jump.
+    /// timestamp, or since its election. The sum of all timestamps is the uptime. It also measures
+    /// the age of idempotency keys, because a wall clock can stand still and then jump.
     pub passed: u64,
-    /// A random number of the leader, for this group and this term. A recovery or a restore can
-    /// repeat an index and a time, but not this.
+    /// The history of the group, followed by a random number of the leader for this term. A
+    /// recovery or a restore can repeat an index and a time, but not this.
     pub lineage: u64,
 }
 
@@ -127,6 +127,8 @@ pub struct ServiceSchedule {
     pub passed: u64,
     /// The time of the next timer, and its command or the reason why that cannot be encoded.
     pub timer: Option<(u64, Result<Bytes, String>)>,
+    /// The same for the next timer on the clock `passed`.
+    pub uptime_timer: Option<Box<(u64, Result<Bytes, String>)>>,
     /// The supplied state, until the log contains it.
     pub first_state: Option<Bytes>,
 }

@@ -21,7 +21,7 @@ use super::history::History;
 use super::items::Items;
 use super::losses::{LossRecord, LossSummary};
 use super::opening::Opening;
-use super::replica::{Applied, Replica, Task};
+use super::replica::{Applied, Progress, Replica, Task};
 use super::results::{Origin, RequestId};
 use super::service::StepCounter;
 use super::{EncodingMonitor, Machine, ServiceHooks, ServiceSchedule};
@@ -128,6 +128,8 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn split(&self) -> Option<Split>;
     /// Calls `read` with the state machine, unless the group has stopped.
     fn inspect(&self, read: &mut dyn FnMut(&dyn Any));
+    /// Like [`inspect`](Self::inspect), with the place of the state machine in its log.
+    fn inspect_at(&self, read: &mut dyn FnMut(&dyn Any, Progress));
     /// Like [`inspect`](Self::inspect), but only if the state machine has applied all commands, and
     /// is in this period.
     fn inspect_in(&self, period: Period, read: &mut dyn FnMut(&dyn Any));
@@ -507,6 +509,12 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
 
     fn inspect(&self, read: &mut dyn FnMut(&dyn Any)) {
         self.read(|machine| read(machine));
+    }
+
+    fn inspect_at(&self, read: &mut dyn FnMut(&dyn Any, Progress)) {
+        if let Some(replica) = self.readable(&self.slot.read()) {
+            read(replica.machine(), replica.progress());
+        }
     }
 
     fn inspect_in(&self, period: Period, read: &mut dyn FnMut(&dyn Any)) {

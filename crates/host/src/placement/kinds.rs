@@ -7,7 +7,10 @@ use std::{fmt, io};
 
 use almadia::LogId;
 use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
+use super::feeds::{NO_FEED, ReadFeed, feed_query};
 use super::transactional::Evaluate;
 use super::{GroupInfo, Placeable, PlacementError, Remove};
 use crate::error::MAX_WRITE_BYTES;
@@ -32,14 +35,18 @@ pub(crate) struct Kind {
     pub(crate) remove: Arc<Remove>,
     pub(super) salvage: Arc<Salvage>,
     answer: fn(&dyn Any, &[u8]) -> Result<Bytes, String>,
+    read_feed: Option<ReadFeed>,
     pub(super) evaluate: Option<Evaluate>,
     size_bytes: fn(&dyn Any) -> Option<u64>,
     key_span: fn(&dyn Any, (u64, u64)) -> Option<u64>,
 }
 
-/// The kinds that a host knows, by their names.
+/// The kinds that a host knows, by their names, and the types of state machines that have feeds.
 #[derive(Clone, Default)]
-pub struct Kinds(pub(crate) SortedMap<String, Arc<Kind>>);
+pub struct Kinds(
+    pub(crate) SortedMap<String, Arc<Kind>>,
+    SortedMap<TypeId, ReadFeed>,
+);
 
 impl fmt::Debug for Kinds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -53,10 +60,18 @@ impl fmt::Debug for Kinds {
 ///
 /// If it is too large, cannot be encoded, or changes in its encoding.
 pub fn encode_query<M: Placeable>(question: &M::Question) -> Result<Bytes, String> {
-    let mut bytes = Vec::new();
+    encode_question(&[], question)
+}
+
+/// Like [`encode_query`], for any type, and with a prefix.
+pub(super) fn encode_question<Q: Serialize + DeserializeOwned + PartialEq>(
+    prefix: &[u8],
+    question: &Q,
+) -> Result<Bytes, String> {
+    let mut bytes = prefix.to_vec();
     format::encode(question, &mut bytes)?;
     let bytes = limited(bytes)?;
-    check_encoding(question, &bytes)
+    check_encoding(question, &bytes[prefix.len()..])
         .map_err(|it| format!("the question changes in its encoding: {it}"))?;
     Ok(bytes)
 }
@@ -76,9 +91,15 @@ fn limited(bytes: Vec<u8>) -> Result<Bytes, String> {
 ///
 /// If the program does not know the whole query, or cannot encode the answer unchanged.
 pub fn answer_of<M: Placeable>(machine: &M, query: &[u8]) -> Result<Bytes, String> {
-    let answer = machine.answer(reading::query(query)?);
-    let bytes = limited(sets::encode_sorted(&answer)?)?;
-    check_encoding(&answer, &bytes)
+    encode_answer(&machine.answer(reading::query(query)?))
+}
+
+/// Encodes an answer, unless it is too large or would change.
+pub(crate) fn encode_answer<A: Serialize + DeserializeOwned + PartialEq>(
+    answer: &A,
+) -> Result<Bytes, String> {
+    let bytes = limited(sets::encode_sorted(answer)?)?;
+    check_encoding(answer, &bytes)
         .map_err(|it| format!("the answer changes in its encoding: {it}"))?;
     Ok(bytes)
 }
@@ -152,11 +173,22 @@ impl Kinds {
                     query,
                 )
             },
+            read_feed: self.1.get(&TypeId::of::<M>()).copied(),
             evaluate,
             size_bytes: |machine| machine.downcast_ref::<M>()?.size_bytes(),
             key_span: |machine, limits| Some(machine.downcast_ref::<M>()?.key_span(limits)),
         };
         self.0.insert(name, Arc::new(kind));
+    }
+
+    /// Gives a feed to all earlier and later kinds with state machines of the type `M`.
+    pub(crate) fn add_feed<M: Machine>(&mut self, read: ReadFeed) {
+        self.1.insert(TypeId::of::<M>(), read);
+        for kind in self.0.values_mut() {
+            if kind.type_id == TypeId::of::<M>() {
+                Arc::make_mut(kind).read_feed = Some(read);
+            }
+        }
     }
 
     /// Fails unless the kind with this name is registered, and has state machines of the type `M`.
@@ -180,8 +212,13 @@ impl Kind {
         query: &[u8],
     ) -> Option<Result<Bytes, String>> {
         let mut answer = None;
-        let ask = |it: &dyn Any| (self.answer)(it, query).map_err(io::Error::other);
-        replica.inspect(&mut |machine| answer = Some(guarded(|| ask(machine))));
+        let ask = |machine: &dyn Any, progress| match feed_query(query) {
+            Some(query) => self.read_feed.ok_or(NO_FEED)?(machine, progress, query),
+            None => (self.answer)(machine, query),
+        };
+        replica.inspect_at(&mut |machine, progress| {
+            answer = Some(guarded(|| ask(machine, progress).map_err(io::Error::other)));
+        });
         Some(answer?.map_err(|error| error.to_string()))
     }
 

@@ -99,7 +99,16 @@ impl ClusterView {
     }
 
     /// Returns the command for an order, or `None` if the order has to wait.
-    pub(crate) fn decide(&self, order: Order) -> Result<Option<CatalogChange>, PlacementError> {
+    pub(crate) fn decide(&self, mut order: Order) -> Result<Option<CatalogChange>, PlacementError> {
+        if let Order::Create(new)
+        | Order::Restore(new, ..)
+        | Order::RestoreSaved(new, ..)
+        | Order::Adopt(new, ..) = &mut order
+        {
+            if !self.fit(&mut new.policy, &new.kind, &[])? {
+                return Ok(None);
+            }
+        }
         Ok(match order {
             Order::Create(description) => self
                 .first_hosts(&description, None, true)?
@@ -331,14 +340,7 @@ impl ClusterView {
             }
             // The child of a running split has already inherited the flag.
             GroupOrder::Activate => (!record.is_splitting()).then_some(GroupChange::Activate),
-            GroupOrder::Policy(policy) => {
-                let mut hosts = hosts_of(record.target());
-                hosts.retain(|&it| self.catalog.head.member_list.stays(it));
-                let usable =
-                    BTreeSet::from_iter(self.usable(&record.description.kind).chain(hosts));
-                self.check_policy(&policy, usable.len())?;
-                Some(GroupChange::Policy(policy))
-            }
+            GroupOrder::Policy(policy) => self.change_policy(record, policy)?,
             GroupOrder::Move(from, to) => {
                 let change = self.move_replica(record, from, to)?;
                 (!record.is_splitting()).then_some(change)
@@ -362,6 +364,22 @@ impl ClusterView {
                     .then_some(GroupChange::Split(name, commands))
             }
         })
+    }
+
+    /// Returns the change that gives a group another policy, or `None` if it has to wait.
+    fn change_policy(
+        &self,
+        record: &Record,
+        mut policy: Policy,
+    ) -> Result<Option<GroupChange>, PlacementError> {
+        let (mut hosts, kind) = (hosts_of(record.target()), &record.description.kind);
+        hosts.retain(|&it| self.catalog.head.member_list.stays(it));
+        if !self.fit(&mut policy, kind, &hosts)? {
+            return Ok(None);
+        }
+        let usable = BTreeSet::from_iter(self.usable(kind).chain(hosts));
+        self.check_policy(&policy, usable.len())?;
+        Ok(Some(GroupChange::Policy(policy)))
     }
 
     /// Returns the change that makes the member `to` the wanted leader. Fails unless `to` has a

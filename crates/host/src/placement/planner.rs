@@ -114,6 +114,7 @@ pub(super) fn plan(
         planner.count_move(&record, &hosts_of(record.target()));
     }
 
+    planner.decide(&mut records, |planner, _, record| planner.refit(record));
     planner.step(&mut records, MoveReason::Repair);
     for (_, record) in overdue {
         planner.count_move(&record, &hosts_of(record.target()));
@@ -164,6 +165,13 @@ impl Planner {
                 .push(CatalogChange::Group(*id, Some(record.epoch), change));
             false
         });
+    }
+
+    /// Lets the policy of a group follow the size of the cluster, if it is one of up to a limit.
+    fn refit(&self, record: &Record) -> Option<GroupChange> {
+        let candidates = &self.candidates[&record.description.kind];
+        let policy = self.view.refitted(record, candidates);
+        policy.map(GroupChange::Policy)
     }
 
     /// Plans the moves for one reason. For each other group, completes a move that only waits for

@@ -266,8 +266,9 @@ impl ClusterView {
             let is_here = |&it: &ReplicaId| names.get(&it.host()).is_some_and(|it| it == name);
             // Each remaining member that lacks the kind raises the number of members that the
             // policy needs.
-            let needed =
-                || record.description.policy.replicas + names.iter().filter(is_unable).count();
+            let needed = || {
+                record.description.policy.min_replicas() + names.iter().filter(is_unable).count()
+            };
             let is_leaving = |&it: &ReplicaId| {
                 names
                     .get(&it.host())

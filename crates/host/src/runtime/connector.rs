@@ -60,6 +60,12 @@ impl Acceptor {
             }
         }
     }
+
+    /// Waits until the host takes no further streams: it has stopped or failed to start, or its
+    /// builder was dropped.
+    pub async fn closed(&self) {
+        self.backlog.closed().await;
+    }
 }
 
 /// The user's function that connects to an address, and the runtime on which it runs.

@@ -9,6 +9,7 @@
 //!   results. `verdicts` marks a replica as diverged if it differs from a majority that agrees.
 //! * `checksums` takes the place of the states if a state machine chooses the data to compare.
 
+mod checkpoints;
 mod checksums;
 mod clocks;
 mod decoding;
@@ -204,6 +205,7 @@ pub(crate) enum StateComparison {
 struct ServiceTracker {
     schedule: ServiceSchedule,
     overdue: Option<Box<timestamps::Overdue>>,
+    checkpoint: Option<Box<checkpoints::CheckpointPlan>>,
     /// Only a placed group has this.
     kind: Option<KindVersion>,
     upgrade: Option<Box<versions::PendingUpgrade>>,

@@ -93,6 +93,27 @@ pub(super) fn write_with(
     written.map_err(|error| error.to_string())
 }
 
+/// Returns the size of the encoding of a value, or of its beginning if it cannot be encoded.
+pub(crate) fn encoded_size(value: &impl Serialize) -> usize {
+    struct Size(usize);
+
+    impl Write for Size {
+        #[inline]
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0 += bytes.len();
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    let mut size = Size(0);
+    drop(write(value, &mut size));
+    size.0
+}
+
 /// Decodes a value, and ignores unknown fields.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     // The limit of rmp-serde does not count enums.

@@ -24,7 +24,9 @@ use super::envelope::{
 use super::keys::{Digest, IdempotencyKeys};
 use super::snapshot::{self, HeaderExtension, LazySnapshot, SnapshotHeader};
 use super::value::{Value, hash_of};
-use super::{Context, Service, equality, format, milliseconds_of, packing, reading, time_of};
+use super::{
+    Context, History, Service, Uptime, equality, format, milliseconds_of, packing, reading, time_of,
+};
 use crate::error::MAX_WRITE_BYTES;
 use crate::machine::{
     CheckKind, Command, EncodingFlaw, EncodingMonitor, HasKey, Losses, Machine, Mismatch,
@@ -177,12 +179,12 @@ impl<S: Service> Served<S> {
         Ok(())
     }
 
-    /// Decodes a call or a timer, for a group with the time `now` and this version. A command that
-    /// needs a higher version is not decoded, because it will be refused.
+    /// Decodes a call or a timer, for a group with this version, whose time and uptime are `now`. A
+    /// command that needs a higher version is not decoded, because it will be refused.
     fn decode_call(
         &self,
         envelope: Envelope<'_>,
-        now: u64,
+        now: (u64, Uptime),
         version: u32,
     ) -> Result<PendingCall<S::Command>, String> {
         let Envelope {
@@ -230,31 +232,36 @@ impl<S: Service> Served<S> {
 
     /// Returns the command to apply for a timer entry, which the program version `writer` has
     /// written with the command `stored`. That command may be outdated, so this uses the current
-    /// `next_timer`. Returns `None` if no timer is due, or if it has to wait for a higher version.
+    /// timers. Returns `None` if no timer is due, or if it has to wait for a higher version.
     fn due_timer(
         &self,
         (writer, stored): (u32, &S::Command),
-        now: u64,
+        (time, uptime): (u64, Uptime),
         version: u32,
     ) -> Result<Option<S::Command>, String> {
-        let timer = self.state.next_timer();
-        let Some((_, due)) = timer.filter(|&(time, _)| milliseconds_of(time) <= now) else {
-            return Ok(None);
-        };
+        let on_time = self.state.next_timer();
+        let on_time = on_time.filter(|it| milliseconds_of(it.0) <= time);
+        let on_uptime = self.state.next_uptime_timer().filter(|it| it.0 <= uptime);
         let encoded = |it: &S::Command| {
             let mut out = Vec::new();
             format::encode(it, &mut out).map(|()| out)
         };
-        match S::needs_version(&due) {
-            needs if needs <= version => Ok(Some(due)),
-            needs if needs <= writer => Ok(None),
-            // The writer has known it under another name.
-            _ if encoded(&due)? == encoded(stored)? => Ok(Some(due)),
-            needs => Err(format!(
-                "an older program has applied a timer here, but `next_timer` returns another one that needs version {needs}. \
-                 Create such a timer only if `context.version` allows it"
-            )),
+        let all = [on_time.map(|it| it.1), on_uptime.map(|it| it.1)];
+        for due in all.into_iter().flatten() {
+            match S::needs_version(&due) {
+                needs if needs <= version => return Ok(Some(due)),
+                needs if needs <= writer => {}
+                // The writer has known it under another name.
+                _ if encoded(&due)? == encoded(stored)? => return Ok(Some(due)),
+                needs => {
+                    return Err(format!(
+                        "an older program has applied a timer here, but `next_timer` returns another one that needs version {needs}. \
+                         Create such a timer only if `context.version` allows it"
+                    ));
+                }
+            }
         }
+        Ok(None)
     }
 
     fn expire_keys(&mut self) {
@@ -317,6 +324,8 @@ impl<S: Service> Served<S> {
             Err(needs) => return envelope::encode_refusal(needs),
         };
         let context = Context {
+            uptime: Uptime(self.passed),
+            history: History::in_lineage(self.lineage),
             lineage: self.lineage,
             ..Context::new(index, time_of(self.time), self.version)
         };
@@ -445,10 +454,12 @@ impl<S: Service> Machine for Served<S> {
         let timestamp = timestamp.unwrap_or_default();
         let version = timestamp.version.max(self.version);
         Self::check_version(version)?;
+        let time = timestamp.time.max(self.time);
+        let passed = self.passed.saturating_add(timestamp.passed);
         let call = match Envelope::open(command.data) {
             None if command.data == NOOP => PendingCall::Nothing,
             None => return Err("it is not a command of a `Service` in a known format".to_owned()),
-            Some(envelope) => self.decode_call(envelope, timestamp.time.max(self.time), version)?,
+            Some(envelope) => self.decode_call(envelope, (time, Uptime(passed)), version)?,
         };
         // The log has no initial state before this command, so only a snapshot can store it.
         if self.supplied.take().is_some() {
@@ -458,26 +469,29 @@ impl<S: Service> Machine for Served<S> {
         if version > self.version {
             self.losses.set_group_version(version);
         }
-        self.time = timestamp.time.max(self.time);
+        self.time = time;
         self.version = version;
-        self.passed = self.passed.saturating_add(timestamp.passed);
+        self.passed = passed;
         self.lineage = lineage;
         *self.prepared.get_mut() = Some(call);
         Ok(())
     }
 
-    /// Returns what the leader acts on: the time, the version, the next timer, and the initial
+    /// Returns what the leader acts on: the time, the version, the next timers, and the initial
     /// state until the log contains it. Omits a timer that needs a higher version than the group
     /// has.
     fn agenda(&self) -> ServiceSchedule {
-        let timer = self.state.next_timer();
-        let timer = timer.filter(|(_, command)| S::needs_version(command) <= self.version);
+        let is_allowed = |command| S::needs_version(command) <= self.version;
+        let (timer, on_uptime) = (self.state.next_timer(), self.state.next_uptime_timer());
+        let timer = timer.as_ref().filter(|it| is_allowed(&it.1));
+        let on_uptime = on_uptime.as_ref().filter(|it| is_allowed(&it.1));
         let encode = |it: &S::Command| envelope::encode_timer::<S>(it).map_err(|it| it.to_string());
         ServiceSchedule {
             time: self.time,
             version: self.version,
             passed: self.passed,
-            timer: timer.map(|(time, command)| (milliseconds_of(time), encode(&command))),
+            timer: timer.map(|(time, command)| (milliseconds_of(*time), encode(command))),
+            uptime_timer: on_uptime.map(|(time, command)| Box::new((time.0, encode(command)))),
             first_state: self.first_state().cloned(),
         }
     }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use almadia::{NoLeader, NodeId};
@@ -308,6 +308,8 @@ pub(crate) struct Published {
     pub(crate) has_bounds: AtomicBool,
     /// Whether the upgrade to 0.2 is finalized, so that the replicas know its kinds of calls.
     pub(crate) has_safe_defaults: AtomicBool,
+    /// Identifies the cluster and its last recovery, for the histories of cursors.
+    pub(crate) era: AtomicU64,
 }
 
 impl Published {
@@ -330,6 +332,7 @@ impl Published {
             has_placement: AtomicBool::new(false),
             has_bounds: AtomicBool::new(false),
             has_safe_defaults: AtomicBool::new(false),
+            era: AtomicU64::new(0),
         }
     }
 

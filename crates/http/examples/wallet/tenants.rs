@@ -15,7 +15,7 @@ fn is_allowed(attempt: &Attempt) -> bool {
 
 pub(crate) fn add(api: Api<()>) -> Api<()> {
     let terms = get(async || "A wallet belongs to the holder of its token.\n");
-    api.creatable("wallet", Policy::replicas(3))
+    api.creatable("wallet", Policy::up_to(3))
         .authorize(async |attempt| Ok(is_allowed(&attempt)))
         .open_routes(Router::new().route("/terms", terms))
 }

@@ -159,9 +159,19 @@ pub(super) struct Policy {
     /// The number of replicas
     #[arg(long, default_value_t = 3)]
     pub(super) replicas: usize,
+    /// A replica on each host, up to this number. The group grows with the cluster
+    #[arg(long, conflicts_with = "replicas")]
+    pub(super) up_to: Option<usize>,
     /// The zone in which the leader should be
     #[arg(long)]
     pub(super) leader_zone: Option<String>,
+}
+
+impl Policy {
+    /// Returns the name and the value of the field with the number of replicas.
+    pub(super) fn number(&self) -> (&'static str, usize) {
+        (self.up_to).map_or(("replicas", self.replicas), |it| ("max_replicas", it))
+    }
 }
 
 #[derive(Args)]
@@ -170,6 +180,9 @@ pub(super) struct PolicyChange {
     /// The number of replicas
     #[arg(long)]
     pub(super) replicas: Option<usize>,
+    /// A replica on each host, up to this number. The group grows with the cluster
+    #[arg(long, conflicts_with = "replicas")]
+    pub(super) up_to: Option<usize>,
     /// The zone in which the leader should be
     #[arg(long)]
     pub(super) leader_zone: Option<String>,

@@ -274,8 +274,8 @@ pub(super) async fn upload(
     (kind, name): (&str, &str),
     policy: &Policy,
 ) -> Result<Reply, Error> {
-    let (group, kind, replicas) = (escape(name), escape(kind), policy.replicas);
-    let mut path = format!("groups/{group}/restore?kind={kind}&replicas={replicas}");
+    let (group, kind, (field, number)) = (escape(name), escape(kind), policy.number());
+    let mut path = format!("groups/{group}/restore?kind={kind}&{field}={number}");
     path.extend(
         policy
             .leader_zone

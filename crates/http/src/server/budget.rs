@@ -135,6 +135,19 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
+/// Memory for a result that does not exist yet.
+pub(super) struct Reserved(OwnedSemaphorePermit);
+
+impl Reserved {
+    /// Keeps as much of the memory as a result needs, until its last byte is sent.
+    pub(super) fn keep_for(mut self, mut bytes: Vec<u8>) -> Bytes {
+        bytes.shrink_to_fit();
+        let needed = self.0.split(bytes.len().div_ceil(1 << 10));
+        let _memory = needed.unwrap_or(self.0);
+        Bytes::from_owner(Counted { bytes, _memory })
+    }
+}
+
 impl Memory {
     pub(super) fn new(bytes: usize) -> Self {
         Self {
@@ -160,15 +173,28 @@ impl Memory {
 
     /// Counts a result until its last byte is sent. It already exists, so waiting would not save
     /// its memory.
-    pub(super) fn for_result(&self, mut bytes: Vec<u8>) -> Result<Bytes, Error> {
+    pub(super) fn for_result(&self, bytes: Vec<u8>) -> Result<Bytes, Error> {
         if bytes.len() <= SMALL_BYTES {
             return Ok(bytes.into());
         }
-        let units = self.results.units(bytes.len());
+        let reserved = self.reserve(bytes.len());
+        Ok(reserved
+            .ok_or_else(|| Refusal::Memory.error())?
+            .keep_for(bytes))
+    }
+
+    /// Reserves the memory for a result that could also be smaller. Such results leave half of the
+    /// memory to the others.
+    pub(super) fn spare(&self, bytes: usize) -> Option<Reserved> {
+        let Pool { free, total } = &self.results;
+        let needed = self.results.units(bytes) as usize + *total as usize / 2;
+        (free.available_permits() >= needed).then(|| self.reserve(bytes))?
+    }
+
+    fn reserve(&self, bytes: usize) -> Option<Reserved> {
+        let units = self.results.units(bytes);
         let reserved = Arc::clone(&self.results.free).try_acquire_many_owned(units);
-        let _memory = reserved.map_err(|_| Refusal::Memory.error())?;
-        bytes.shrink_to_fit();
-        Ok(Bytes::from_owner(Counted { bytes, _memory }))
+        reserved.ok().map(Reserved)
     }
 }
 

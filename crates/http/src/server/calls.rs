@@ -1,4 +1,4 @@
-//! The routes for callers: commands, queries, watches and new groups.
+//! The routes for callers: commands, queries, watches, feeds and new groups.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ use super::openapi::{Part, Schemas};
 use super::routes::{Outcome, Route, query, until};
 use super::services::{Key, Services};
 use super::tenants::Operation;
-use super::watches::{EVENTS, Watches};
+use super::watches::{EVENTS, LAST_EVENT, Subject, Watches};
 use crate::error::{Error, ErrorKind};
 use crate::protocol::TIMEOUT;
-use crate::protocol::{AGE, HOST_ID, JSON, KEY, LEADER, RELEASED};
+use crate::protocol::{AGE, CURSOR, HOST_ID, JSON, KEY, LEADER, RELEASED};
 
 /// A call with a key may wait this long, even if keys are kept for a shorter time.
 const MIN_KEY_TIME: Duration = Duration::from_secs(1);
@@ -59,6 +59,7 @@ pub(super) fn routes(
     });
     let post = |path| (Method::POST, path, Role::Tenant);
     let (query, listen) = (Arc::clone(&calls), Arc::clone(&watch));
+    let feeds = (!calls.services.feeds.is_empty()).then(|| feeds(&calls, &watch));
     let mut routes = vec![
         command(Arc::clone(&calls), schemas),
         Route::new(
@@ -67,6 +68,11 @@ pub(super) fn routes(
             move |request, body| Arc::clone(&query).query(request, body),
         )
         .takes(JSON, schemas.of(Part::Question))
+        .parameter(
+            ("query", "with_cursor", false),
+            "boolean",
+            "Returns the place of the state in its feed, in the header `Almadia-Cursor`",
+        )
         .returns_json(schemas.of(Part::Answer)),
         Route::new(
             post("/groups/{name}/watch"),
@@ -74,14 +80,14 @@ pub(super) fn routes(
                 "watch",
                 "Sends the answer to a question whenever it changes",
             ),
-            move |request, body| Arc::clone(&watch).watch(request, Some(body)),
+            move |request, body| Arc::clone(&watch).watch(Subject::Answer, request, Some(body)),
         )
         .takes(JSON, schemas.of(Part::Question))
         .returns(EVENTS),
         Route::new(
             (Method::GET, "/groups/{name}/watch", Role::Tenant),
             ("listen", "Like `watch`, for an EventSource"),
-            move |request, _| Arc::clone(&listen).watch(request, None),
+            move |request, _| Arc::clone(&listen).watch(Subject::Answer, request, None),
         )
         .parameter(
             ("query", "question", false),
@@ -99,8 +105,47 @@ pub(super) fn routes(
         )
         .returns("text/plain"),
     ];
+    routes.extend(feeds.into_iter().flatten());
     routes.extend((!calls.services.creatable.is_empty()).then(|| creation(calls)));
     routes
+}
+
+fn feeds(calls: &Arc<Calls>, watches: &Arc<Watches>) -> [Route; 3] {
+    let (calls, subscribe, follow) = (Arc::clone(calls), Arc::clone(watches), Arc::clone(watches));
+    let continued = |route: Route| {
+        let after = "The cursor after which the events begin. Default: the current one";
+        route
+            .parameter(("query", "after", false), "string", after)
+            .parameter(("header", LAST_EVENT, false), "string", "Replaces `after`")
+            .returns(EVENTS)
+    };
+    [
+        continued(Route::new(
+            (Method::POST, "/groups/{name}/feed", Role::Tenant),
+            ("subscribe", "Sends each event that matches a filter"),
+            move |request, body| Arc::clone(&subscribe).watch(Subject::Feed, request, Some(body)),
+        ))
+        .takes(
+            JSON,
+            json!({ "description": "The filter", "nullable": true }),
+        ),
+        continued(Route::new(
+            (Method::GET, "/groups/{name}/feed", Role::Tenant),
+            ("follow", "Like `subscribe`, for an EventSource"),
+            move |request, _| Arc::clone(&follow).watch(Subject::Feed, request, None),
+        ))
+        .parameter(
+            ("query", "filter", false),
+            "string",
+            "The filter as JSON. Default: null",
+        ),
+        Route::new(
+            (Method::GET, "/groups/{name}/cursor", Role::Tenant),
+            ("cursor", "Returns the current cursor of the feed"),
+            move |request, _| Arc::clone(&calls).cursor(request),
+        )
+        .returns("text/plain"),
+    ]
 }
 
 fn command(calls: Arc<Calls>, schemas: &Schemas) -> Route {
@@ -237,12 +282,40 @@ impl Calls {
     }
 
     async fn query(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {
+        #[derive(Deserialize)]
+        struct Given {
+            with_cursor: Option<bool>,
+        }
+        let with_cursor = query::<Given>(&request)?.with_cursor == Some(true);
         let (name, question) = &self.receive(&mut request, body, Operation::Query).await?;
-        let query = (self.services).with_group(name, |it| async move {
-            it.turns().take(it.query(question)).await
+        let services = &*self.services;
+        let query = services.with_group(name, |group| async move {
+            let mut cursor = None;
+            let query = async {
+                if !with_cursor {
+                    return group.query(question).await;
+                }
+                let (answer, found) = services.feed_of(&*group)?.query(question).await?;
+                cursor = Some(found);
+                Ok(answer)
+            };
+            Ok((group.turns().take(query).await?, cursor))
         });
-        let answer = until(Instant::now() + self.gate.limits.timeout, query).await;
-        self.respond(question.format, answer.map_err(Error::unapplied)?)
+        let result = until(Instant::now() + self.gate.limits.timeout, query).await;
+        let (answer, cursor) = result.map_err(Error::unapplied)?;
+        let cursor = cursor.map(|it| [(CURSOR, it.to_string())]);
+        Ok((cursor, self.respond(question.format, answer)?).into_response())
+    }
+
+    async fn cursor(self: Arc<Self>, mut request: Parts) -> Outcome {
+        let (gate, services) = (&*self.gate, &*self.services);
+        let attempt = gate.attempt(&mut request, Operation::Query).await?;
+        gate.permit(&attempt).await?;
+        let cursor = services.with_group(&attempt.group, |group| async move {
+            services.feed_of(&*group)?.cursor().await
+        });
+        let cursor = until(Instant::now() + gate.limits.timeout, cursor).await?;
+        Ok(format!("{cursor}\n").into_response())
     }
 
     async fn create(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {

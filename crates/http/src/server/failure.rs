@@ -1,6 +1,8 @@
 //! The responses for errors.
 
-use almadia_host::{BackupError, CallError, PlacementError, ReadError, RecoveryError, WriteError};
+use almadia_host::{
+    BackupError, CallError, FeedError, PlacementError, ReadError, RecoveryError, WriteError,
+};
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{AppendHeaders, IntoResponse, Response};
@@ -92,7 +94,10 @@ impl Error {
             ErrorKind::WrongMethod => StatusCode::METHOD_NOT_ALLOWED,
             ErrorKind::TooSlow => StatusCode::REQUEST_TIMEOUT,
             ErrorKind::Conflict => StatusCode::CONFLICT,
-            ErrorKind::KeyForgotten => StatusCode::GONE,
+            ErrorKind::KeyForgotten
+            | ErrorKind::CursorTooOld
+            | ErrorKind::OtherHistory
+            | ErrorKind::Split => StatusCode::GONE,
             ErrorKind::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             ErrorKind::WrongFormat => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             ErrorKind::OutcomeUnknown => StatusCode::FAILED_DEPENDENCY,
@@ -233,6 +238,19 @@ impl From<PlacementError> for Error {
             false => with_commands(&error),
         };
         Self::new(kind, text).maybe_applied(may_be_applied)
+    }
+}
+
+impl From<FeedError> for Error {
+    fn from(error: FeedError) -> Self {
+        let kind = match error {
+            FeedError::Group(error) => return error.into(),
+            FeedError::TooOld => ErrorKind::CursorTooOld,
+            FeedError::OtherHistory => ErrorKind::OtherHistory,
+            FeedError::Split => ErrorKind::Split,
+            _ => ErrorKind::Failed,
+        };
+        Self::new(kind, error)
     }
 }
 

@@ -17,7 +17,7 @@ use super::{body, unchanged};
 use crate::error::{Error, ErrorKind};
 use crate::files::text_of;
 use crate::json::json_mistake;
-use crate::protocol::{JSON, MESSAGE_PACK, to_message_pack};
+use crate::protocol::{JSON, MESSAGE_PACK, to_equal_message_pack, to_message_pack};
 
 /// The host decodes a value again, to check it and to apply it.
 const VALUE_COPIES: usize = 4;
@@ -64,6 +64,18 @@ impl Format {
         match self {
             Self::Json => to_json(value),
             Self::MessagePack => to_message_pack(value, ErrorKind::Failed),
+        }
+    }
+
+    /// Like [`encode`](Self::encode), for a value that the host may not have encoded and checked,
+    /// because it comes from a local replica.
+    pub(super) fn encode_equal<T: Serialize + DeserializeOwned + PartialEq>(
+        self,
+        value: &T,
+    ) -> Result<Vec<u8>, Error> {
+        match self {
+            Self::Json => to_json(value),
+            Self::MessagePack => to_equal_message_pack(value, ErrorKind::Failed),
         }
     }
 

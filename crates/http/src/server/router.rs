@@ -22,7 +22,8 @@ use crate::protocol::{JSON, KEY};
 async fn serve(route: &Route, gate: &Gate, request: Request) -> Response {
     let (request, body) = request.into_parts();
     let from = refusal::client_address(&request.extensions);
-    let wants_events = route.id == "listen" && watches::is_event_source(&request);
+    let wants_events =
+        ["listen", "follow"].contains(&route.id) && watches::is_event_source(&request);
     let (is_call, has_key) = (route.id == "call", request.headers.contains_key(KEY));
     let work = async {
         let _call = gate.enter(route.role, &request)?;
@@ -31,7 +32,10 @@ async fn serve(route: &Route, gate: &Gate, request: Request) -> Response {
     };
     finish(match caught(work).await {
         Ok(response) => response,
-        Err(error) if wants_events && error.kind() == ErrorKind::Unavailable => {
+        // An EventSource shows no status, and its page has to learn of the end of a feed.
+        Err(error)
+            if wants_events && (error.kind() == ErrorKind::Unavailable || error.ends_feed()) =>
+        {
             watches::respond(watches::problem(error).into())
         }
         Err(error) if changes_nothing(&route.method, route.id) => failed(error.unapplied(), from),

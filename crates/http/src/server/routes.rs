@@ -23,9 +23,10 @@ use crate::error::{Error, ErrorKind};
 use crate::protocol::JSON;
 
 /// The routes that change nothing, although their method is POST.
-const READERS: [&str; 6] = [
+const READERS: [&str; 7] = [
     "query",
     "watch",
+    "subscribe",
     "canStop",
     "verifyAll",
     "verifyGroup",

@@ -1,5 +1,6 @@
 //! The groups that callers can reach, without their types.
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,16 +17,21 @@ use futures_util::{FutureExt, StreamExt};
 use parking_lot::RwLock;
 
 use super::failure::no_group;
+use super::feeds::{FindFeed, GroupFeed};
 use super::format::{Encoded, Format};
+use super::gate::Gate;
 use super::turns::Turns;
+use super::watches::write_data;
 use crate::error::{Error, ErrorKind};
-use crate::protocol::to_equal_message_pack;
 
 /// The number of handles of placed groups that a server keeps. Finding a handle asks the catalog.
 const MAX_KEPT: usize = 200_000;
 
-type Pending<'a, T> = BoxFuture<'a, Result<T, Error>>;
-pub(super) type Answers = BoxStream<'static, Result<Vec<u8>, Error>>;
+const NO_FEED: &str = "this group has no feed. Its program must call `Api::feed`";
+
+pub(super) type Pending<'a, T> = BoxFuture<'a, Result<T, Error>>;
+/// The parts of a stream of server-sent events.
+pub(super) type Messages = BoxStream<'static, Result<Bytes, Error>>;
 
 /// The idempotency key of a call.
 pub(super) struct Key {
@@ -52,7 +58,8 @@ pub(super) trait Group: Send + Sync {
         deadline: Instant,
     ) -> Pending<'a, (Vec<u8>, Option<u64>)>;
     fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Vec<u8>>;
-    fn watch<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Answers>;
+    fn watch<'a>(&'a self, question: &'a Encoded, gate: &'a Arc<Gate>) -> Pending<'a, Messages>;
+    fn handle(&self) -> &dyn Any;
     fn turns(&self) -> &Turns;
     fn verify(&self) -> Pending<'_, Verification>;
 }
@@ -74,15 +81,17 @@ impl<H, S: Service> Exposed<H, S> {
     }
 }
 
-fn answers<S>(watch: Watch<Served<S>>, format: Format) -> Answers
+fn answers<S>(watch: Watch<Served<S>>, format: Format, gate: Arc<Gate>) -> Messages
 where
     S: Service + Placeable<Answer: Send>,
 {
-    let next = move |mut watch: Watch<_>| async move {
-        let answer = watch.next().await.map_err(Error::from);
-        Some((answer.and_then(|it| format.encode(&it)), watch))
+    let next = |mut watch: Watch<_>| async { Some((watch.next().await, watch)) };
+    let message = move |answer: Result<S::Answer, PlacementError>| {
+        let mut text = Vec::new();
+        write_data(format, format.encode(&answer?)?, &mut text);
+        gate.memory.for_result(text)
     };
-    stream::unfold(watch, next).boxed()
+    stream::unfold(watch, next).map(message).boxed()
 }
 
 /// Both handles have methods with these names.
@@ -145,20 +154,25 @@ macro_rules! group {
             fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Vec<u8>> {
                 Box::pin(async {
                     let (decoded, _memory) = question.decode().await?;
-                    let answer = self.handle.query(decoded).await?;
-                    match question.format {
-                        // The host has not encoded the answer of a local replica.
-                        Format::MessagePack => to_equal_message_pack(&answer, ErrorKind::Failed),
-                        Format::Json => Format::Json.encode(&answer),
-                    }
+                    question
+                        .format
+                        .encode_equal(&self.handle.query(decoded).await?)
                 })
             }
 
-            fn watch<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Answers> {
+            fn watch<'a>(
+                &'a self,
+                question: &'a Encoded,
+                gate: &'a Arc<Gate>,
+            ) -> Pending<'a, Messages> {
                 Box::pin(async {
                     let watch = self.handle.watch(question.decode().await?.0);
-                    Ok(answers(watch, question.format))
+                    Ok(answers(watch, question.format, Arc::clone(gate)))
                 })
+            }
+
+            fn handle(&self) -> &dyn Any {
+                &self.handle
             }
 
             fn turns(&self) -> &Turns {
@@ -192,6 +206,7 @@ pub(super) struct Services {
     kept: RwLock<HashMap<String, Arc<dyn Group>>>,
     /// The kinds of which callers can create groups.
     pub(super) creatable: Vec<(String, Policy)>,
+    pub(super) feeds: Vec<FindFeed>,
 }
 
 impl Services {
@@ -202,6 +217,7 @@ impl Services {
             unplaced: HashMap::new(),
             kept: RwLock::default(),
             creatable: Vec::new(),
+            feeds: Vec::new(),
         }
     }
 
@@ -299,6 +315,11 @@ impl Services {
             }
         }
         work(self.find(name).await?).await
+    }
+
+    pub(super) fn feed_of(&self, group: &dyn Group) -> Result<Box<dyn GroupFeed>, Error> {
+        let feed = self.feeds.iter().find_map(|it| it(group.handle()));
+        feed.ok_or_else(|| Error::invalid(NO_FEED))
     }
 
     fn kind(&self, name: &str) -> Result<&Kind, Error> {

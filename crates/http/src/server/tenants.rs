@@ -18,7 +18,7 @@ pub(super) type Authorize =
 pub enum Operation {
     /// Apply a command.
     Call,
-    /// Send a query.
+    /// Send a query, begin a subscription, or receive its next events.
     Query,
     /// Begin a watch, or receive its next answer.
     Watch,

@@ -27,10 +27,10 @@ impl Turns {
         }
     }
 
-    pub(super) async fn take(
+    pub(super) async fn take<T: AsRef<[u8]>>(
         &self,
-        query: impl Future<Output = Result<Vec<u8>, Error>>,
-    ) -> Result<Vec<u8>, Error> {
+        query: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         // A query that has waited must see the size of the answers since then.
         let _first = self.free.acquire().await;
         let further = self.needed.load(Relaxed) - 1;
@@ -42,7 +42,7 @@ impl Turns {
             }
         };
         let answer = query.await?;
-        let own = (answer.len() / TURN_BYTES).min(TURNS as usize - 1) as u32 + 1;
+        let own = (answer.as_ref().len() / TURN_BYTES).min(TURNS as usize - 1) as u32 + 1;
         let needed = own.max(self.needed.load(Relaxed) - 1);
         self.needed.store(needed, Relaxed);
         Ok(answer)
@@ -66,7 +66,7 @@ mod tests {
                 running.set(running.get() + 1);
                 tokio::task::yield_now().await;
                 most.set(most.get().max(running.replace(running.get() - 1)));
-                Ok(vec![0; bytes])
+                Ok(vec![0_u8; bytes])
             };
             join_all((0..200).map(|_| async { turns.take(ask()).await.map(drop) })).await;
             most.get()

@@ -1,11 +1,11 @@
-//! The watches of callers, as server-sent events.
+//! The watches and the subscriptions of callers, as server-sent events.
 
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 
-use almadia_host::Admin;
+use almadia_host::{Admin, Cursor};
 use axum::body::Body;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::request::Parts;
@@ -23,12 +23,13 @@ use super::format::{Encoded, Format};
 use super::gate::Gate;
 use super::refusal::Refusal;
 use super::routes::{Outcome, caught, query, until};
-use super::services::{Answers, Group, Services};
+use super::services::{Group, Messages, Services};
 use super::stopping::Phase;
 use super::tenants::{Attempt, Operation};
 use crate::error::Error;
 
 pub(super) const EVENTS: &str = "text/event-stream";
+pub(super) const LAST_EVENT: &str = "last-event-id";
 /// A silent watch gets a comment after this time. Load balancers close a response after 30 or 60
 /// seconds of silence.
 const KEEP_ALIVE: Duration = Duration::from_secs(25);
@@ -43,12 +44,20 @@ pub(super) struct Watches {
     doubter: Once,
 }
 
+/// What a caller follows.
+#[derive(Clone, Copy)]
+pub(super) enum Subject {
+    Answer,
+    Feed,
+}
+
 struct Running {
     all: Arc<Watches>,
     attempt: Attempt,
     group: Arc<dyn Group>,
-    question: Encoded,
-    answers: Answers,
+    /// A subscription has no question.
+    question: Option<Encoded>,
+    messages: Messages,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -70,14 +79,31 @@ async fn doubt_while_behind(watches: Weak<Watches>, period: Duration) {
     }
 }
 
-fn question_in(request: &Parts) -> Result<Body, Error> {
+/// Returns the question or the filter in the URL, and the cursor of a subscriber. A browser that
+/// connects again repeats its URL, so the header with its last event comes first.
+fn parameters_in(request: &Parts, subject: Subject) -> Result<(Body, Option<Cursor>), Error> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct Given {
+    struct OfWatch {
         question: Option<String>,
     }
-    let given: Given = query(request)?;
-    Ok(given.question.map_or("null".into(), Body::from))
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct OfFeed {
+        filter: Option<String>,
+        after: Option<String>,
+    }
+    let (text, cursor) = match subject {
+        Subject::Answer => (query::<OfWatch>(request)?.question, None),
+        Subject::Feed => {
+            let OfFeed { filter, after } = query(request)?;
+            let last = request.headers.get(LAST_EVENT).filter(|it| !it.is_empty());
+            let last = last.map(|it| it.to_str().unwrap_or_default());
+            (filter, last.or(after.as_deref()).map(str::parse))
+        }
+    };
+    let cursor = cursor.transpose().map_err(Error::invalid)?;
+    Ok((text.map_or("null".into(), Body::from), cursor))
 }
 
 /// An EventSource connects again after the end of a stream, but never after another status
@@ -103,20 +129,36 @@ pub(super) fn problem(error: Error) -> Bytes {
     .into()
 }
 
-impl Running {
-    fn event(&self, mut answer: Vec<u8>) -> Result<Bytes, Error> {
-        match self.question.format {
-            // A raw value can contain line breaks.
-            Format::Json => answer.retain(|it| !b"\r\n".contains(it)),
-            Format::MessagePack => answer = BASE64_STANDARD.encode(answer).into(),
-        }
-        let event = [b"data: ", &answer[..], b"\n\n"].concat();
-        self.all.gate.memory.for_result(event)
+/// Ends an event with its data.
+pub(super) fn write_data(format: Format, mut value: Vec<u8>, out: &mut Vec<u8>) {
+    match format {
+        // A raw value can contain line breaks.
+        Format::Json => value.retain(|it| !b"\r\n".contains(it)),
+        Format::MessagePack => value = BASE64_STANDARD.encode(value).into(),
     }
+    for part in [b"data: ", &value[..], b"\n\n"] {
+        out.extend_from_slice(part);
+    }
+}
 
+async fn next_in(messages: &mut Messages) -> Result<Bytes, Error> {
+    let next = messages.next().await;
+    next.unwrap_or_else(|| Err(Refusal::Stopping.error()))
+}
+
+impl Running {
     async fn next_event(&mut self) -> Result<Bytes, Error> {
-        let (Watches { gate, doubts, .. }, group, question) =
-            (&*self.all, &self.group, &self.question);
+        let Watches {
+            gate,
+            doubts,
+            services,
+            ..
+        } = &*self.all;
+        let (group, question) = (&*self.group, &self.question);
+        let check = async || match question {
+            Some(question) => group.query(question).await.map(drop),
+            None => services.feed_of(group)?.cursor().await.map(drop),
+        };
         // A placed group can work while the first one has no leader.
         let failure = async {
             loop {
@@ -129,18 +171,15 @@ impl Running {
                     return Refusal::Stopping.error();
                 }
                 let deadline = Instant::now() + gate.limits.timeout;
-                if let Err(error) = until(deadline, group.query(question)).await {
+                if let Err(error) = until(deadline, check()).await {
                     return error;
                 }
             }
         };
-        let answer = match select(pin!(failure), self.answers.next()).await {
+        let event = match select(pin!(failure), pin!(next_in(&mut self.messages))).await {
             Either::Left((error, _)) => return Err(error),
-            Either::Right((answer, _)) => {
-                answer.unwrap_or_else(|| Err(Refusal::Stopping.error()))?
-            }
+            Either::Right((event, _)) => event?,
         };
-        let event = self.event(answer)?;
         // The token may have been withdrawn.
         self.all.gate.permit(&self.attempt).await.map(|()| event)
     }
@@ -162,41 +201,54 @@ impl Watches {
 
     /// The response begins only with the first answer, so that an early error has its status. A
     /// later one is the last event.
-    pub(super) async fn watch(self: Arc<Self>, mut request: Parts, body: Option<Body>) -> Outcome {
-        let (gate, time) = (&*self.gate, self.gate.limits.timeout);
-        let attempt = gate.attempt(&mut request, Operation::Watch).await?;
+    pub(super) async fn watch(
+        self: Arc<Self>,
+        subject: Subject,
+        mut request: Parts,
+        body: Option<Body>,
+    ) -> Outcome {
+        let (gate, time) = (&self.gate, self.gate.limits.timeout);
+        let operation = match subject {
+            Subject::Answer => Operation::Watch,
+            Subject::Feed => Operation::Query,
+        };
+        let attempt = gate.attempt(&mut request, operation).await?;
         gate.permit(&attempt).await?;
         let permit = Arc::clone(&self.room).try_acquire_owned();
         let _permit = permit.map_err(|_| Refusal::Watches.error())?;
+        let (in_url, cursor) = parameters_in(&request, subject)?;
         let (format, body) = match body {
             Some(body) => (Format::of(&request.headers)?, body),
-            None => (Format::Json, question_in(&request)?),
+            None => (Format::Json, in_url),
         };
-        let question = Encoded::read(format, body, &gate.limits, Some(&gate.memory)).await?;
+        let input = Encoded::read(format, body, &gate.limits, Some(&gate.memory)).await?;
         let begin = self.services.with_group(&attempt.group, |group| async {
-            let mut answers = group.watch(&question).await?;
-            let first = async {
-                answers
-                    .next()
-                    .await
-                    .unwrap_or_else(|| Err(Refusal::Stopping.error()))
+            let mut messages = match subject {
+                Subject::Answer => group.watch(&input, gate).await?,
+                Subject::Feed => {
+                    let feed = self.services.feed_of(&*group)?;
+                    let after = match cursor {
+                        Some(cursor) => cursor,
+                        None => feed.cursor().await?,
+                    };
+                    feed.subscribe(&input, after, gate).await?
+                }
             };
-            let first = group.turns().take(first).await?;
-            Ok((first, answers, group))
+            let first = group.turns().take(next_in(&mut messages)).await?;
+            Ok((first, messages, group))
         });
         let begun = until(Instant::now() + time, begin).await;
-        let (first, answers, group) = begun.map_err(Error::unapplied)?;
+        let (first, messages, group) = begun.map_err(Error::unapplied)?;
         let doubter = || doubt_while_behind(Arc::downgrade(&self), time);
         self.doubter.call_once(|| drop(tokio::spawn(doubter())));
         let running = Running {
             all: self,
             attempt,
             group,
-            question,
-            answers,
+            question: matches!(subject, Subject::Answer).then_some(input),
+            messages,
             _permit,
         };
-        let first = running.event(first)?;
         let later = stream::unfold(Some(running), |running| async {
             let mut running = running?;
             Some(match caught(running.next_event()).await {

@@ -6,7 +6,7 @@ use almadia_host::{Notice, Problem, Status};
 use super::{View, running_replicas};
 use crate::service::background_clients::BACKGROUND_CALL;
 use crate::service::cluster::{FIRST, Handle, MILLISECOND, SECOND, name};
-use crate::service::code::{Observed, Sort};
+use crate::service::code::{Code, Observed, Sort};
 use crate::service::history::ADVICE;
 
 /// The default of `max_clock_offset`, and the error that the drift of the clocks adds to the
@@ -61,7 +61,7 @@ pub(crate) fn find_unhealed(view: View<'_, '_>) -> Option<String> {
         .or_else(|| find_unhealed_background_client(view))
 }
 
-/// Returns a watch that lacks the last answer, or an effect that is still pending.
+/// Returns a watch or a subscriber that lacks the last change, or an effect that is still pending.
 pub(crate) fn find_unhealed_background_client(view: View<'_, '_>) -> Option<String> {
     let (operator, placed) = (view.operator, &view.operator.placed);
     let is_doomed = |id| {
@@ -85,6 +85,9 @@ pub(crate) fn find_unhealed_background_client(view: View<'_, '_>) -> Option<Stri
             lasts(group) && last.map(|it| it.count) != view.best_progress(group)
         });
         let late = late.map(|it| format!("a watch of group {} stays at {:?}", it.0, it.1));
+        let subscribers = &host.application.background_clients.subscribers;
+        let behind = subscribers.find_late(|it| view.best_progress(it).filter(|_| lasts(it)));
+        let late = late.or(behind.map(|it| format!("a subscriber of group {it} lacks events")));
         let pending = injector
             .effects()
             .clone()
@@ -178,6 +181,11 @@ pub(super) fn of_schedule(
     {
         let advice = "Its command must remove or postpone it, and `next_timer` must not put one before it that needs a higher version";
         return Some(format!("a timer stays due. {advice}"));
+    }
+    // The leases of a user can be long.
+    let has_own_code = matches!(cluster.code, Code::Own);
+    if schedule.uptime_timer.is_some() && has_own_code && !is_inert(view, group) {
+        return Some("a lease does not end".to_owned());
     }
     (version != Some(lowest)).then(|| format!("the version is {version:?}, and not {lowest}"))
 }

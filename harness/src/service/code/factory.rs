@@ -140,7 +140,7 @@ impl StateMachineFactory {
 
     fn add_kind<const DISK: bool>(&self, builder: HostBuilder, sort: Sort) -> HostBuilder {
         let (opener, remover) = (self.clone(), self.clone());
-        builder.transactional_kind(
+        builder.feed::<Wrapped<DISK>>().transactional_kind(
             sort.kind(),
             move |group| {
                 opener.record_kind_call(group, false)?;

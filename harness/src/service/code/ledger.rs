@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use almadia_host::host_engine::{CallFormat, encode_call};
-use almadia_host::{Context, EffectId, Served, Service};
+use almadia_host::{Context, EffectId, Served, Service, Uptime};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::Dice;
+use crate::service::cluster::{MILLISECOND, SECOND, Time};
 
 /// How the program on the current host deviates from the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -44,6 +45,8 @@ thread_local! {
     pub(crate) static MACHINE: Cell<usize> = const { Cell::new(0) };
     /// The time by which the last timer was late.
     pub(crate) static TIMER_DELAY: Cell<Option<Duration>> = const { Cell::new(None) };
+    /// The reading of the fastest monotonic clock. The holders of leases use it.
+    pub(crate) static FASTEST_CLOCK: Cell<Time> = const { Cell::new(0) };
     /// The sum in the first state that the program supplies.
     pub(super) static FIRST_SUM: Cell<u64> = const { Cell::new(0) };
     /// Whether that state has an outbox.
@@ -80,6 +83,9 @@ pub(crate) struct Ledger<E: Edition> {
     /// The pending effects, each with the id of its command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     outbox: Option<BTreeMap<EffectId, u64>>,
+    /// The end of each lease, in the uptime and on the clock of its holder.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    leases: BTreeMap<u64, (Uptime, Time)>,
     #[serde(flatten)]
     more: E::Fields,
 }
@@ -174,6 +180,9 @@ enum Action {
     Double,
     /// Removes an effect.
     Confirm(EffectId),
+    /// Begins or renews one of three leases. Its holder has sent this at the second time.
+    Lease(Time, Time),
+    Expire,
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -215,19 +224,7 @@ impl<E: Edition> Service for Ledger<E> {
         context: &Context,
     ) -> Reply<E> {
         assert!(memo == memo_of(id, action), "a list of bytes has changed");
-        assert!(
-            Some(context.time) >= self.time,
-            "the time has gone backwards"
-        );
-        assert!(
-            context.time > SystemTime::UNIX_EPOCH,
-            "a command has no time"
-        );
-        assert!(
-            (self.version.max(1)..=E::VERSION).contains(&context.version),
-            "a command has a wrong version"
-        );
-        (self.time, self.version) = (Some(context.time), context.version);
+        self.check_context(context);
         let is_new = self.more.bonus().is_some() && context.version == E::VERSION;
         let mut reply = Reply::<E> {
             sum: 0,
@@ -252,6 +249,11 @@ impl<E: Edition> Service for Ledger<E> {
                 self.sum = self.sum.wrapping_mul(2);
             }
             Action::Confirm(_) => {}
+            Action::Lease(duration, sent) => {
+                let end = context.uptime.after(Duration::from_micros(duration));
+                self.leases.insert(id % 3, (end, sent + duration));
+            }
+            Action::Expire => self.expire(context.uptime),
         }
         self.more.note(&more);
         self.record(id, action, context);
@@ -285,16 +287,30 @@ impl<E: Edition> Service for Ledger<E> {
 
     fn next_timer(&self) -> Option<(SystemTime, Command<E>)> {
         let &(time, id) = self.alarms.first()?;
-        Some((
-            time,
-            Command {
-                id,
-                action: Action::Ring,
-                memo: Vec::new(),
-                more: E::Fields::default(),
-            },
-        ))
+        Some((time, Command::plain(id, Action::Ring)))
     }
+
+    fn next_uptime_timer(&self) -> Option<(Uptime, Command<E>)> {
+        let end = self.leases.values().map(|it| it.0).min()?;
+        Some((end, Command::plain(0, Action::Expire)))
+    }
+}
+
+impl<E: Edition> Command<E> {
+    fn plain(id: u64, action: Action) -> Self {
+        Self {
+            id,
+            action,
+            memo: Vec::new(),
+            more: E::Fields::default(),
+        }
+    }
+}
+
+/// Returns the call for a lease that its holder sends now, for the program without upgrades.
+pub(crate) fn lease(id: u64, duration: Time) -> Bytes {
+    let command = Command::plain(id, Action::Lease(duration, FASTEST_CLOCK.get()));
+    encode_call::<Ledger<Declared>>(&command, CallFormat::Plain).expect("it is a small command")
 }
 
 impl<E: Edition> Ledger<E> {
@@ -304,6 +320,34 @@ impl<E: Edition> Ledger<E> {
             outbox: HAS_OUTBOX.get().then(BTreeMap::new),
             ..Self::default()
         }
+    }
+
+    fn check_context(&mut self, context: &Context) {
+        assert!(
+            Some(context.time) >= self.time,
+            "the time has gone backwards"
+        );
+        assert!(
+            context.time > SystemTime::UNIX_EPOCH,
+            "a command has no time"
+        );
+        assert!(
+            (self.version.max(1)..=E::VERSION).contains(&context.version),
+            "a command has a wrong version"
+        );
+        (self.time, self.version) = (Some(context.time), context.version);
+    }
+
+    fn expire(&mut self, uptime: Uptime) {
+        let before = self.leases.len();
+        self.leases.retain(|_, &mut (end, of_holder)| {
+            assert!(
+                end > uptime || of_holder <= FASTEST_CLOCK.get(),
+                "a lease ends while its holder relies on it"
+            );
+            end > uptime
+        });
+        assert!(self.leases.len() < before, "a timer has fired too early");
     }
 
     fn ring(&mut self, id: u64, time: SystemTime) {
@@ -324,7 +368,7 @@ impl<E: Edition> Ledger<E> {
             }
             (_, _) => {}
         }
-        if !matches!(action, Action::Ring | Action::Confirm(_)) {
+        if !matches!(action, Action::Ring | Action::Confirm(_) | Action::Expire) {
             self.remember(id, context.time);
         }
     }
@@ -334,12 +378,7 @@ impl<E: Edition> Ledger<E> {
     }
 
     fn confirmation(state: &dyn Any, effect: EffectId) -> Option<Bytes> {
-        let command = Command::<E> {
-            id: 0,
-            action: Action::Confirm(effect),
-            memo: Vec::new(),
-            more: E::Fields::default(),
-        };
+        let command = Command::<E>::plain(0, Action::Confirm(effect));
         Self::outbox_in(state).and(encode_call::<Self>(&command, CallFormat::Plain).ok())
     }
 
@@ -362,6 +401,10 @@ impl<E: Edition> Ledger<E> {
             1 | 2 => Action::Set([50, 2000, 30_000][dice.position(3)]),
             3 => Action::Cancel(self.alarms.first().map_or(0, |it| it.1)),
             4 if is_new => Action::Double,
+            5 if self.outbox.is_some() => {
+                let duration = [5 * MILLISECOND, SECOND, 6 * SECOND][dice.position(3)];
+                Action::Lease(duration, FASTEST_CLOCK.get())
+            }
             _ => Action::Add(dice.below(1000)),
         };
         let id = dice.below(u64::MAX);

@@ -79,7 +79,7 @@ pub(crate) struct Observed {
     /// The key of this state machine in the list of its [`FaultInjector`].
     instance: u64,
     padding: u64,
-    history: History,
+    pub(super) history: History,
     pub(super) injector: Arc<FaultInjector>,
     /// Whether the state machine is a service of a user, and its program if that can be placed.
     pub(super) is_users_service: bool,
@@ -390,10 +390,14 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
             let injector = &self.0.injector;
             injector.effects().insert(self.0.group, outbox.len());
         }
-        let timer = schedule
-            .timer
-            .map(|(time, command)| (time, command.map(|it| encode(0, &it, 0).into())));
-        ServiceSchedule { timer, ..schedule }
+        let wrap = |(time, command): (u64, Result<Bytes, String>)| {
+            (time, command.map(|it| encode(0, &it, 0).into()))
+        };
+        ServiceSchedule {
+            timer: schedule.timer.map(wrap),
+            uptime_timer: schedule.uptime_timer.map(|it| Box::new(wrap(*it))),
+            ..schedule
+        }
     }
 
     fn apply_now(&mut self, command: &Command<'_>) -> Option<Bytes> {

@@ -373,6 +373,36 @@ pub(super) fn a_cluster_is_recovered(world: &mut World<'_>) {
     use_group(world, 1, id);
 }
 
+pub(super) fn a_group_grows_and_shrinks_with_its_cluster(world: &mut World<'_>) {
+    world.prepare_placement(1, 4, 1..=1);
+    world.begin_placement(1);
+    world.prepare_growth();
+    let (sort, policy) = (world.cluster.config.first, Policy::up_to(3));
+    world.operate(|_, console| Operator::create_placed(console, 0, sort, policy));
+    world.wait_for_calls("create");
+    let expect = |world: &mut World<'_>, replicas| {
+        world.wait_until_healthy();
+        let group = world.wait_for_repair().groups.remove(0);
+        assert_eq!(group.replicas.len(), replicas, "{group:?}");
+        use_group(world, 0, group.id);
+    };
+    expect(world, 1);
+    for (at, replicas) in [(1, 2), (2, 3), (3, 3)] {
+        world.begin_change(Some(at), None);
+        expect(world, replicas);
+    }
+    world.begin_change(None, Some(3));
+    expect(world, 3);
+    world.stop_for_long(2);
+    world.pass(60 * SECOND);
+    assert_eq!(world.report(0).groups[0].missing, 1, "a lost host counts");
+    world.wait_until_healthy();
+    for at in [2, 1] {
+        world.begin_change(None, Some(at));
+        expect(world, at);
+    }
+}
+
 pub(super) fn a_nearly_full_host_receives_nothing(world: &mut World<'_>) {
     world.prepare_placement(4, 4, 3..=3);
     world.cluster.machines[3].fill_nearly(FOREVER);

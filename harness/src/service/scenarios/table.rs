@@ -337,6 +337,11 @@ scenarios! {
     voters::a_lost_surplus_voter_counts_as_missing: Placement, MEMORY;
     voters::the_cluster_keeps_its_voters_in_different_zones: Placement, BOTH;
     voters::a_drained_voter_is_missed_and_then_replaced: Placement, BOTH;
+    leases::a_lease_outlasts_each_sort_of_outage: Services(Upgrade::None), SERVICE;
+    leases::a_lease_ends_despite_elections_and_jumping_clocks: Services(Upgrade::None), SERVICE;
+    leases::a_long_lease_needs_few_entries_and_ends_in_time: Services(Upgrade::None), SERVICE;
+    placement::a_group_grows_and_shrinks_with_its_cluster: Placement, BOTH;
+    watches_and_effects::a_split_and_a_recovery_end_the_feeds: Placement, ALL;
     watches_and_effects::watches_and_effects_follow_their_group: Placement, ALL;
     watches_and_effects::idle_watches_send_nothing_and_stay: Placement, IN_MEMORY;
     watches_and_effects::a_relayed_watch_finds_the_next_leader: Placement, IN_MEMORY;

@@ -1,9 +1,10 @@
-//! The scenarios about watches and effects, and about the calls of operators for one placed group.
+//! The scenarios about watches, feeds and effects, and about the calls of operators for one placed group.
 
 use almadia_host::Policy;
 
 use super::placement::{
-    begin_with_group, create_with_data, leader_and_followers, leader_of, move_now, set_paused,
+    begin_with_group, create_with_data, leader_and_followers, leader_of, move_now, recover_placed,
+    set_paused, split_now,
 };
 use crate::service::checks::{describe, find_unhealed_background_client};
 use crate::service::cluster::{FOREVER, PlacedHandle, SECOND, name};
@@ -50,6 +51,31 @@ pub(super) fn watches_and_effects_follow_their_group(world: &mut World<'_>) {
     write_some(world, id);
     wait_for_background_clients(world, "a failover ends the work of a resident");
     assert!(world.totals().answers > 0, "nothing was watched");
+    assert!(world.totals().events > 0 && world.totals().ended_feeds == 0);
+}
+
+pub(super) fn a_split_and_a_recovery_end_the_feeds(world: &mut World<'_>) {
+    let id = begin(world);
+    let [leader, first, _] = leader_and_followers(world, id);
+    let settle = |world: &mut World<'_>| {
+        write_some(world, id);
+        world.pass(SECOND);
+        wait_for_background_clients(world, "a subscriber lacks events");
+        world.totals().ended_feeds
+    };
+    assert_eq!(settle(world), 0);
+    let child = split_now(world, id);
+    let after_split = settle(world);
+    assert!(after_split > 0, "a feed outlasts a split");
+    let group = world.operator.placed.known[&child].name.clone();
+    world.operate(|operator, console| operator.delete_placed(console, 0, child, group));
+    world.wait_for_calls("delete");
+    [leader, first]
+        .into_iter()
+        .for_each(|it| world.stop_for_long(it));
+    world.pass(5 * SECOND);
+    assert_eq!(recover_placed(world, 0, id, &[leader, first]), Ok(()));
+    assert!(settle(world) > after_split, "a feed outlasts a recovery");
 }
 
 /// The pause is longer than the time for which a leader holds a watch without its renewal.

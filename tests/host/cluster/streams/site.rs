@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::runtime::{Builder, Runtime};
 
-use super::upgrade::share_port;
+use almadia_http::share_port;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Link {

@@ -83,10 +83,10 @@ impl Groups {
     fn wake_for_timers(&mut self) {
         // The horizon is the time up to which timers can be due. A timer may have been postponed
         // since it was planned, so it is planned again.
-        while let Some(id) = self.scheduler.take_timer(self.clocks.horizon()) {
+        while let Some((id, clock)) = self.scheduler.take_timer(&self.clocks) {
             if let Some(group) = self.view.running.get_mut(&id) {
-                group.ticks.planned_timer = None;
-                self.scheduler.set_timer(group, self.clocks.horizon());
+                group.ticks.planned_timers[clock] = None;
+                self.scheduler.set_timer(group, &self.clocks);
                 if group.ticks.has_near_timer && group.is_leader() {
                     self.scheduler.queue_to_wake(group, WakeReason::Callers);
                     if group.ticks.activity == Activity::Awake {
@@ -164,7 +164,7 @@ impl Groups {
             return false;
         };
         group.set_inert(false);
-        self.scheduler.set_timer(group, self.clocks.horizon());
+        self.scheduler.set_timer(group, &self.clocks);
         self.touched.insert(id);
         true
     }
@@ -326,6 +326,7 @@ impl Groups {
             return None;
         }
         let schedule = findings.schedule.map(|it| *it).unwrap_or_default();
+        let term = group.term();
         let checks = group.checks.as_mut()?;
         let version = schedule.version;
         if version > checks.schedule().version && read_version(&storage.log(id)) < Some(version) {
@@ -338,7 +339,8 @@ impl Groups {
 
         self.latest_time = self.latest_time.max(schedule.time);
         checks.set_schedule(schedule, group.raft.current_tick());
-        self.scheduler.set_timer(group, self.clocks.horizon());
+        checks.plan_checkpoint(term, self.clocks.ticks(), self.view.settings.tick());
+        self.scheduler.set_timer(group, &self.clocks);
         if group.pause_for_undeclared_drop(last) {
             self.publish(id);
             self.has_new_problem = true;

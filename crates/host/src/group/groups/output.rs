@@ -263,7 +263,8 @@ impl Groups {
             room = room.min(self.catalog_room.unwrap_or(room));
         }
         self.budgets.grant(group, hosts, transport);
-        group.prepare_service_writes(&self.view.settings, &self.clocks, self.view.instant);
+        let clocks = (&self.clocks, self.era);
+        group.prepare_service_writes(&self.view.settings, clocks, self.view.instant);
         let is_briefly_awake = group.raft.has_woken_briefly();
         let sleep_point = if is_briefly_awake {
             self.scheduler.try_sleep(group, hosts)

@@ -19,7 +19,7 @@ use crate::clock::Tick;
 use crate::group::running::{Activity, RunningGroup, TickPause, WakeReason};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, Liveness};
-use crate::service::Checks;
+use crate::service::{Checks, Clocks};
 use crate::small::SortedMap;
 use crate::transport::SleepPoint;
 
@@ -32,8 +32,9 @@ pub(super) struct TickScheduler {
     pub(super) waking: WakeLimiter,
     /// The number of the groups that have gone idle right after their work. Each tick halves it.
     pub(super) served: usize,
-    /// The timers of services that are not near yet, by their times.
-    timers: BTreeSet<(u64, GroupId)>,
+    /// The timers of services that are not near yet, by their times on each clock of
+    /// [`Clocks::horizons`].
+    timers: [BTreeSet<(u64, GroupId)>; 2],
     /// The groups whose members are not [`Conditions::members`], and the placed groups that move or
     /// rely on other hosts.
     pub(super) with_unsettled_members: BTreeSet<GroupId>,
@@ -88,46 +89,56 @@ impl TickScheduler {
         }
     }
 
-    /// Records whether the timer of a service is near, which means not after the time `horizon`. A
-    /// later timer is stored for `take_timer`, unless the group has an earlier entry there. Many
+    /// Records whether a timer of a service is near, which means not after the horizon of its clock.
+    /// A later timer is stored for `take_timer`, unless the group has an earlier entry there. Many
     /// services postpone their timer with each command, which then changes nothing here.
-    pub(super) fn set_timer(&mut self, group: &mut RunningGroup, horizon: u64) {
-        let time = group.service().and_then(Checks::timer_time);
-        group.ticks.has_near_timer = time.is_some_and(|it| it <= horizon);
-        let is_earlier = |&time: &u64| {
-            time > horizon && group.ticks.planned_timer.is_none_or(|it| time < it.get())
-        };
-        if let Some(time) = time.filter(is_earlier) {
-            self.remove_timer(group);
-            self.timers.insert((time, group.id()));
-            group.ticks.planned_timer = NonZeroU64::new(time);
+    pub(super) fn set_timer(&mut self, group: &mut RunningGroup, clocks: &Clocks) {
+        let times = group.service().map(Checks::timer_times).unwrap_or_default();
+        let id = group.id();
+        group.ticks.has_near_timer = false;
+        for (clock, horizon) in clocks.horizons().into_iter().enumerate() {
+            let planned = &mut group.ticks.planned_timers[clock];
+            match times[clock] {
+                Some(time) if time <= horizon => group.ticks.has_near_timer = true,
+                Some(time) if planned.is_none_or(|it| time < it.get()) => {
+                    if let Some(later) = mem::replace(planned, NonZeroU64::new(time)) {
+                        self.timers[clock].remove(&(later.get(), id));
+                    }
+                    self.timers[clock].insert((time, id));
+                }
+                Some(_) | None => {}
+            }
         }
     }
 
-    fn remove_timer(&mut self, group: &RunningGroup) {
-        if let Some(time) = group.ticks.planned_timer {
-            self.timers.remove(&(time.get(), group.id()));
+    fn remove_timers(&mut self, group: &RunningGroup) {
+        for (timers, planned) in self.timers.iter_mut().zip(group.ticks.planned_timers) {
+            if let Some(time) = planned {
+                timers.remove(&(time.get(), group.id()));
+            }
         }
     }
 
-    /// Returns the time of the first planned timer.
+    /// Returns the time of the first planned timer on the wall clock.
     pub(super) fn next_timer(&self) -> Option<u64> {
-        self.timers.first().map(|&(time, _)| time)
+        self.timers[0].first().map(|&(time, _)| time)
     }
 
-    /// Returns the next group whose planned timer has come near.
-    pub(super) fn take_timer(&mut self, horizon: u64) -> Option<GroupId> {
-        if self.next_timer()? > horizon {
-            return None;
-        }
-        self.timers.pop_first().map(|(_, id)| id)
+    /// Returns the next group whose planned timer has come near, and the clock of that timer.
+    pub(super) fn take_timer(&mut self, clocks: &Clocks) -> Option<(GroupId, usize)> {
+        let is_near = |&clock: &usize| {
+            let first = self.timers[clock].first();
+            first.is_some_and(|it| it.0 <= clocks.horizons()[clock])
+        };
+        let clock = (0..self.timers.len()).find(is_near)?;
+        self.timers[clock].pop_first().map(|(_, id)| (id, clock))
     }
 
     /// Removes a group that has ended, and frees its slot. Its entries among the idle and the
     /// waiting groups are skipped later.
     pub(super) fn forget(&mut self, group: &RunningGroup) {
         let id = group.id();
-        self.remove_timer(group);
+        self.remove_timers(group);
         self.awake.remove(&id);
         self.with_unsettled_members.remove(&id);
         self.waking.end(id);
@@ -277,15 +288,13 @@ impl TickScheduler {
     /// Returns whether this scheduler contains the timer and the ticks that a group expects. This
     /// serves the check of the invariants.
     pub(super) fn is_planned(&self, group: &RunningGroup) -> bool {
-        let planned = group
-            .ticks
-            .planned_timer
-            .map(NonZeroU64::get)
-            .filter(|&it| self.timers.contains(&(it, group.id())));
-        let timer = group.service().and_then(Checks::timer_time);
-        if !group.ticks.has_near_timer
-            && timer.is_some_and(|time| planned.is_none_or(|it| it > time))
-        {
+        let times = group.service().map(Checks::timer_times).unwrap_or_default();
+        let is_missing = |clock: usize| {
+            let planned = group.ticks.planned_timers[clock].map(NonZeroU64::get);
+            let planned = planned.filter(|&it| self.timers[clock].contains(&(it, group.id())));
+            times[clock].is_some_and(|time| planned.is_none_or(|it| it > time))
+        };
+        if !group.ticks.has_near_timer && (0..times.len()).any(is_missing) {
             return false;
         }
         match group.ticks.activity {

@@ -6,9 +6,10 @@
 //! The leader of a service puts its time and its version into an entry as a timestamp, so that all
 //! replicas apply it alike.
 
+use std::mem;
 use std::time::{Duration, Instant};
 
-use almadia::{NodeId, RawNode, RoleKind, Term};
+use almadia::{LogIndex, NodeId, RawNode, RoleKind, Term};
 use bytes::{Bytes, BytesMut};
 
 use super::Group;
@@ -64,6 +65,32 @@ struct LeaderTimestamps {
 struct CountedTime {
     term: Term,
     until: Instant,
+    /// The last applied entry, and the time that was counted since it was applied.
+    applied: LogIndex,
+    unapplied: Duration,
+}
+
+impl CountedTime {
+    /// Returns the milliseconds for the next timestamp. `limit` has the time that may be counted
+    /// after an applied entry, and the last such entry. The time beyond it never counts.
+    fn next(&mut self, now: Instant, limit: Option<(Duration, LogIndex)>) -> u64 {
+        let mut passed = now.saturating_duration_since(self.until);
+        if let Some((max, applied)) = limit {
+            if mem::replace(&mut self.applied, applied) != applied {
+                self.unapplied = Duration::ZERO;
+            }
+            let skipped = passed.saturating_sub(max.saturating_sub(self.unapplied));
+            self.until += skipped;
+            passed -= skipped;
+        }
+        passed.as_millis() as u64
+    }
+
+    fn append(&mut self, timestamp: Timestamp) {
+        let passed = Duration::from_millis(timestamp.passed);
+        self.until += passed;
+        self.unapplied += passed;
+    }
 }
 
 impl Timestamping {
@@ -102,7 +129,7 @@ impl Timestamping {
                 leader.carried = Some(node.current_term());
             }
             if let Some(counted) = &mut leader.counted {
-                counted.until += Duration::from_millis(timestamp.passed);
+                counted.append(timestamp);
             }
         }
         true
@@ -147,12 +174,13 @@ impl<F: Files> Group<F> {
     /// Sets the timestamp for the writes that the next call of [`ready_loop`](Self::ready_loop)
     /// appends. With `None`, they wait. `first_state` is the initial state of the service, which
     /// only one timestamp in a term carries. This also fills in the milliseconds since the last
-    /// appended timestamp.
+    /// appended timestamp, within the `limit` of [`CountedTime::next`].
     pub(crate) fn set_timestamp(
         &mut self,
         timestamp: Option<Timestamp>,
         first_state: Option<Bytes>,
         now: Instant,
+        limit: Option<(Duration, LogIndex)>,
     ) {
         let term = self.node.current_term();
         self.writing.timestamping.waits = timestamp.is_none();
@@ -160,11 +188,14 @@ impl<F: Files> Group<F> {
         // Other leaders have counted the time before this election.
         let mut counted = leader.counted.filter(|counted| counted.term == term);
         if counted.is_none() && timestamp.is_some() {
-            counted = Some(CountedTime { term, until: now });
+            counted = Some(CountedTime {
+                term,
+                until: now,
+                applied: LogIndex::ZERO,
+                unapplied: Duration::ZERO,
+            });
         }
-        let passed = counted.map_or(0, |counted| {
-            now.saturating_duration_since(counted.until).as_millis() as u64
-        });
+        let passed = counted.as_mut().map_or(0, |it| it.next(now, limit));
         let is_carried = leader.carried == Some(term);
         **leader = LeaderTimestamps {
             next: timestamp.map(|it| Timestamp { passed, ..it }),

@@ -57,8 +57,8 @@ pub(in crate::group) struct TickState {
     pub(super) ticked_with: LogIndex,
     /// The tick for which the scheduler has last planned the group.
     pub(in crate::group) planned_tick: Tick,
-    /// The time under which the scheduler has the group. The timer may have been postponed since.
-    pub(in crate::group) planned_timer: Option<NonZeroU64>,
+    /// The times under which the scheduler has the group. The timers may have been postponed since.
+    pub(in crate::group) planned_timers: [Option<NonZeroU64>; 2],
     pub(in crate::group) activity: Activity,
     /// Whether the host has woken the group for a reason that only a tick notices.
     pub(in crate::group) needs_tick: bool,
@@ -75,7 +75,7 @@ impl TickState {
             coalesces_until: Tick::START,
             ticked_with: last,
             planned_tick: Tick::START,
-            planned_timer: None,
+            planned_timers: [None; 2],
             activity: Activity::Asleep,
             needs_tick: false,
             has_near_timer: false,

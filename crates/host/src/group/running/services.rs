@@ -20,8 +20,8 @@ use crate::jobs::reply;
 use crate::machine::{CheckKind, EncodingMonitor, Items, LossSummary, Timestamp};
 use crate::membership::Liveness;
 use crate::service::{
-    Checks, Checksum, ClockSample, Clocks, InternalCommand, LeaderProgress, LocalStatus,
-    StateComparison,
+    Checks, Checksum, ClockSample, Clocks, ClusterEra, History, InternalCommand, LeaderProgress,
+    LocalStatus, StateComparison,
 };
 use crate::settings::{Divergence, Settings};
 use crate::status::Verification;
@@ -183,7 +183,7 @@ impl RunningGroup {
     pub(crate) fn prepare_service_writes(
         &mut self,
         settings: &Settings,
-        clocks: &Clocks,
+        (clocks, era): (&Clocks, ClusterEra),
         now: Instant,
     ) {
         if self.is_service && !self.is_leader() {
@@ -210,7 +210,8 @@ impl RunningGroup {
         };
         let time = (clocks, ClockSample::of(settings, now), tick);
         let timestamp = checks.next_timestamp(self.raft.node().membership(), time, own);
-        let due = timestamp.and_then(|it| checks.due_command(it));
+        let due = timestamp.and_then(|it| checks.due_command(it, clocks));
+        let limit = checks.max_unapplied_time().map(|it| (it, self.applied));
         let first_state = checks.first_state().cloned();
         self.is_checking |= checks.has_leader_work();
         match due {
@@ -220,16 +221,16 @@ impl RunningGroup {
                     .take_if(|it| it.number.is_none() && it.tick < tick),
             ),
         }
-        // The lineage identifies this leader and its term. A recovery or a restore can repeat an
-        // index and a time, but not this number.
+        // The lineage identifies the history, this leader and its term.
         let leadership = (settings.seed, self.id(), self.term());
-        let lineage = BuildHasherDefault::<DefaultHasher>::default().hash_one(leadership);
+        let leader = BuildHasherDefault::<DefaultHasher>::default().hash_one(leadership);
+        let lineage = History::of(era, self.id(), self.term().0).lineage(leader);
         planted!(ServiceLineage => let lineage = 0);
         let timestamp = timestamp.map(|timestamp| Timestamp {
             lineage,
             ..timestamp
         });
-        self.raft.set_timestamp(timestamp, first_state, now);
+        self.raft.set_timestamp(timestamp, first_state, now, limit);
     }
 
     /// Returns whether this replica leads a service, and has to look at the time: it has commands

@@ -246,6 +246,16 @@ impl Clocks {
     pub(crate) const fn horizon(&self) -> u64 {
         self.horizon
     }
+
+    /// Returns the number of the ticks since the start of this host.
+    pub(crate) const fn ticks(&self) -> u64 {
+        self.ticks
+    }
+
+    /// Returns the readings of the two clocks on which the commands of timers are planned.
+    pub(crate) const fn horizons(&self) -> [u64; 2] {
+        [self.horizon, self.ticks]
+    }
 }
 
 #[cfg(test)]

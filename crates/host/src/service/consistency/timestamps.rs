@@ -1,6 +1,6 @@
 //! The time that the leader of a service gives to its commands, and the timers that become due.
 //!
-//! All times are milliseconds since 1970.
+//! All times are milliseconds, since 1970 or of the uptime.
 
 use almadia::Membership;
 use bytes::Bytes;
@@ -35,6 +35,7 @@ impl Checks {
             version: 0,
             passed: 0,
             timer: None,
+            uptime_timer: None,
             first_state: None,
         };
         self.service.as_ref().map_or(&EMPTY, |it| &it.schedule)
@@ -47,7 +48,9 @@ impl Checks {
             return;
         }
         let time = schedule.timer.as_ref().map(|&(time, _)| time);
+        let uptime = schedule.uptime_timer.as_ref().map(|it| it.0);
         let due = time.filter(|&time| time <= schedule.time);
+        let due = due.or(uptime.filter(|&it| it <= schedule.passed));
         let service = self.service.get_or_insert_default();
         let same_timer = service
             .overdue
@@ -73,7 +76,7 @@ impl Checks {
         }
     }
 
-    fn are_timers_suspended(&self) -> bool {
+    pub(super) fn are_timers_suspended(&self) -> bool {
         self.service
             .as_ref()
             .is_some_and(|it| it.are_timers_suspended)
@@ -94,8 +97,14 @@ impl Checks {
             .service
             .as_ref()
             .filter(|it| !it.are_timers_suspended)?;
-        match (&service.schedule.timer, service.overdue.as_deref()) {
-            (Some((_, Err(error))), _) => Some(format!("the command of its timer is {error}")),
+        let schedule = &service.schedule;
+        let mut timers = schedule
+            .timer
+            .iter()
+            .chain(schedule.uptime_timer.as_deref());
+        let error = timers.find_map(|it| it.1.as_ref().err());
+        match (error, service.overdue.as_deref()) {
+            (Some(error), _) => Some(format!("the command of its timer is {error}")),
             (_, Some(it)) if it.last - it.first > OVERDUE_TICKS => {
                 Some("its timer stays due, although the command was applied. That command must remove or postpone the timer".to_owned())
             }
@@ -106,10 +115,16 @@ impl Checks {
     /// Returns the time of the next timer in milliseconds since 1970, or `None` if there is none or
     /// timers are suspended. Returns 0 if the timer is already due or its command cannot be
     /// encoded, so that the host handles it at once.
-    pub(crate) fn timer_time(&self) -> Option<u64> {
+    fn timer_time(&self) -> Option<u64> {
         let (time, command) = self.active_timer()?;
         let needs_attention = command.is_err() || *time <= self.schedule().time;
         Some(if needs_attention { 0 } else { *time })
+    }
+
+    /// Returns when a leader has to append the commands of the two timers, on the clocks of
+    /// [`Clocks::horizons`].
+    pub(crate) fn timer_times(&self) -> [Option<u64>; 2] {
+        [self.timer_time(), self.next_checkpoint()]
     }
 
     /// Returns whether the last call of `next_timestamp` has failed, because keepalives have not
@@ -161,19 +176,29 @@ impl Checks {
         self.schedule().first_state.as_ref()
     }
 
-    /// Returns the command that a leader with this timestamp has to append: a timer that is due, or
-    /// one that only carries the timestamp. The latter has no effect of its own, and is needed to
-    /// raise the version or to store the initial state.
-    pub(crate) fn due_command(&self, timestamp: Timestamp) -> Option<InternalCommand> {
+    /// Returns the command that a leader with this timestamp has to append: a timer that is due, a
+    /// checkpoint, or one that only carries the timestamp. The latter has no effect of its own, and
+    /// is needed to raise the version or to store the initial state.
+    pub(crate) fn due_command(
+        &self,
+        timestamp: Timestamp,
+        clocks: &Clocks,
+    ) -> Option<InternalCommand> {
         let schedule = self.schedule();
-        let (command, overdue) = match self.active_timer() {
-            Some((time, Ok(command))) if *time <= timestamp.time.max(schedule.time) => {
+        let needs_checkpoint = self
+            .next_checkpoint()
+            .is_some_and(|it| it <= clocks.ticks());
+        let (command, overdue) = match (self.active_timer(), schedule.uptime_timer.as_deref()) {
+            (Some((time, Ok(command))), _) if *time <= timestamp.time.max(schedule.time) => {
                 (command, (*time < schedule.time).then_some(*time))
+            }
+            (_, Some((time, Ok(command)))) if needs_checkpoint => {
+                (command, (*time < schedule.passed).then_some(*time))
             }
             _ if timestamp.version > schedule.version || self.first_state().is_some() => {
                 (&self.hooks.as_ref()?.noop_command, None)
             }
-            Some(_) | None => return None,
+            _ => return None,
         };
         let command = command.clone();
         Some(InternalCommand { command, overdue })

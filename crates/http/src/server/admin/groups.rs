@@ -11,24 +11,30 @@ use crate::server::failure::no_group;
 use crate::server::routes::Route;
 
 inputs! {
-    NewGroup { kind: String, replicas: usize, leader_zone: Option<String> }
-    NewPolicy { replicas: usize, leader_zone: Option<String> }
+    NewGroup { kind: String, replicas: Option<usize>, max_replicas: Option<usize>, leader_zone: Option<String> }
+    NewPolicy { replicas: Option<usize>, max_replicas: Option<usize>, leader_zone: Option<String> }
     Move { from: String, to: String }
     Leader { to: String }
     Planner { is_paused: bool }
     Balancing { is_on: bool }
 }
 
-pub(super) fn policy(replicas: usize, leader_zone: Option<String>) -> Policy {
-    let mut policy = Policy::replicas(replicas);
+/// The report of a group has both numbers, so a caller can send its policy back.
+pub(super) fn policy(
+    (replicas, max_replicas): (Option<usize>, Option<usize>),
+    leader_zone: Option<String>,
+) -> Result<Policy, Error> {
+    let policy = (max_replicas.map(Policy::up_to)).or(replicas.map(Policy::replicas));
+    let mut policy = policy.ok_or_else(|| Error::invalid("set `replicas` or `max_replicas`"))?;
     policy.leader_zone = leader_zone;
-    policy
+    Ok(policy)
 }
 
 fn in_words(policy: &Policy) -> String {
-    let replicas = match policy.replicas {
-        1 => "1 replica".to_owned(),
-        count => format!("{count} replicas"),
+    let replicas = match (policy.max_replicas, policy.replicas) {
+        (Some(limit), _) => format!("up to {limit} replicas"),
+        (None, 1) => "1 replica".to_owned(),
+        (None, count) => format!("{count} replicas"),
     };
     match &policy.leader_zone {
         Some(zone) => format!("{replicas}, with the leader in the zone {zone:?}"),
@@ -110,7 +116,7 @@ fn life_cycle(admin: &Arc<Admin>) -> Vec<Route> {
                 "Creates a group. The first one enables placement",
             ),
             |it, name, new: NewGroup| async move {
-                let policy = policy(new.replicas, new.leader_zone);
+                let policy = policy((new.replicas, new.max_replicas), new.leader_zone)?;
                 it.services
                     .create((&new.kind, name.clone()), policy, None)
                     .await?;
@@ -160,7 +166,7 @@ fn placement(admin: &Arc<Admin>) -> Vec<Route> {
                 "Replaces the whole policy. Without `leader_zone`, the leader can be in any zone",
             ),
             |it, name, new: NewPolicy| async move {
-                let policy = policy(new.replicas, new.leader_zone);
+                let policy = policy((new.replicas, new.max_replicas), new.leader_zone)?;
                 let text = format!("{name:?} has the new policy: {}", in_words(&policy));
                 it.placement.set_policy(&name, policy).await?;
                 Reply::done(text)
@@ -218,7 +224,7 @@ async fn describe(admin: Arc<Admin>, name: String) -> Replied {
     if group.calls_per_second > 0 {
         text += &format!("\nit serves about {} calls/s", group.calls_per_second);
     }
-    if group.policy.leader_zone.is_some() {
+    if group.policy.leader_zone.is_some() || group.policy.max_replicas.is_some() {
         text += &format!("\nits policy is {}", in_words(&group.policy));
     }
     text.extend(

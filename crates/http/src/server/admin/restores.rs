@@ -88,9 +88,14 @@ fn single(restorer: Arc<Admin>) -> Route {
     )
     .parameter(("query", "kind", true), "string", "The kind of the group")
     .parameter(
-        ("query", "replicas", true),
+        ("query", "replicas", false),
         "integer",
         "The number of replicas",
+    )
+    .parameter(
+        ("query", "max_replicas", false),
+        "integer",
+        "In place of `replicas`: a replica on each host, up to this number",
     )
     .parameter(
         ("query", "leader_zone", false),
@@ -185,16 +190,15 @@ async fn restore_group(admin: Arc<Admin>, mut request: Parts, body: Body) -> Out
     #[serde(deny_unknown_fields)]
     struct Given {
         kind: String,
-        replicas: usize,
+        replicas: Option<usize>,
+        max_replicas: Option<usize>,
         leader_zone: Option<String>,
     }
     let (name, given): (_, Given) = (group_name(&mut request).await?, query(&request)?);
     let change = async {
+        let policy = policy((given.replicas, given.max_replicas), given.leader_zone)?;
         let path = store(&admin, body).await?;
-        let (policy, file) = (
-            policy(given.replicas, given.leader_zone),
-            path.to_path_buf(),
-        );
+        let file = path.to_path_buf();
         (admin
             .services
             .create((&given.kind, name.clone()), policy, Some(file)))

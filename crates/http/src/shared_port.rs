@@ -1,4 +1,4 @@
-//! A host on the port of an axum server. `docs/streams.md` shows all that follows this comment.
+//! The connections between hosts, as upgrades of HTTP/1.1 on the port of an axum server.
 
 use std::io;
 
@@ -17,13 +17,44 @@ use tokio::net::{TcpListener, TcpStream};
 const PATH: &str = "/almadia";
 const PROTOCOL: &str = "almadia";
 
-/// Serves `app` and the connections of the host on the same port.
-pub(crate) fn share_port(builder: HostBuilder, listener: TcpListener, app: Router) -> HostBuilder {
+/// Serves `app` on a port, and lets a host use the same port in place of its own.
+///
+/// The other hosts upgrade requests for `/almadia`, as WebSockets do. So give the builder the
+/// addresses of the HTTP servers in [`cluster`](HostBuilder::cluster) and
+/// [`advertise`](HostBuilder::advertise). The layers of `app` do not cover that route: the hosts
+/// authenticate each other with [`tls`](HostBuilder::tls), inside the upgraded connection. **With
+/// [`insecure`](HostBuilder::insecure), each client of the port can read and change all data.**
+///
+/// The server starts at once, before the host does. It ends when the host has stopped, or if you
+/// drop the builder.
+///
+/// ```no_run
+/// use almadia_host::Host;
+/// use almadia_http::axum::{Router, routing::get};
+///
+/// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
+/// let builder = Host::builder("data")
+///     .cluster(["a.example.com:8080", "b.example.com:8080", "c.example.com:8080"])
+///     .advertise("a.example.com:8080")
+///     .tls("a.pem", "a-key.pem", "ca.pem");
+/// let listener = tokio::net::TcpListener::bind("0.0.0.0:8080").await?;
+/// let app = Router::new().route("/", get(async || "hello"));
+/// let host = almadia_http::share_port(builder, listener, app).open(())?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Panics
+///
+/// Outside of a Tokio runtime, or if `app` has the route `GET /almadia`.
+pub fn share_port(builder: HostBuilder, listener: TcpListener, app: Router) -> HostBuilder {
     let (builder, acceptor) = builder.connect_with(connect);
-    let app = app.route(PATH, get(accept).with_state(acceptor));
+    let app = app.route(PATH, get(accept).with_state(acceptor.clone()));
     // Nagle's algorithm would delay small messages.
     let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
-    tokio::spawn(async move { axum::serve(listener, app).await });
+    let stopped = async move { acceptor.closed().await };
+    let server = axum::serve(listener, app).with_graceful_shutdown(stopped);
+    tokio::spawn(server.into_future());
     builder
 }
 

@@ -1,0 +1,127 @@
+//! The feeds of groups, without their types, and the text of their events.
+
+use std::any::Any;
+use std::io::Write as _;
+use std::sync::Arc;
+
+use almadia_host::{Cursor, Feed, Placeable, Placed, Served, Service, ServiceHandle, Subscription};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+
+use super::format::{Encoded, Format};
+use super::gate::Gate;
+use super::services::{Messages, Pending};
+use super::watches::write_data;
+use crate::error::Error;
+
+/// The size of a batch that is part of the memory of its connection.
+const SMALL_BATCH_BYTES: usize = 16 << 10;
+/// A subscriber that is behind gets batches of up to this size, while the server has spare memory.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// The text of a batch has at most about this many times its size.
+const TEXT_FACTOR: usize = 4;
+
+pub(super) trait GroupFeed: Send + Sync {
+    fn cursor(&self) -> Pending<'_, Cursor>;
+    fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, (Vec<u8>, Cursor)>;
+    /// Returns a message for each batch of events. The first one does not wait for an event.
+    fn subscribe<'a>(
+        &'a self,
+        filter: &'a Encoded,
+        after: Cursor,
+        gate: &'a Arc<Gate>,
+    ) -> Pending<'a, Messages>;
+}
+
+/// Returns the feed of a handle, if that has the right type.
+pub(super) type FindFeed = fn(&dyn Any) -> Option<Box<dyn GroupFeed>>;
+
+pub(super) fn find_feed<S>(handle: &dyn Any) -> Option<Box<dyn GroupFeed>>
+where
+    S: Service + Placeable<Question: Send, Answer: Send> + Feed,
+{
+    match handle.downcast_ref::<Placed<Served<S>>>() {
+        Some(placed) => Some(Box::new(placed.clone())),
+        None => Some(Box::new(handle.downcast_ref::<ServiceHandle<S>>()?.clone())),
+    }
+}
+
+/// Both handles have methods with these names.
+macro_rules! group_feed {
+    ($handle:ty) => {
+        impl<S> GroupFeed for $handle
+        where
+            S: Service + Placeable<Question: Send, Answer: Send> + Feed,
+        {
+            fn cursor(&self) -> Pending<'_, Cursor> {
+                Box::pin(async { Ok(Self::cursor(self).await?) })
+            }
+
+            fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, (Vec<u8>, Cursor)> {
+                Box::pin(async {
+                    let (decoded, _memory) = question.decode().await?;
+                    let (answer, cursor) = self.query_with_cursor(decoded).await?;
+                    Ok((question.format.encode_equal(&answer)?, cursor))
+                })
+            }
+
+            fn subscribe<'a>(
+                &'a self,
+                filter: &'a Encoded,
+                after: Cursor,
+                gate: &'a Arc<Gate>,
+            ) -> Pending<'a, Messages> {
+                Box::pin(async move {
+                    let subscriber = Subscriber {
+                        subscription: Self::subscribe(self, filter.decode().await?.0, after),
+                        format: filter.format,
+                        gate: Arc::clone(gate),
+                        wanted_bytes: SMALL_BATCH_BYTES,
+                    };
+                    let next = |mut it: Subscriber<S>| async { Some((it.next().await, it)) };
+                    Ok(stream::unfold(subscriber, next).boxed())
+                })
+            }
+        }
+    };
+}
+
+group_feed!(Placed<Served<S>>);
+group_feed!(ServiceHandle<S>);
+
+struct Subscriber<S: Service + Feed> {
+    subscription: Subscription<Served<S>>,
+    format: Format,
+    gate: Arc<Gate>,
+    wanted_bytes: usize,
+}
+
+impl<S: Service + Placeable + Feed> Subscriber<S> {
+    /// Returns the text of the next batch. Each event has its cursor as its id. A cursor that has
+    /// moved without an event becomes an id without data, which a browser only remembers.
+    async fn next(&mut self) -> Result<Bytes, Error> {
+        let memory = &self.gate.memory;
+        let larger = (2 * self.wanted_bytes).min(MAX_BATCH_BYTES);
+        let is_behind = self.subscription.is_behind();
+        let spare = is_behind
+            .then(|| memory.spare(TEXT_FACTOR * larger))
+            .flatten();
+        self.wanted_bytes = spare.as_ref().map_or(SMALL_BATCH_BYTES, |_| larger);
+        let events = self.subscription.next_batch(self.wanted_bytes).await?;
+        let (mut text, end) = (Vec::new(), self.subscription.cursor());
+        for (cursor, event) in &events {
+            drop(writeln!(text, "id: {cursor}"));
+            write_data(self.format, self.format.encode_equal(event)?, &mut text);
+        }
+        if events.last().is_none_or(|it| it.0 != end) {
+            drop(writeln!(text, "id: {end}\n"));
+        }
+        if text.len() > TEXT_FACTOR * self.wanted_bytes {
+            return memory.for_result(text);
+        }
+        Ok(match spare {
+            Some(spare) => spare.keep_for(text),
+            None => text.into(),
+        })
+    }
+}
