@@ -41,13 +41,24 @@ struct Status {
 struct Header {
     #[prost(uint64, tag = "2")]
     member: u64,
+    #[prost(int64, tag = "3")]
+    revision: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct WatchRequest {
-    /// The fields `key` and `range_end` of a new watch have the numbers of those of a put.
     #[prost(message, optional, tag = "1")]
-    create: Option<Put>,
+    create: Option<NewWatch>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct NewWatch {
+    #[prost(bytes = "bytes", tag = "1")]
+    first: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    end: Bytes,
+    #[prost(int64, tag = "3")]
+    revision: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -150,10 +161,7 @@ impl Servers {
             for server in &self.0 {
                 let status = async {
                     let client = connect(&server.address).await?;
-                    let method = "etcdserverpb.Maintenance/Status";
-                    let request = Status::default();
-                    let status = call(&client, &server.address, method, &request).await?;
-                    Ok::<_, Box<dyn Error>>(Status::decode(status)?)
+                    status(&client, &server.address).await
                 };
                 let leads = |it: &Status| {
                     let header = it.header.as_ref();
@@ -186,6 +194,18 @@ pub async fn connect(address: &str) -> Result<Connection, Box<dyn Error>> {
     Ok(client)
 }
 
+async fn status(client: &Connection, address: &str) -> Result<Status, Box<dyn Error>> {
+    let method = "etcdserverpb.Maintenance/Status";
+    let status = call(client, address, method, &Status::default()).await?;
+    Ok(Status::decode(status)?)
+}
+
+/// Returns the revision of the last write.
+pub async fn revision(client: &Connection, address: &str) -> Result<i64, Box<dyn Error>> {
+    let header = status(client, address).await?.header;
+    Ok(header.ok_or("the status has no header")?.revision)
+}
+
 /// Sets a key to a value.
 pub async fn put(
     client: &Connection,
@@ -207,15 +227,20 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Returns when the server watches the keys from `first` to before `end`.
+    /// Returns when the server watches the keys from `first` to before `end`. The revision 0 stands
+    /// for the next one.
     pub async fn begin(
         client: &Connection,
         address: &str,
         (first, end): (Bytes, Bytes),
+        revision: i64,
     ) -> Result<Self, Box<dyn Error>> {
-        let (key, value) = (first, end);
         let request = WatchRequest {
-            create: Some(Put { key, value }),
+            create: Some(NewWatch {
+                first,
+                end,
+                revision,
+            }),
         };
         let (method, is_last) = ("etcdserverpb.Watch/Watch", false);
         let (_requests, responses) = send(client, address, method, &request, is_last).await?;

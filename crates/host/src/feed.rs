@@ -99,12 +99,25 @@ pub trait Feed {
     /// What a subscriber wants, such as a prefix of keys. Use `()` if each one gets all events.
     type Filter: Serialize + DeserializeOwned + PartialEq + Send + Sync + 'static;
 
+    /// The [version](Service::VERSION) of a service from which its commands have events.
+    ///
+    /// A call that returns a cursor waits until the group has this version, because a subscriber
+    /// would miss the changes before it. The default of 0 declares nothing. Such a call then waits
+    /// during each upgrade, for the version of the program.
+    const FIRST_VERSION: u32 = 0;
+
     /// Returns the recent events.
     fn events(&self) -> &dyn EventStore<Self::Event>;
 
     /// Returns whether a subscriber with this filter gets an event. This runs beside the replica,
     /// while its commands wait, so it should be fast.
     fn matches(filter: &Self::Filter, event: &Self::Event) -> bool;
+
+    /// Returns whether all further commands have their events. This is not part of the API.
+    #[doc(hidden)]
+    fn has_begun(&self) -> bool {
+        true
+    }
 }
 
 /// The recent events of a state machine, under the [indexes](crate::Command::index) of their
@@ -159,6 +172,13 @@ macro_rules! delegate {
 
 impl<S: Service + Feed> Feed for Served<S> {
     delegate!(S);
+
+    fn has_begun(&self) -> bool {
+        match S::FIRST_VERSION {
+            0 => Self::has_version(self, S::VERSION),
+            first => Self::has_version(self, first),
+        }
+    }
 }
 
 impl<M: Feed> Feed for OnDisk<M> {

@@ -121,20 +121,39 @@ impl System {
     }
 
     async fn subscribe(&self, number: usize, prefix: &str) -> Subscriber {
+        self.subscribe_before(number, prefix, async {}).await
+    }
+
+    /// Returns a subscriber of the changes from the start of `work` on, which connects after it.
+    async fn subscribe_before(&self, number: usize, prefix: &str, work: impl Future) -> Subscriber {
         match self {
             Self::Almadia(_, addresses) => {
                 let group = group(&addresses[number % 3..][..1], GROUPS[0]);
                 let cursor = group.cursor().await.unwrap();
+                work.await;
                 Subscriber::Almadia(Box::new(group.subscribe(prefix.to_owned(), cursor)))
             }
-            Self::Etcd(.., addresses) => {
+            Self::Etcd(leader, of_leader, addresses) => {
+                let next = almadia_etcd::revision(leader, of_leader).await.unwrap() + 1;
+                work.await;
                 let address = &addresses[number % 3];
                 let client = almadia_etcd::connect(address).await.unwrap();
                 let range = (prefix.to_owned().into(), format!("{prefix}~").into());
-                let watch = almadia_etcd::Watch::begin(&client, address, range);
+                let watch = almadia_etcd::Watch::begin(&client, address, range, next);
                 Subscriber::Etcd(Box::new(watch.await.unwrap()))
             }
         }
+    }
+
+    /// Returns the events per second of a subscriber that has missed this number of writes.
+    async fn catch_up(&self, writes: usize) -> f64 {
+        let work = self.write(writes, 100);
+        let mut subscriber = self.subscribe_before(0, "k/", work).await;
+        let (start, mut events) = (Instant::now(), 0);
+        while events < writes {
+            events += subscriber.next().await;
+        }
+        writes as f64 / start.elapsed().as_secs_f64()
     }
 
     /// Returns subscribers of all keys that are connected, because they have had an event.
@@ -231,6 +250,8 @@ async fn against_etcd(both: &[System; 2]) {
         })
         .await;
     }
+    let title = "events per second, one subscriber that catches up";
+    compare(title, both, TURNS, async |it| it.catch_up(9000).await).await;
     for (count, writes) in [(1, 200), (MANY, 30)] {
         let title = format!("milliseconds from a write to its event, {count} subscribers");
         compare(&title, both, TURNS, async |it| {

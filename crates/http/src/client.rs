@@ -310,10 +310,12 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
             format!("the result cannot be decoded: {it}. Check the type of the service"),
         )
     };
-    // rmp-serde limits the levels of enums only if it reads them as maps.
-    let mut levels = rmp_serde::Deserializer::from_read_ref(bytes);
-    levels.set_max_depth(MAX_LEVELS);
-    <IgnoredAny as serde::Deserialize>::deserialize(&mut levels).map_err(failed)?;
+    // rmp-serde limits the levels of enums only if it reads them as maps. Each level needs a byte.
+    if bytes.len() >= MAX_LEVELS {
+        let mut levels = rmp_serde::Deserializer::from_read_ref(bytes);
+        levels.set_max_depth(MAX_LEVELS);
+        <IgnoredAny as serde::Deserialize>::deserialize(&mut levels).map_err(failed)?;
+    }
     rmp_serde::from_slice(bytes).map_err(failed)
 }
 

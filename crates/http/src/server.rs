@@ -9,7 +9,8 @@
 //!    the user (`tenants`).
 //! 3. `calls`, `watches` or `admin` receives the `body`. `format` decodes it, with the checks in
 //!    `depth` and `unchanged`.
-//! 4. `services` finds the group, and hides its type, as `feeds` does for its feed. Queries wait for their `turns`.
+//! 4. `services` finds the group, and hides its type, as `feeds` does for its feed. Queries wait for
+//!    their `turns`, and subscribers share `channels`.
 //! 5. `failure` turns an error of the host into a response, and `refusal` counts those of the
 //!    server.
 //!
@@ -24,6 +25,7 @@ mod body;
 mod budget;
 mod calls;
 mod catch_up;
+mod channels;
 mod config;
 mod connection;
 mod credentials;

@@ -101,6 +101,8 @@ async fn a_wrong_cursor_is_an_error_that_a_browser_sees() {
     assert_eq!(refusal.json()["kind"], "other_history");
     let event = at.send(&line, &[EVENTS], "").await;
     assert!(event.status == 200 && event.body.starts_with("event: problem"));
+    let event = at.send("GET /groups/deleted/feed", &[EVENTS], "").await;
+    assert!(event.status == 200 && event.body.contains("not_found"));
     assert_eq!(
         at.post("/groups/main/feed?after=7", r#""""#).await.status,
         400
@@ -134,6 +136,41 @@ async fn a_subscriber_catches_up_with_small_and_large_events_until_its_cursor_is
     }
     let error = store.subscribe(String::new(), start).next().await;
     assert_eq!(error.unwrap_err().kind(), ErrorKind::CursorTooOld);
+}
+
+/// Some subscribers join late, and some pause until the others have left them behind.
+#[tokio::test]
+async fn subscribers_with_one_filter_each_get_all_events_at_their_own_pace() {
+    const COUNT: usize = 400;
+    let (at, _folder) = serve(|it| it).await;
+    for name in ["main", "first"] {
+        let store = &group([&at], name);
+        let start = store.cursor().await.unwrap();
+        let write = async {
+            for key in 0..COUNT {
+                let value = "x".repeat([10, 50_000][key % 2]);
+                number(store, put(&format!("a/{key}"), &value, None)).await;
+                number(store, put("other", "", None)).await;
+                if key == COUNT / 2 {
+                    tokio::time::sleep(Duration::from_millis(300)).await;
+                }
+            }
+        };
+        let read = async |reader: usize| {
+            let mut changes = store.subscribe("a/".to_owned(), start);
+            for key in 0..COUNT {
+                if key % (1 + reader * 37) == reader && reader > 1 {
+                    tokio::time::sleep(Duration::from_millis(40 * reader as u64)).await;
+                }
+                let (cursor, change) = changes.next().await.unwrap();
+                assert_eq!(change.key, format!("a/{key}"));
+                if key % 97 == reader {
+                    changes = store.subscribe("a/".to_owned(), cursor);
+                }
+            }
+        };
+        tokio::join!(write, futures_util::future::join_all((0..8).map(read)));
+    }
 }
 
 #[tokio::test]

@@ -213,6 +213,64 @@ fn a_later_group_with_the_same_name_has_another_history() {
     assert_eq!(words.next_blocking(), Err(FeedError::OtherHistory));
 }
 
+/// The next version of the service. It does not declare since when it has its feed.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+struct NewWords(Words);
+
+impl Service for NewWords {
+    type Command = String;
+    type Reply = (u64, History);
+
+    const VERSION: u32 = 2;
+
+    fn apply(&mut self, text: String, context: &Context) -> (u64, History) {
+        self.0.apply(text, context)
+    }
+}
+
+impl Placeable for NewWords {
+    type Question = ();
+    type Answer = ();
+
+    fn answer(&self, (): ()) {}
+}
+
+impl Feed for NewWords {
+    type Event = String;
+    type Filter = ();
+
+    fn events(&self) -> &dyn EventStore<String> {
+        self.0.events()
+    }
+
+    fn matches((): &(), _: &String) -> bool {
+        true
+    }
+}
+
+#[test]
+fn a_cursor_waits_for_the_version_with_the_feed() {
+    let folder = TempDir::new().unwrap();
+    for (held, patience) in [(1, 1), (2, 120)] {
+        let builder = alone(folder.path()).kind("words", |_| Served::new(NewWords::default()));
+        let builder = builder.feed::<Served<NewWords>>().hold_version(held);
+        let host = builder.serve(NewWords::default()).unwrap();
+        let placement = host.placement();
+        block_on(placement.enable()).unwrap();
+        drop(block_on(placement.create::<Served<NewWords>>(
+            "words",
+            "placed",
+            Policy::replicas(1),
+        )));
+        let placed: Placed<Served<NewWords>> = block_on(placement.group("placed")).unwrap();
+        on_both!(host, placed, |it| {
+            it.query(()).await.unwrap();
+            let impatient = it.with_timeout(Duration::from_secs(patience));
+            assert_eq!(impatient.cursor().await.is_ok(), held == 2);
+        });
+    }
+}
+
 #[test]
 fn a_kind_without_its_feed_names_the_missing_call() {
     let folder = TempDir::new().unwrap();

@@ -25,7 +25,7 @@ use crate::status::{State, Status, Verification};
 use crate::host_engine::Engine;
 use crate::host_engine::event::{CallerRequest, Destination};
 use crate::host_engine::launch::Started;
-use crate::machine::{AnyReplica, Delivery, Machine, QUEUE_BYTES, Replica, SharedReplica};
+use crate::machine::{AnyReplica, Delivery, Machine, QUEUE_BYTES, SharedReplica};
 use crate::membership::CallTarget;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::{block_on, with_large_stack};
@@ -184,8 +184,7 @@ impl<M: Machine> Replicated<M> {
     #[doc(alias = "linearizable")]
     pub async fn read<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
         let needs_majority = false;
-        self.read_when_ready(needs_majority, |it| read(it.machine()))
-            .await
+        self.read_when_ready(needs_majority, read).await
     }
 
     /// Like [`read`](Self::read), but a majority of the hosts confirms each read, even if
@@ -197,8 +196,7 @@ impl<M: Machine> Replicated<M> {
     /// The same errors as [`read`](Self::read).
     pub async fn read_confirmed<R>(&self, read: impl FnOnce(&M) -> R) -> Result<R, ReadError> {
         let needs_majority = true;
-        self.read_when_ready(needs_majority, |it| read(it.machine()))
-            .await
+        self.read_when_ready(needs_majority, read).await
     }
 
     /// Returns this host and the timeout of this handle, for the calls of `Admin` and `Placement`.
@@ -233,14 +231,14 @@ impl<M: Machine> Replicated<M> {
 
     /// Runs a linearizable read within the timeout of this handle. With `needs_majority`, it does
     /// not rely on a lease.
-    pub(super) async fn read_when_ready<R>(
+    async fn read_when_ready<R>(
         &self,
         needs_majority: bool,
-        read: impl FnOnce(&Replica<M>) -> R,
+        read: impl FnOnce(&M) -> R,
     ) -> Result<R, ReadError> {
         let read = async {
             self.await_read_index(needs_majority).await?;
-            let result = self.replica.read_whole(read).await;
+            let result = self.replica.read_async(read).await;
             result.ok_or_else(|| self.unreadable())
         };
         measure_read(self.within_timeout(pin!(read), ReadError::TIMED_OUT)).await

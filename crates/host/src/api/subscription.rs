@@ -27,7 +27,7 @@ use crate::service::{ClusterEra, History, digest_of, reading};
 
 /// The size of the batches that [`Subscription::next`] fetches.
 const BATCH_BYTES: usize = 1 << 20;
-/// Twice this size still fits into an answer.
+/// A batch of this size certainly fits into an answer.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// Why a [`Subscription`] has returned no event.
@@ -53,7 +53,8 @@ pub enum FeedError {
     )]
     Split,
     /// The group cannot be read, or the timeout of the handle has passed. The subscription can
-    /// continue.
+    /// continue, except after [`NoSuchGroup`](PlacementError::NoSuchGroup): a later group with the
+    /// same name needs another handle.
     #[error(transparent)]
     Group(#[from] PlacementError),
 }
@@ -159,8 +160,8 @@ impl<M: Machine + Placeable + Feed> Subscription<M> {
         block_on(self.next())
     }
 
-    /// Like [`next`](Self::next), but returns all available events, until their encodings have
-    /// about `max_bytes`, or 4 MiB.
+    /// Like [`next`](Self::next), but returns all available events, as far as their encodings fit
+    /// into `max_bytes` and into 4 MiB. A larger event comes alone.
     ///
     /// The list can be empty. The first call only checks the cursor if no event is available. A
     /// later one can have moved the [`cursor`](Self::cursor) past events that do not match.
@@ -242,7 +243,8 @@ impl<M: Machine + Placeable + Feed> Placed<M> {
     }
 
     /// Like [`query`](Self::query), but also returns the cursor of the state that has answered. A
-    /// subscription from there gets exactly the later events.
+    /// subscription from there gets exactly the later events. During an upgrade, the call can
+    /// [wait for the new version](Feed::FIRST_VERSION).
     ///
     /// # Errors
     ///
@@ -270,9 +272,14 @@ impl<M: Machine + Placeable + Feed> Placed<M> {
         question: Option<M::Question>,
     ) -> PlacementResult<(Option<M::Answer>, Cursor)> {
         let query = encode_located_query::<M>(question).map_err(PlacementError::Machine)?;
-        let answer = self.ask_as_user(ReadRequest::Query(query)).await?;
-        let located = reading::reply(&answer).map_err(PlacementError::Machine)?;
-        Ok(self.client.host.cursor(self.id, located))
+        let mut request = ReadRequest::Query(query.clone());
+        loop {
+            let answer = self.ask_as_user(request).await?;
+            match reading::reply(&answer).map_err(PlacementError::Machine)? {
+                Some(located) => return Ok(self.client.host.cursor(self.id, located)),
+                None => request = ReadRequest::Watch(query.clone(), Some(digest_of(&answer))),
+            }
+        }
     }
 
     /// Watches a batch on the leader until it differs from `unchanged`.
@@ -298,7 +305,8 @@ impl<M: Machine + Placeable + Feed> Replicated<M> {
     }
 
     /// Like [`query`](Self::query), but also returns the cursor of the state that has answered. A
-    /// subscription from there gets exactly the later events.
+    /// subscription from there gets exactly the later events. During an upgrade, the call can
+    /// [wait for the new version](Feed::FIRST_VERSION).
     ///
     /// # Errors
     ///
@@ -322,11 +330,12 @@ impl<M: Machine + Placeable + Feed> Replicated<M> {
 
     async fn locate(
         &self,
-        question: Option<M::Question>,
+        mut question: Option<M::Question>,
     ) -> Result<(Option<M::Answer>, Cursor), ReadError> {
-        let needs_majority = false;
-        let read = self.read_when_ready(needs_majority, |it| {
-            locate(it.machine(), it.progress(), question)
+        let needs_read = true;
+        let read = self.wait_for_replica(needs_read, |it| {
+            let machine = it.machine();
+            (machine.has_begun()).then(|| locate(machine, it.progress(), question.take()))
         });
         Ok(self.host.cursor(self.group_id(), read.await?))
     }

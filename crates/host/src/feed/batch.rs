@@ -27,7 +27,7 @@ const FOREIGN_EVENT: &str = "the store of the events has an index that is out of
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(crate) struct BatchRequest<F> {
     pub(crate) after: Position,
-    /// A batch ends with the event that reaches this size.
+    /// Only a batch with a single event exceeds this size.
     pub(crate) max_bytes: usize,
     pub(crate) filter: F,
 }
@@ -85,7 +85,10 @@ impl<E: Clone + Serialize> Batch<E> {
             batch.end = BatchEnd::Split;
             return Ok(batch);
         }
-        if after.0 <= store.last_dropped()?.0 {
+        let LogIndex(last_dropped) = store.last_dropped()?;
+        if last_dropped >= progress.next {
+            return Err(io::Error::other(FOREIGN_EVENT));
+        } else if after.0 <= last_dropped {
             batch.end = BatchEnd::TooOld;
             return Ok(batch);
         }
@@ -131,22 +134,24 @@ impl<E: Clone + Serialize> Batch<E> {
             }
             position = position.max(Position(index, 0));
             if position >= request.after {
-                if scanned > 0 && bytes >= request.max_bytes || scanned == MAX_SCANNED_EVENTS {
+                // A batch ends inside a command only before a matching event of it. So the
+                // subscriber can tell which event is the last one.
+                let is_unfinished = self.events.last().is_some_and(|it| it.0.0 == index);
+                let size = M::matches(&request.filter, event)
+                    .then(|| format::encoded_size(event) + CURSOR_BYTES);
+                let is_full = match size {
+                    Some(size) => bytes > 0 && bytes + size > request.max_bytes,
+                    None => scanned >= MAX_SCANNED_EVENTS && !is_unfinished,
+                };
+                if is_full {
                     self.end = BatchEnd::Full(position);
                     return ControlFlow::Break(());
                 }
-                scanned += 1;
-                self.end = BatchEnd::Current(Position(index + 1, 0));
-                if M::matches(&request.filter, event) {
-                    let size = format::encoded_size(event) + CURSOR_BYTES;
-                    // Together with others, a large event could exceed the limit of an answer.
-                    if bytes > 0 && size > request.max_bytes {
-                        self.end = BatchEnd::Full(position);
-                        return ControlFlow::Break(());
-                    }
+                if let Some(size) = size {
                     bytes += size;
                     self.events.push((position, event.clone()));
                 }
+                (scanned, self.end) = (scanned + 1, BatchEnd::Current(Position(index + 1, 0)));
             }
             position.1 += 1;
             ControlFlow::Continue(())
@@ -252,6 +257,16 @@ mod tests {
         );
         let full = BatchEnd::Full(Position(scanned + 1, 0));
         assert_eq!(end(EventLog::default(), scanned + 1), full);
+    }
+
+    #[test]
+    fn a_batch_does_not_end_after_the_last_match_of_a_command() {
+        let mut log = EventLog::default();
+        let context = Context::new(LogIndex(3), SystemTime::UNIX_EPOCH, 1);
+        log.push(2, &context);
+        (0..2 * MAX_SCANNED_EVENTS).for_each(|_| log.push(1, &context));
+        let batch = read(&Numbers(log), PROGRESS, (Position(1, 0), 0, 2));
+        assert_eq!(batch, (vec![2], BatchEnd::Current(Position(4, 0))));
     }
 
     #[test]

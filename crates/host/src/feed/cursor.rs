@@ -1,5 +1,6 @@
 //! A place in a feed, and its text.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -35,6 +36,13 @@ impl Cursor {
     #[must_use]
     pub const fn is_between_commands(&self) -> bool {
         self.position.1 == 0
+    }
+}
+
+/// Only the cursors of one history have an order.
+impl PartialOrd for Cursor {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        (self.history == other.history).then(|| self.position.cmp(&other.position))
     }
 }
 

@@ -15,7 +15,8 @@ use crate::service::reading;
 const FEED: u8 = 0xc1;
 /// A `BatchRequest` follows, and the answer is a `Batch`.
 const BATCH: u8 = 1;
-/// An optional question of the user follows, and the answer is a [`Located`] one.
+/// An optional question of the user follows, and the answer is a [`Located`] one. It is
+/// `None` until the feed has begun.
 const LOCATED: u8 = 2;
 
 pub(crate) const NO_FEED: &str =
@@ -73,7 +74,7 @@ pub(crate) fn read_feed<M: Feed + Placeable + 'static>(
         }
         [LOCATED, question @ ..] => {
             let question = reading::query::<Vec<_>>(question)?.pop();
-            encode_answer(&locate(machine, progress, question))
+            encode_answer(&(machine.has_begun()).then(|| locate(machine, progress, question)))
         }
         _ => Err("the leader does not know this request of a feed. Upgrade it".to_owned()),
     }

@@ -15,6 +15,7 @@ use crate::membership::HostId;
 
 impl ClusterView {
     /// Sets the number of replicas in a new policy. `own` are the hosts that have the group already.
+    /// The group begins on the hosts that can take it, and the planner then counts the others.
     /// Returns false if this has to wait for the profiles of the members.
     pub(super) fn fit(
         &self,
@@ -34,22 +35,17 @@ impl ClusterView {
     }
 
     /// Returns the policy of a group with another number of replicas, if the cluster has grown or
-    /// shrunk. `candidates` are the hosts that can take a replica now.
-    pub(super) fn refitted(&self, record: &Record, candidates: &[HostId]) -> Option<Policy> {
+    /// shrunk.
+    pub(super) fn refitted(&self, record: &Record) -> Option<Policy> {
         let (policy, kind) = (&record.description.policy, &record.description.kind);
         let limit = policy.max_replicas?;
-        let members = &self.catalog.head.member_list;
-        let mut own = hosts_of(record.target());
-        own.retain(|&it| members.stays(it));
-        let without_kind = own.iter().filter(|&&it| self.lacks_kind(it, kind));
-        let possible = self.members_with(kind) + without_kind.count();
-        let available = own.len() + candidates.iter().filter(|it| !own.contains(it)).count();
-        let replicas = policy
-            .replicas
-            .min(possible)
-            .max(available)
-            .max(1)
-            .min(limit);
+        let (members, own) = (&self.catalog.head.member_list, hosts_of(record.target()));
+        let counts =
+            |&&it: &&HostId| members.stays(it) && (own.contains(&it) || !self.lacks_kind(it, kind));
+        let hosts = members.names.keys().filter(counts).count();
+        // A member that replaces another one can still be joining.
+        let replicas = policy.replicas.clamp(hosts, hosts + self.joining.len());
+        let replicas = replicas.max(1).min(limit);
         (replicas != policy.replicas).then(|| Policy {
             replicas,
             ..policy.clone()

@@ -169,9 +169,7 @@ impl Planner {
 
     /// Lets the policy of a group follow the size of the cluster, if it is one of up to a limit.
     fn refit(&self, record: &Record) -> Option<GroupChange> {
-        let candidates = &self.candidates[&record.description.kind];
-        let policy = self.view.refitted(record, candidates);
-        policy.map(GroupChange::Policy)
+        self.view.refitted(record).map(GroupChange::Policy)
     }
 
     /// Plans the moves for one reason. For each other group, completes a move that only waits for

@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn only_a_recovery_changes_the_history_of_a_group() {
         let of = |term| History::of(ClusterEra::new(1, Some(2)), GroupId(3), term);
-        assert_eq!((of(1), of(99)), (History(0), History(0)));
+        assert_eq!([of(1), of(99)], [History(807_718_830_391); 2]);
         assert_ne!(of(next_recovery_term(99)), of(99));
         assert_eq!(History::in_lineage(of(1).lineage(u64::MAX)), of(1));
     }

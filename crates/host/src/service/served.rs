@@ -124,6 +124,12 @@ impl<S: Service> Served<S> {
         Ok(values)
     }
 
+    /// Returns whether the group has reached a version. This is no method, so that it hides none of
+    /// the service.
+    pub(crate) const fn has_version(served: &Self, version: u32) -> bool {
+        served.version >= version
+    }
+
     /// Returns an error if this program is too old for a group with this version.
     fn check_version(version: u32) -> Result<(), String> {
         if version <= S::VERSION {

@@ -1,11 +1,13 @@
 //! The server-sent events of a watch or a subscription, from one host after the other.
 
+use std::mem;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use bytes::BytesMut;
+use bytes::{Buf, Bytes};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use memchr::memchr;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::{MAX_RESULT_BYTES, Request, broken};
@@ -17,22 +19,26 @@ use crate::error::{Error, ErrorKind};
 const SILENCE: Duration = Duration::from_secs(75);
 
 /// An event has an id, data, or both.
-pub(super) struct Message {
-    pub(super) id: Option<BytesMut>,
-    pub(super) data: Option<Vec<u8>>,
+pub(super) struct Message<'a> {
+    pub(super) id: &'a [u8],
+    pub(super) data: Option<&'a [u8]>,
 }
 
 /// The server-sent events on one connection. The data of each one is a single line.
 pub(super) struct Events {
     host: usize,
     body: Incoming,
-    buffer: BytesMut,
-    /// The number of bytes in the buffer that contain no end of a line.
-    searched: usize,
+    /// The received bytes that follow `line`.
+    chunk: Bytes,
+    /// The beginning of a line that spans chunks.
+    line: Vec<u8>,
     /// The end of the [`SILENCE`]. It outlasts a future that is dropped.
     deadline: Instant,
-    /// The id of the message that has begun.
-    id: Option<BytesMut>,
+    /// The fields of the last message, or of the one that has begun.
+    id: Vec<u8>,
+    data: Vec<u8>,
+    has_data: bool,
+    is_complete: bool,
 }
 
 impl Events {
@@ -40,78 +46,96 @@ impl Events {
         Self {
             host,
             body,
-            buffer: BytesMut::new(),
-            searched: 0,
+            chunk: Bytes::new(),
+            line: Vec::new(),
             deadline: Instant::now() + SILENCE,
-            id: None,
+            id: Vec::new(),
+            data: Vec::new(),
+            has_data: false,
+            is_complete: false,
         }
     }
 
-    async fn next_line(&mut self) -> Result<BytesMut, Error> {
-        loop {
-            if let Some(end) = self.buffer[self.searched..]
-                .iter()
-                .position(|&it| it == b'\n')
-            {
-                return Ok(self
-                    .buffer
-                    .split_to(std::mem::take(&mut self.searched) + end + 1));
-            }
-            self.searched = self.buffer.len();
-            if self.searched > MAX_RESULT_BYTES {
-                return Err(Error::new(ErrorKind::Failed, "an event is too large"));
-            }
-            let frame = timeout_at(self.deadline, self.body.frame()).await;
-            self.deadline = Instant::now() + SILENCE;
-            let frame = frame
-                .ok()
-                .flatten()
-                .ok_or_else(|| Error::unavailable("the host has ended its events"))?;
-            let data = frame.map_err(|it| broken(&it))?.into_data();
-            self.buffer.extend_from_slice(&data.unwrap_or_default());
+    fn message(&self) -> Message<'_> {
+        Message {
+            id: &self.id,
+            data: self.has_data.then_some(&self.data),
         }
     }
 
-    async fn next(&mut self) -> Result<Message, Error> {
-        let data = loop {
-            let mut line = self.next_line().await?;
-            if line.starts_with(b"id:") {
-                self.id = Some(line.split_off("id:".len()));
+    /// Reads the received lines until a message is complete, and returns whether one is.
+    fn parse(&mut self) -> Result<bool, Error> {
+        if mem::take(&mut self.is_complete) {
+            self.id.clear();
+            self.has_data = false;
+        }
+        while !self.is_complete {
+            let Some(end) = memchr(b'\n', &self.chunk) else {
+                self.line.extend_from_slice(&mem::take(&mut self.chunk));
+                return Ok(false);
+            };
+            let mut line = &self.chunk[..end];
+            if !self.line.is_empty() {
+                self.line.extend_from_slice(line);
+                line = &self.line;
+            }
+            if let Some(id) = line.strip_prefix(b"id:") {
+                self.id.extend_from_slice(id);
             } else if let Some(data) = line.strip_prefix(b"data:").map(<[u8]>::trim_ascii) {
                 let unknown = |_| Error::new(ErrorKind::Failed, "an event cannot be decoded");
                 // A problem is JSON, which is never valid base64.
                 let problem = |_| serde_json::from_slice(data).unwrap_or_else(unknown);
-                break Some(BASE64_STANDARD.decode(data).map_err(problem)?);
-            } else if self.id.is_some() && line.trim_ascii().is_empty() {
-                break None;
+                self.data.clear();
+                (BASE64_STANDARD.decode_vec(data, &mut self.data)).map_err(problem)?;
+                self.has_data = true;
+            } else if line.trim_ascii().is_empty() {
+                self.is_complete = self.has_data || !self.id.is_empty();
             }
-        };
-        let id = self.id.take();
-        Ok(Message { id, data })
+            self.line.clear();
+            self.chunk.advance(end + 1);
+        }
+        Ok(true)
+    }
+
+    /// Waits until the next message is complete.
+    async fn next(&mut self) -> Result<(), Error> {
+        while !self.parse()? {
+            if self.line.len() > MAX_RESULT_BYTES {
+                return Err(Error::new(ErrorKind::Failed, "an event is too large"));
+            }
+            let frame = timeout_at(self.deadline, self.body.frame()).await;
+            self.deadline = Instant::now() + SILENCE;
+            let ended = || Error::unavailable("the host has ended its events");
+            let frame = frame.ok().flatten().ok_or_else(ended)?;
+            let data = frame.map_err(|it| broken(&it))?.into_data();
+            self.chunk = data.unwrap_or_default();
+        }
+        Ok(())
     }
 
     /// Returns the next message of the `current` connection. Without one, or if its host is
     /// unavailable, sends `request` to the next host.
-    pub(super) async fn follow<S>(
-        current: &mut Option<Self>,
+    pub(super) async fn follow<'a, S>(
+        current: &'a mut Option<Self>,
         group: &RemoteGroup<S>,
         request: impl Fn() -> Request,
-    ) -> Result<Message, Error> {
+    ) -> Result<Message<'a>, Error> {
         if let Some(events) = current {
-            let (host, error) = match events.next().await {
-                Ok(message) => return Ok(message),
-                Err(error) => (events.host, error),
-            };
-            *current = None;
-            if error.kind() != ErrorKind::Unavailable {
-                return Err(error);
+            if let Err(error) = events.next().await {
+                let host = events.host;
+                *current = None;
+                if error.kind() != ErrorKind::Unavailable {
+                    return Err(error);
+                }
+                group.client.leave(host);
+                sleep(FIRST_PAUSE).await;
             }
-            group.client.leave(host);
-            sleep(FIRST_PAUSE).await;
         }
-        let (events, first) = Self::connect(group, request).await?;
-        *current = Some(events);
-        Ok(first)
+        Ok(match current {
+            Some(events) => events.message(),
+            // The future is large, and seldom needed.
+            None => (current.insert(Box::pin(Self::connect(group, request)).await?)).message(),
+        })
     }
 
     /// A host can refuse a request with an event in place of a status. So an attempt succeeds only
@@ -119,14 +143,14 @@ impl Events {
     async fn connect<S>(
         group: &RemoteGroup<S>,
         request: impl Fn() -> Request,
-    ) -> Result<(Self, Message), Error> {
+    ) -> Result<Self, Error> {
         let connected = group.client.persist(&group.path, |host, _| {
             let request = request();
             async move {
                 let response = group.client.0.connector.send(host, request).await?;
                 let mut events = Self::new(host, response.into_body());
-                let first = events.next().await?;
-                Ok((events, first))
+                events.next().await?;
+                Ok(events)
             }
         });
         connected.await.map_err(Error::unapplied)
@@ -138,7 +162,6 @@ mod tests {
     use std::sync::atomic::Ordering::Relaxed;
 
     use almadia_host::Placeable;
-    use bytes::Bytes;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tokio::time::timeout;
@@ -198,7 +221,7 @@ mod tests {
         let group = Client::new([host(ANSWER).await])
             .unwrap()
             .group::<Silent>("a");
-        let (mut events, _) = Events::connect(&group, || group.request("watch", &Bytes::new()))
+        let mut events = Events::connect(&group, || group.request("watch", &Bytes::new()))
             .await
             .unwrap();
         let (wait, mut count) = (Duration::from_millis(10), 0);

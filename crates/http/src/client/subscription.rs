@@ -54,8 +54,8 @@ impl<S: Feed> RemoteSubscription<S> {
             let request = || self.group.request(&format!("feed?after={cursor}"), filter);
             let Message { id, data } =
                 Events::follow(&mut self.events, &self.group, request).await?;
-            let event = data.as_deref().map(decode).transpose();
-            match cursor_in(id.as_deref()).and_then(|it| Ok((it, event?))) {
+            let event = data.map(decode).transpose();
+            match cursor_in(Some(id)).and_then(|it| Ok((it, event?))) {
                 Ok((cursor, event)) => {
                     self.cursor = cursor;
                     if let Some(event) = event {

@@ -51,8 +51,8 @@ impl<S: Placeable> RemoteWatch<S> {
             let question = self.question.as_ref().map_err(Error::clone)?;
             let request = || self.group.request("watch", question);
             let message = Events::follow(&mut self.events, &self.group, request).await?;
-            if let Some(answer) = message.data.filter(|it| self.last.as_ref() != Some(it)) {
-                return decode(self.last.insert(answer));
+            if let Some(answer) = message.data.filter(|it| self.last.as_deref() != Some(it)) {
+                return decode(self.last.insert(answer.to_vec()));
             }
         }
     }

@@ -6,31 +6,56 @@ use std::sync::Arc;
 
 use almadia_host::{Cursor, Feed, Placeable, Placed, Served, Service, ServiceHandle, Subscription};
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
 
 use super::format::{Encoded, Format};
 use super::gate::Gate;
-use super::services::{Messages, Pending};
+use super::services::Pending;
 use super::watches::write_data;
 use crate::error::Error;
 
 /// The size of a batch that is part of the memory of its connection.
-const SMALL_BATCH_BYTES: usize = 16 << 10;
+pub(super) const SMALL_BATCH_BYTES: usize = 16 << 10;
 /// A subscriber that is behind gets batches of up to this size, while the server has spare memory.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// The text of a batch has at most about this many times its size.
 const TEXT_FACTOR: usize = 4;
 
+pub(super) type Batches = BoxStream<'static, Result<Batch, Error>>;
+
+/// Server-sent events. Each has its cursor as its id. A cursor that has moved without an event
+/// becomes an id without data, which a browser only remembers.
+pub(super) struct Batch {
+    text: Bytes,
+    /// The id of each of these messages, and its place in the text.
+    messages: Vec<(Cursor, usize)>,
+    pub(super) end: Cursor,
+}
+
+impl Batch {
+    /// Returns the messages after a cursor, or the last one if there is none.
+    pub(super) fn text_after(&self, cursor: Cursor) -> Bytes {
+        let seen = self.messages.partition_point(|it| it.0 <= cursor);
+        let first = self.messages.get(seen).or(self.messages.last());
+        self.text.slice(first.map_or(0, |it| it.1)..)
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        size_of::<Self>() + self.text.len() + size_of_val(&*self.messages)
+    }
+}
+
 pub(super) trait GroupFeed: Send + Sync {
     fn cursor(&self) -> Pending<'_, Cursor>;
     fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, (Vec<u8>, Cursor)>;
-    /// Returns a message for each batch of events. The first one does not wait for an event.
+    /// Returns the batches of events. The first one does not wait for an event.
     fn subscribe<'a>(
         &'a self,
         filter: &'a Encoded,
         after: Cursor,
         gate: &'a Arc<Gate>,
-    ) -> Pending<'a, Messages>;
+    ) -> Pending<'a, Batches>;
 }
 
 /// Returns the feed of a handle, if that has the right type.
@@ -70,16 +95,16 @@ macro_rules! group_feed {
                 filter: &'a Encoded,
                 after: Cursor,
                 gate: &'a Arc<Gate>,
-            ) -> Pending<'a, Messages> {
+            ) -> Pending<'a, Batches> {
                 Box::pin(async move {
-                    let subscriber = Subscriber {
+                    let reader = Reader {
                         subscription: Self::subscribe(self, filter.decode().await?.0, after),
                         format: filter.format,
                         gate: Arc::clone(gate),
                         wanted_bytes: SMALL_BATCH_BYTES,
                     };
-                    let next = |mut it: Subscriber<S>| async { Some((it.next().await, it)) };
-                    Ok(stream::unfold(subscriber, next).boxed())
+                    let next = |mut it: Reader<S>| async { Some((it.next().await, it)) };
+                    Ok(stream::unfold(reader, next).boxed())
                 })
             }
         }
@@ -89,17 +114,15 @@ macro_rules! group_feed {
 group_feed!(Placed<Served<S>>);
 group_feed!(ServiceHandle<S>);
 
-struct Subscriber<S: Service + Feed> {
+struct Reader<S: Service + Feed> {
     subscription: Subscription<Served<S>>,
     format: Format,
     gate: Arc<Gate>,
     wanted_bytes: usize,
 }
 
-impl<S: Service + Placeable + Feed> Subscriber<S> {
-    /// Returns the text of the next batch. Each event has its cursor as its id. A cursor that has
-    /// moved without an event becomes an id without data, which a browser only remembers.
-    async fn next(&mut self) -> Result<Bytes, Error> {
+impl<S: Service + Placeable + Feed> Reader<S> {
+    async fn next(&mut self) -> Result<Batch, Error> {
         let memory = &self.gate.memory;
         let larger = (2 * self.wanted_bytes).min(MAX_BATCH_BYTES);
         let is_behind = self.subscription.is_behind();
@@ -109,19 +132,25 @@ impl<S: Service + Placeable + Feed> Subscriber<S> {
         self.wanted_bytes = spare.as_ref().map_or(SMALL_BATCH_BYTES, |_| larger);
         let events = self.subscription.next_batch(self.wanted_bytes).await?;
         let (mut text, end) = (Vec::new(), self.subscription.cursor());
+        let mut messages = Vec::with_capacity(events.len() + 1);
         for (cursor, event) in &events {
+            messages.push((*cursor, text.len()));
             drop(writeln!(text, "id: {cursor}"));
             write_data(self.format, self.format.encode_equal(event)?, &mut text);
         }
         if events.last().is_none_or(|it| it.0 != end) {
+            messages.push((end, text.len()));
             drop(writeln!(text, "id: {end}\n"));
         }
-        if text.len() > TEXT_FACTOR * self.wanted_bytes {
-            return memory.for_result(text);
-        }
-        Ok(match spare {
+        let text = match spare {
+            _ if text.len() > TEXT_FACTOR * self.wanted_bytes => memory.for_result(text)?,
             Some(spare) => spare.keep_for(text),
-            None => text.into(),
+            None => text.into_boxed_slice().into(),
+        };
+        Ok(Batch {
+            text,
+            messages,
+            end,
         })
     }
 }

@@ -24,7 +24,7 @@ const VALUE_COPIES: usize = 4;
 /// The memory that `unchanged` needs for each part of a value.
 const CHECK_BYTES: usize = 3 * size_of::<Value>();
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Format {
     Json,
     MessagePack,
@@ -33,7 +33,7 @@ pub(super) enum Format {
 /// An encoded command or query. The result has the same format.
 pub(super) struct Encoded {
     pub(super) format: Format,
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
     share: Option<Share>,
 }
 

@@ -22,8 +22,13 @@ use crate::protocol::{JSON, KEY};
 async fn serve(route: &Route, gate: &Gate, request: Request) -> Response {
     let (request, body) = request.into_parts();
     let from = refusal::client_address(&request.extensions);
-    let wants_events =
-        ["listen", "follow"].contains(&route.id) && watches::is_event_source(&request);
+    let is_browser = ["listen", "follow"].contains(&route.id) && watches::is_event_source(&request);
+    // An EventSource shows no status, and gives up. A page has to learn of the end of its feed, also
+    // if a deleted group comes back.
+    let is_event = |error: &Error| {
+        let awaits_group = route.id == "follow" && error.kind() == ErrorKind::NotFound;
+        is_browser && (error.kind() == ErrorKind::Unavailable || error.ends_feed() || awaits_group)
+    };
     let (is_call, has_key) = (route.id == "call", request.headers.contains_key(KEY));
     let work = async {
         let _call = gate.enter(route.role, &request)?;
@@ -32,12 +37,7 @@ async fn serve(route: &Route, gate: &Gate, request: Request) -> Response {
     };
     finish(match caught(work).await {
         Ok(response) => response,
-        // An EventSource shows no status, and its page has to learn of the end of a feed.
-        Err(error)
-            if wants_events && (error.kind() == ErrorKind::Unavailable || error.ends_feed()) =>
-        {
-            watches::respond(watches::problem(error).into())
-        }
+        Err(error) if is_event(&error) => watches::respond(watches::problem(error).into()),
         Err(error) if changes_nothing(&route.method, route.id) => failed(error.unapplied(), from),
         Err(error) if is_call && !has_key => failed(error.without_retry().unwrap_or(error), from),
         Err(error) if is_call && error.kind() == ErrorKind::Unavailable => {

@@ -19,6 +19,7 @@ use serde::Deserialize;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
+use super::channels::Topics;
 use super::format::{Encoded, Format};
 use super::gate::Gate;
 use super::refusal::Refusal;
@@ -37,6 +38,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(25);
 pub(super) struct Watches {
     gate: Arc<Gate>,
     services: Arc<Services>,
+    topics: Topics,
     room: Arc<Semaphore>,
     admin: Admin,
     /// Asks all watches to check their groups. The first watch starts the task that does this.
@@ -56,7 +58,7 @@ struct Running {
     attempt: Attempt,
     group: Arc<dyn Group>,
     /// A subscription has no question.
-    question: Option<Encoded>,
+    question: Option<Arc<Encoded>>,
     messages: Messages,
     _permit: OwnedSemaphorePermit,
 }
@@ -190,6 +192,7 @@ impl Watches {
         Arc::new(Self {
             gate: Arc::clone(gate),
             services: Arc::clone(services),
+            topics: Topics::default(),
             room: Arc::new(Semaphore::new(
                 gate.limits.watches.min(Semaphore::MAX_PERMITS),
             )),
@@ -222,6 +225,7 @@ impl Watches {
             None => (Format::Json, in_url),
         };
         let input = Encoded::read(format, body, &gate.limits, Some(&gate.memory)).await?;
+        let input = Arc::new(input);
         let begin = self.services.with_group(&attempt.group, |group| async {
             let mut messages = match subject {
                 Subject::Answer => group.watch(&input, gate).await?,
@@ -231,7 +235,8 @@ impl Watches {
                         Some(cursor) => cursor,
                         None => feed.cursor().await?,
                     };
-                    feed.subscribe(&input, after, gate).await?
+                    let feed = (&*attempt.group, feed);
+                    self.topics.subscribe(feed, &input, after, gate).await?
                 }
             };
             let first = group.turns().take(next_in(&mut messages)).await?;
