@@ -212,20 +212,20 @@ impl Policy {
         }
     }
 
-    /// Returns the number of replicas that the removal of a member has to leave room for.
-    const fn min_replicas(&self) -> usize {
-        match self.max_replicas {
-            Some(_) => 1,
-            None => self.replicas,
-        }
-    }
-
     /// Keeps a replica and the leader in this zone, while it has a usable host.
     #[must_use]
     pub fn leader_zone(self, zone: impl Into<String>) -> Self {
         Self {
             leader_zone: Some(zone.into()),
             ..self
+        }
+    }
+
+    /// Returns the number of replicas after a removal that leaves this number of members.
+    fn replicas_among(&self, members: usize) -> usize {
+        match self.max_replicas {
+            Some(_) => self.replicas.min(members).max(1),
+            None => self.replicas,
         }
     }
 }

@@ -173,6 +173,24 @@ async fn subscribers_with_one_filter_each_get_all_events_at_their_own_pace() {
     }
 }
 
+/// Together, the events would need three times the memory for results.
+#[tokio::test]
+async fn subscribers_that_have_their_events_keep_no_memory() {
+    let (at, _folder) = serve(|it| it).await;
+    let store = group([&at], "main");
+    let mut idle = Vec::new();
+    for key in (0..100).map(|it| format!("{it}/")) {
+        let cursor = store.cursor().await.unwrap();
+        let mut pair = [(); 2].map(|()| store.subscribe(key.clone(), cursor));
+        number(&store, put(&key, &"x".repeat(750_000), None)).await;
+        for changes in &mut pair {
+            assert_eq!(changes.next().await.unwrap().1.key, key);
+        }
+        number(&store, put(&key, "", None)).await;
+        idle.push(pair);
+    }
+}
+
 #[tokio::test]
 async fn a_subscription_ends_with_the_permission_to_query() {
     let may_query = Arc::new(AtomicBool::new(true));

@@ -214,6 +214,8 @@ impl<M: Machine + Placeable + Feed> Subscription<M> {
         }?;
         let end = match batch.end {
             _ if history != self.history => return Err(FeedError::OtherHistory),
+            // The first batch comes from a current state, so the group has not made this cursor.
+            BatchEnd::Unreached => return Err(FeedError::OtherHistory),
             BatchEnd::TooOld => return Err(FeedError::TooOld),
             BatchEnd::Split => return Err(FeedError::Split),
             BatchEnd::Current(end) | BatchEnd::Full(end) => end,

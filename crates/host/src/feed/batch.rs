@@ -47,9 +47,10 @@ pub(crate) enum BatchEnd {
     Current(Position),
     /// The batch has no room for the event at this position.
     Full(Position),
-    /// These two have no events.
+    /// These three have no events. With `Unreached`, the position is after the state.
     TooOld,
     Split,
+    Unreached,
 }
 
 impl Position {
@@ -79,6 +80,10 @@ impl<E: Clone + Serialize> Batch<E> {
     ) -> io::Result<Self> {
         let (store, after) = (machine.events(), request.after);
         let mut batch = Self::unchanged(recovery_term_of(progress.term), after);
+        if after.0 > progress.applied + 1 {
+            batch.end = BatchEnd::Unreached;
+            return Ok(batch);
+        }
         let split = progress.split.filter(|it| after.0 <= it.index);
         planted!(FeedAcrossSplits => let split = split.filter(|_| false));
         if split.is_some() && after.0 < progress.unsplit_from {
@@ -192,6 +197,7 @@ mod tests {
 
     const PROGRESS: Progress = Progress {
         term: 1,
+        applied: 9999,
         next: 10_000,
         split: None,
         unsplit_from: 0,
@@ -292,6 +298,14 @@ mod tests {
         assert_eq!(from(2, SplitStage::Aborted, 0), (vec![3, 4, 7], current(8)));
         // An earlier split may have followed the cursor.
         assert_eq!(from(2, SplitStage::Aborted, 3), (vec![], BatchEnd::Split));
+    }
+
+    #[test]
+    fn a_position_after_the_state_is_refused() {
+        let numbers = numbers(EventLog::default(), []);
+        let end = |index| read(&numbers, PROGRESS, (Position(index, 0), 99, 1)).1;
+        assert_eq!(end(10_000), BatchEnd::Current(Position(10_000, 0)));
+        assert_eq!(end(10_001), BatchEnd::Unreached);
     }
 
     #[test]

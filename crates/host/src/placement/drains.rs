@@ -74,7 +74,7 @@ fn lacks_receivers(view: &ClusterView, wanted: &Wanted) -> bool {
             .voters
             .iter()
             .filter(|&&it| view.is_member(it.host()));
-        record.description.policy.min_replicas() > remaining
+        record.description.policy.replicas_among(remaining) > remaining
             && record.moving.is_none()
             && hosts.count() > remaining
     })

@@ -3,8 +3,8 @@
 //! The catalog stores the current number, so all other decisions treat such a policy like a fixed
 //! one.
 //!
-//! **Invariant:** that number falls only when members are removed. A host that is lost or full, or
-//! that has lost the kind of its replica, still counts.
+//! **Invariant:** that number falls only if the cluster has fewer members. A host that is lost or
+//! full, or that has lost the kind, still counts.
 
 use std::collections::BTreeSet;
 
@@ -40,11 +40,18 @@ impl ClusterView {
         let (policy, kind) = (&record.description.policy, &record.description.kind);
         let limit = policy.max_replicas?;
         let (members, own) = (&self.catalog.head.member_list, hosts_of(record.target()));
-        let counts =
-            |&&it: &&HostId| members.stays(it) && (own.contains(&it) || !self.lacks_kind(it, kind));
-        let hosts = members.names.keys().filter(counts).count();
+        let staying = || {
+            members
+                .names
+                .keys()
+                .copied()
+                .filter(|&it| members.stays(it))
+        };
+        let has_kind = |it| self.profile(it).is_some() && !self.lacks_kind(it, kind);
+        let least = staying().filter(|&it| own.contains(&it) || has_kind(it));
         // A member that replaces another one can still be joining.
-        let replicas = policy.replicas.clamp(hosts, hosts + self.joining.len());
+        let most = staying().count() + self.joining.len();
+        let replicas = policy.replicas.clamp(least.count(), most);
         let replicas = replicas.max(1).min(limit);
         (replicas != policy.replicas).then(|| Policy {
             replicas,

@@ -267,7 +267,8 @@ impl ClusterView {
             // Each remaining member that lacks the kind raises the number of members that the
             // policy needs.
             let needed = || {
-                record.description.policy.min_replicas() + names.iter().filter(is_unable).count()
+                record.description.policy.replicas_among(remaining.len())
+                    + names.iter().filter(is_unable).count()
             };
             let is_leaving = |&it: &ReplicaId| {
                 names

@@ -5,22 +5,25 @@
 //! moves to the leading one of its topic as soon as that has its cursor. If it falls behind, it
 //! starts its own again.
 //!
-//! **Invariant:** a channel has each matching event between its start and its end. It keeps only
-//! its last two batches, or as many bytes as its members may use for their connections.
+//! **Invariant:** a channel has each matching event between its start and its end. It keeps
+//! batches only for a moment, and beyond the last two only within a share of the memory of its
+//! members.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use almadia_host::Cursor;
 use bytes::Bytes;
-use futures_util::future::{Either, select};
+use futures_util::future::select;
 use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
 
-use super::feeds::{Batch, Batches, GroupFeed, SMALL_BATCH_BYTES};
+use super::feeds::{Batch, Batches, GroupFeed, SMALL_BATCH_BYTES, TEXT_FACTOR};
 use super::format::{Encoded, Format};
 use super::gate::Gate;
 use super::refusal::Refusal;
@@ -28,14 +31,33 @@ use super::routes::caught;
 use super::services::Messages;
 use crate::error::Error;
 
+/// A channel without a new batch for this time drops the earlier ones.
+const KEEP_TIME: Duration = Duration::from_secs(1);
+/// A channel keeps at most this fraction of the memory for requests, because its large batches
+/// count there.
+const MEMORY_SHARE: usize = 64;
+
 /// The name of a group, and an encoded filter.
 type TopicKey = (String, Format, Bytes);
 
-/// The channel of a topic that has come furthest.
-type Topic = Mutex<Weak<Channel>>;
+#[derive(Clone, Default)]
+pub(super) struct Topics(Arc<Mutex<HashMap<TopicKey, Weak<Topic>>>>);
 
-#[derive(Default)]
-pub(super) struct Topics(Mutex<HashMap<TopicKey, Weak<Topic>>>);
+struct Topic {
+    all: Topics,
+    key: TopicKey,
+    /// The channel that has come furthest.
+    leader: Mutex<Weak<Channel>>,
+}
+
+impl Drop for Topic {
+    fn drop(&mut self) {
+        let mut all = self.all.0.lock();
+        if all.get(&self.key).is_some_and(|it| it.strong_count() == 0) {
+            all.remove(&self.key);
+        }
+    }
+}
 
 struct Channel {
     /// Each member has a clone. The task of the channel ends with the last one.
@@ -47,6 +69,7 @@ struct Recent {
     start: Cursor,
     batches: VecDeque<Batch>,
     bytes: usize,
+    has_dropped: bool,
     /// What follows the last batch.
     error: Option<Error>,
 }
@@ -74,53 +97,79 @@ impl Recent {
         has_it && cursor.is_between_commands() && self.error.is_none()
     }
 
-    /// Returns the text from a cursor to the end of its batch, and the cursor of that end.
-    fn after(&self, cursor: Cursor) -> Option<(Bytes, Cursor)> {
+    /// Returns the first batch that ends after a cursor.
+    fn after(&self, cursor: Cursor) -> Option<&Batch> {
         let later = self.batches.partition_point(|it| it.end <= cursor);
-        let batch = self.batches.get(later)?;
-        Some((batch.text_after(cursor), batch.end))
+        self.batches.get(later)
     }
 
-    fn push(&mut self, batch: Batch, members: usize) {
-        self.bytes += batch.size_bytes();
-        self.batches.push_back(batch);
-        while self.bytes > members * SMALL_BATCH_BYTES && self.batches.len() > members.min(2) {
+    /// Drops the batches beyond `max_bytes`, but keeps this number of them.
+    fn trim(&mut self, max_bytes: usize, kept: usize) {
+        while self.bytes > max_bytes && self.batches.len() > kept {
             if let Some(oldest) = self.batches.pop_front() {
                 (self.start, self.bytes) = (oldest.end, self.bytes - oldest.size_bytes());
+                self.has_dropped = true;
             }
         }
     }
 }
 
+/// Fetches a batch for each demand, until the first error.
+async fn fetch(mut batches: Batches, sender: &watch::Sender<Recent>, demand: &Notify, max: usize) {
+    // The channel itself has a receiver too.
+    let members = || sender.receiver_count().saturating_sub(1).max(1);
+    // A member notices this when it reads again, so it needs no wake-up.
+    let trim = |max_bytes| {
+        sender.send_if_modified(|recent| {
+            recent.trim(max_bytes, 0);
+            false
+        })
+    };
+    loop {
+        let mut next = pin!(caught(async {
+            demand.notified().await;
+            if members() == 1 {
+                trim(SMALL_BATCH_BYTES * TEXT_FACTOR);
+            }
+            let next = batches.next().await;
+            next.unwrap_or_else(|| Err(Refusal::Stopping.error()))
+        }));
+        let next = match timeout(KEEP_TIME, &mut next).await {
+            Ok(next) => next,
+            Err(_) => {
+                trim(0);
+                next.await
+            }
+        };
+        let batch = match next {
+            Ok(batch) => batch,
+            Err(error) => return sender.send_modify(|it| it.error = Some(error)),
+        };
+        // This batch also answers the members that have asked meanwhile.
+        demand.notified().now_or_never();
+        let members = members();
+        sender.send_modify(|recent| {
+            recent.bytes += batch.size_bytes();
+            recent.batches.push_back(batch);
+            recent.trim(max.min(members * SMALL_BATCH_BYTES), members.min(2));
+        });
+    }
+}
+
 impl Channel {
-    fn start(mut batches: Batches, start: Cursor) -> Arc<Self> {
+    fn start(batches: Batches, start: Cursor, gate: &Gate) -> Arc<Self> {
         let (sender, recent) = watch::channel(Recent {
             start,
             batches: VecDeque::new(),
             bytes: 0,
+            has_dropped: false,
             error: None,
         });
         let demand = Arc::new(Notify::new());
-        let wanted = Arc::clone(&demand);
+        let (wanted, max_bytes) = (Arc::clone(&demand), gate.limits.memory_bytes / MEMORY_SHARE);
         tokio::spawn(async move {
-            while sender.borrow().error.is_none() {
-                let next = caught(async {
-                    wanted.notified().await;
-                    let next = batches.next().await;
-                    next.unwrap_or_else(|| Err(Refusal::Stopping.error()))
-                });
-                let next = match select(pin!(next), pin!(sender.closed())).await {
-                    Either::Left((next, _)) => next,
-                    Either::Right(_) => return,
-                };
-                // This batch also answers the members that have asked meanwhile.
-                wanted.notified().now_or_never();
-                let members = sender.receiver_count().saturating_sub(1).max(1);
-                sender.send_modify(|recent| match next {
-                    Ok(batch) => recent.push(batch, members),
-                    Err(error) => recent.error = Some(error),
-                });
-            }
+            let work = fetch(batches, &sender, &wanted, max_bytes);
+            select(pin!(work), pin!(sender.closed())).await;
         });
         Arc::new(Self { recent, demand })
     }
@@ -135,7 +184,7 @@ impl Topics {
         cursor: Cursor,
         gate: &Arc<Gate>,
     ) -> Result<Messages, Error> {
-        let channel = Channel::start(feed.subscribe(filter, cursor, gate).await?, cursor);
+        let channel = Channel::start(feed.subscribe(filter, cursor, gate).await?, cursor, gate);
         let subscriber = Subscriber {
             feed,
             filter: Arc::clone(filter),
@@ -152,14 +201,15 @@ impl Topics {
 
     fn find(&self, key: TopicKey) -> Arc<Topic> {
         let mut all = self.0.lock();
-        if all.len() == all.capacity() {
-            all.retain(|_, it| it.strong_count() > 0);
-            let room = all.len();
-            all.reserve(room);
+        if let Some(topic) = all.get(&key).and_then(Weak::upgrade) {
+            return topic;
         }
-        let known = all.entry(key).or_default();
-        let topic = known.upgrade().unwrap_or_default();
-        *known = Arc::downgrade(&topic);
+        let topic = Arc::new(Topic {
+            all: self.clone(),
+            key: key.clone(),
+            leader: Mutex::default(),
+        });
+        all.insert(key, Arc::downgrade(&topic));
         topic
     }
 }
@@ -172,21 +222,23 @@ impl Subscriber {
             }
             let is_left_behind = {
                 let recent = self.recent.borrow_and_update();
-                let is_left_behind = self.cursor < recent.start;
-                if let Some((text, end)) = recent.after(self.cursor).filter(|_| !is_left_behind) {
-                    (self.cursor, self.has_begun) = (end, true);
-                    return Ok(text);
-                } else if let Some(first) = recent.batches.back().filter(|_| !self.has_begun) {
-                    self.has_begun = true;
-                    return Ok(first.text_after(self.cursor));
-                } else if let Some(error) = recent.error.as_ref().filter(|_| !is_left_behind) {
-                    return Err(error.clone());
+                let lacks_first = !self.has_begun && recent.has_dropped;
+                let is_left_behind = self.cursor < recent.start || lacks_first;
+                if !is_left_behind {
+                    // The first batch is sent even if it has not moved the cursor.
+                    let first = recent.batches.front().filter(|_| !self.has_begun);
+                    if let Some(batch) = first.or_else(|| recent.after(self.cursor)) {
+                        let text = batch.text_after(self.cursor);
+                        (self.cursor, self.has_begun) = (batch.end, true);
+                        return Ok(text);
+                    }
+                    recent.error.clone().map_or(Ok(()), Err)?;
                 }
                 is_left_behind
             };
             if is_left_behind {
                 let batches = self.feed.subscribe(&self.filter, self.cursor, &self.gate);
-                self.enter(Channel::start(batches.await?, self.cursor));
+                self.enter(Channel::start(batches.await?, self.cursor, &self.gate));
                 continue;
             }
             self.channel.demand.notify_one();
@@ -201,7 +253,7 @@ impl Subscriber {
 
     /// Moves to the leading channel if that has the cursor. If it lags, the own one takes its place.
     fn join_leader(&mut self) {
-        let mut topic = self.topic.lock();
+        let mut topic = self.topic.leader.lock();
         if topic.as_ptr() == Arc::as_ptr(&self.channel) {
             return;
         }

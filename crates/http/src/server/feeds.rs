@@ -20,7 +20,7 @@ pub(super) const SMALL_BATCH_BYTES: usize = 16 << 10;
 /// A subscriber that is behind gets batches of up to this size, while the server has spare memory.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// The text of a batch has at most about this many times its size.
-const TEXT_FACTOR: usize = 4;
+pub(super) const TEXT_FACTOR: usize = 4;
 
 pub(super) type Batches = BoxStream<'static, Result<Batch, Error>>;
 
@@ -47,6 +47,7 @@ impl Batch {
 }
 
 pub(super) trait GroupFeed: Send + Sync {
+    fn ready(&self) -> Pending<'_, ()>;
     fn cursor(&self) -> Pending<'_, Cursor>;
     fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, (Vec<u8>, Cursor)>;
     /// Returns the batches of events. The first one does not wait for an event.
@@ -78,6 +79,10 @@ macro_rules! group_feed {
         where
             S: Service + Placeable<Question: Send, Answer: Send> + Feed,
         {
+            fn ready(&self) -> Pending<'_, ()> {
+                Box::pin(async { Ok(Self::ready(self).await?) })
+            }
+
             fn cursor(&self) -> Pending<'_, Cursor> {
                 Box::pin(async { Ok(Self::cursor(self).await?) })
             }

@@ -159,7 +159,7 @@ impl Running {
         let (group, question) = (&*self.group, &self.question);
         let check = async || match question {
             Some(question) => group.query(question).await.map(drop),
-            None => services.feed_of(group)?.cursor().await.map(drop),
+            None => services.feed_of(group)?.ready().await,
         };
         // A placed group can work while the first one has no leader.
         let failure = async {

@@ -7,8 +7,9 @@ use crate::membership::{Directive, Split, SplitStage};
 /// The place of a state machine in its log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Progress {
-    /// The term of the last applied entry.
+    /// The term and the index of the last applied entry.
     pub(crate) term: u64,
+    pub(crate) applied: u64,
     /// The state machine has applied the commands below this index.
     pub(crate) next: u64,
     /// The last split. No other one that began at `unsplit_from` or later was completed.
@@ -32,6 +33,7 @@ impl<M: Machine> Replica<M> {
         let split = self.state.split();
         Progress {
             term: last.term.0,
+            applied: last.index.0,
             next: first_pending.unwrap_or(last.index.next()).0,
             split,
             unsplit_from: split.map_or(0, |it| self.unsplit_from(it)),
