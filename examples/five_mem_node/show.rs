@@ -140,33 +140,42 @@ impl Show {
         Ok(())
     }
 
-    /// Waits until all nodes have applied the same entries, or nothing moves any more. Then asks
-    /// each for its state, once: with many keys that is much to tell.
+    /// Waits until all nodes have applied the same entries, or nothing moves any more. Only then
+    /// asks each for its state: with many keys that is much to tell.
     fn wait_for_agreement(&mut self) -> Result<Vec<Report>, AnyError> {
-        self.reports.clear();
-        self.wait_until("all nodes to apply the same entries", |show| {
-            let reports = || show.reports.values();
-            let ends = reports().flat_map(|report| [report.commit_index, report.applied]);
-            let is_agreed = show.reports.len() as u64 == NODES
-                && ends.clone().min() == ends.max()
-                && reports().any(|report| report.role == RoleKind::Leader);
-            is_agreed || show.last_progress.elapsed() > AGREEMENT_TIMEOUT
-        })?;
-        self.reports.clear();
-        self.wants_state = true;
-        self.next_report = Instant::now();
-        self.wait_until("the nodes to report their states", |show| {
-            let states = show
-                .reports
-                .values()
-                .filter(|report| report.state.is_some());
-            states.count() as u64 == NODES || show.last_progress.elapsed() > AGREEMENT_TIMEOUT
-        })?;
+        loop {
+            self.reports.clear();
+            self.wants_state = false;
+            self.wait_until("all nodes to apply the same entries", |show| {
+                show.is_agreed() || show.last_progress.elapsed() > AGREEMENT_TIMEOUT
+            })?;
+            let is_stuck = !self.is_agreed();
+            self.reports.clear();
+            self.wants_state = true;
+            self.next_report = Instant::now();
+            self.wait_until("the nodes to report their states", |show| {
+                let states = show.reports.values().filter(|it| it.state.is_some());
+                states.count() as u64 == NODES || show.last_progress.elapsed() > AGREEMENT_TIMEOUT
+            })?;
+            // A command that was sent twice can commit again after its answer.
+            if is_stuck || self.is_agreed() {
+                break;
+            }
+        }
         let reports = std::mem::take(&mut self.reports).into_values().collect();
         for id in self.cluster.running() {
             self.cluster.kill(id)?;
         }
         Ok(reports)
+    }
+
+    /// Whether the last reports show a leader, and the same applied entries on all nodes.
+    fn is_agreed(&self) -> bool {
+        let reports = || self.reports.values();
+        let ends = reports().flat_map(|report| [report.commit_index, report.applied]);
+        self.reports.len() as u64 == NODES
+            && ends.clone().min() == ends.max()
+            && reports().any(|report| report.role == RoleKind::Leader)
     }
 
     // --- What the acts are made of ---

@@ -114,6 +114,16 @@ async fn a_wrong_cursor_is_an_error_that_a_browser_sees() {
 }
 
 #[tokio::test]
+async fn the_error_of_a_wrong_filter_names_it() {
+    let (at, _folder) = serve(|it| it).await;
+    for line in ["GET /groups/main/feed", "GET /groups/main/feed?filter=a/"] {
+        let refusal = at.send(line, &[], "").await;
+        assert_eq!(refusal.status, 400);
+        assert!(refusal.body.contains("the filter is missing or invalid"));
+    }
+}
+
+#[tokio::test]
 async fn a_subscriber_catches_up_with_small_and_large_events_until_its_cursor_is_too_old() {
     let (at, _folder) = serve(|it| it).await;
     let store = group([&at], "main");

@@ -144,7 +144,8 @@ fn only_a_subscriber_that_does_not_read_loses_its_cursor() {
         it.call("zelkova".into()).await.unwrap();
         assert_eq!(reader.next().await.unwrap().1, "zelkova");
         let mut late = it.subscribe("z".into(), cursor);
-        assert_eq!(late.next().await, Err(FeedError::TooOld));
+        let error = late.next().await.unwrap_err();
+        assert!(error == FeedError::TooOld && error.ends_feed(), "{error}");
     });
 }
 

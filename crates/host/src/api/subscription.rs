@@ -31,9 +31,6 @@ const BATCH_BYTES: usize = 1 << 20;
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// Why a [`Subscription`] has returned no event.
-///
-/// Except after [`Group`](Self::Group), its cursor is useless. Read the state again with
-/// `query_with_cursor`, and subscribe with the new cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum FeedError {
@@ -53,10 +50,19 @@ pub enum FeedError {
     )]
     Split,
     /// The group cannot be read, or the timeout of the handle has passed. The subscription can
-    /// continue, except after [`NoSuchGroup`](PlacementError::NoSuchGroup): a later group with the
-    /// same name needs another handle.
+    /// continue, unless its host has stopped or its group is deleted. A later group with the same
+    /// name needs another handle.
     #[error(transparent)]
     Group(#[from] PlacementError),
+}
+
+impl FeedError {
+    /// Returns whether the feed cannot continue at its cursor. Then read the state again with
+    /// `query_with_cursor`, and subscribe with the new cursor.
+    #[must_use]
+    pub const fn ends_feed(&self) -> bool {
+        matches!(self, Self::TooOld | Self::OtherHistory | Self::Split)
+    }
 }
 
 /// Delivers each event of a [`Feed`] once and in order. [`Placed::subscribe`] and

@@ -13,7 +13,7 @@ use super::format::{Encoded, Format};
 use super::gate::Gate;
 use super::services::Pending;
 use super::watches::write_data;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 
 /// The size of a batch that is part of the memory of its connection.
 pub(super) const SMALL_BATCH_BYTES: usize = 16 << 10;
@@ -72,6 +72,16 @@ where
     }
 }
 
+/// Names the filter in the error of its decoder.
+fn of_filter(error: Error) -> Error {
+    if error.kind() != ErrorKind::Invalid {
+        return error;
+    }
+    Error::invalid(format!(
+        "the filter is missing or invalid: {error}. In JSON, a string needs quotes"
+    ))
+}
+
 /// Both handles have methods with these names.
 macro_rules! group_feed {
     ($handle:ty) => {
@@ -102,8 +112,9 @@ macro_rules! group_feed {
                 gate: &'a Arc<Gate>,
             ) -> Pending<'a, Batches> {
                 Box::pin(async move {
+                    let decoded = filter.decode().await.map_err(of_filter)?.0;
                     let reader = Reader {
-                        subscription: Self::subscribe(self, filter.decode().await?.0, after),
+                        subscription: Self::subscribe(self, decoded, after),
                         format: filter.format,
                         gate: Arc::clone(gate),
                         wanted_bytes: SMALL_BATCH_BYTES,
