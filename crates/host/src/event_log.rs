@@ -130,9 +130,9 @@ struct SharedEventLog {
 
 /// All clones belong to one engine.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct EventLog(Arc<SharedEventLog>);
+pub(crate) struct HostEventLog(Arc<SharedEventLog>);
 
-impl EventLog {
+impl HostEventLog {
     /// Locks the state, and marks it as used so that the next flush looks at it.
     fn state(&self) -> MutexGuard<'_, EventLogState> {
         let state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn ten_thousand_groups_get_three_lines_and_one_summary() {
-        let event_log = EventLog::default();
+        let event_log = HostEventLog::default();
         let start = Instant::now();
         for id in (100..10_100).map(GroupId).chain([CATALOG]) {
             event_log.record(LogLine::info("elected").group(id));

@@ -109,7 +109,7 @@ use crate::cluster::{
     Bootstrap, HandOver, InheritedLease, MemberChanges, Neighbors, Reporter, upgrade,
 };
 use crate::error::OpenError;
-use crate::event_log::EventLog;
+use crate::event_log::HostEventLog;
 use crate::group::{Compaction, Groups, LifeCycle, Scrubber};
 use crate::health::HealthChecks;
 use crate::machine::AnyReplica;
@@ -170,7 +170,7 @@ impl Engine {
         now: Instant,
     ) -> Self {
         // Clones of an event log share their log lines, so this engine gets its own.
-        settings.event_log = EventLog::default();
+        settings.event_log = HostEventLog::default();
         let transport = Transport::new(&settings, &directory);
         let tick = settings.tick();
         let log = directory.log;

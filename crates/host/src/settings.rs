@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::clock::{Tick, WallClock};
 use crate::error::OpenError;
-use crate::event_log::EventLog;
+use crate::event_log::HostEventLog;
 use crate::log::Options;
 use crate::membership::{Features, is_unusable};
 use crate::snapshots::{LARGE_BYTES, SYNC_BYTES};
@@ -129,7 +129,7 @@ pub enum Divergence {
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Each engine sets its own, which its parts find here.
-    pub(crate) event_log: EventLog,
+    pub(crate) event_log: HostEventLog,
     /// The path of the directory, only for messages.
     pub(crate) directory: PathBuf,
     /// The address at which the host listens.
@@ -193,7 +193,7 @@ impl Settings {
 
     pub(crate) fn new(directory: PathBuf) -> Self {
         Self {
-            event_log: EventLog::default(),
+            event_log: HostEventLog::default(),
             directory,
             listening: None,
             listening_name: None,

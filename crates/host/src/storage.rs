@@ -41,7 +41,7 @@ pub(crate) use self::host::{
 pub(crate) use self::writer::{LogJob, LogReport, LogWriter};
 use self::writer::{LogOutcome, LogState};
 use crate::clock::Tick;
-use crate::event_log::{EventLog, LogLine};
+use crate::event_log::{HostEventLog, LogLine};
 use crate::files::AnyFiles;
 use crate::flow::DiskPace;
 use crate::jobs::{Jobs, Queue, TypedJob};
@@ -177,7 +177,7 @@ pub(crate) struct Storage {
     /// The ticks from which the next cleaning and the next check are due.
     next_clean: Tick,
     next_check: Tick,
-    pub(crate) event_log: EventLog,
+    pub(crate) event_log: HostEventLog,
     /// The time that the last write has taken.
     write_time: Duration,
     pub(crate) pace: DiskPace,

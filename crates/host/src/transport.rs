@@ -78,7 +78,7 @@ use self::streams::Produced;
 use self::succession::StartProbe;
 use self::traffic::Measurements;
 use self::wire::Purpose;
-use crate::event_log::EventLog;
+use crate::event_log::HostEventLog;
 use crate::flow::Budget;
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
@@ -233,7 +233,7 @@ pub(crate) struct Transport {
     /// The time of the next check of the TLS files. `None` without TLS, and during a check.
     next_reload: Option<Duration>,
     events: VecDeque<TransportEvent>,
-    event_log: EventLog,
+    event_log: HostEventLog,
 }
 
 impl Transport {

@@ -262,11 +262,10 @@ async fn a_tenant_reaches_only_its_own_wallet() {
             (!is_allowed).then_some(ErrorKind::Forbidden)
         );
     }
-    // The last one is allowed, but a single host cannot have three replicas.
     for (token, name, status) in [
         ("abc", "tenant-1", 403),
         (CALLER, "other", 403),
-        (CALLER, "tenant-1", 409),
+        (CALLER, "tenant-1", 200),
     ] {
         assert_eq!(
             program

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use metrics::{Gauge, Label, gauge};
 
 use super::neighbors::Neighbors;
-use crate::event_log::{EventLog, LogLine};
+use crate::event_log::{HostEventLog, LogLine};
 use crate::group::GroupsView;
 use crate::status::State;
 use crate::status::problem::Problem;
@@ -111,7 +111,7 @@ impl Reporter {
     }
 
     /// Logs the new and the solved problems, and counts all by their kinds.
-    fn follow_problems(&mut self, new: &[Problem], event_log: &EventLog) {
+    fn follow_problems(&mut self, new: &[Problem], event_log: &HostEventLog) {
         let old = mem::replace(&mut self.logged, new.to_vec());
         let lacks = |list: &[Problem], problem| !list.iter().any(|it| is_same(it, problem));
         for problem in new.iter().filter(|it| lacks(&old, it)) {
@@ -169,7 +169,7 @@ impl Reporter {
     }
 
     /// Publishes a status, and records its metrics.
-    pub(crate) fn publish(&mut self, status: HostStatus, event_log: &EventLog) {
+    pub(crate) fn publish(&mut self, status: HostStatus, event_log: &HostEventLog) {
         if status.problems != self.logged {
             self.follow_problems(&status.problems, event_log);
         }

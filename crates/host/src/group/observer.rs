@@ -2,14 +2,14 @@
 
 use almadia::{Event, NodeId, Observer};
 
-use crate::event_log::{EventLog, LogLine};
+use crate::event_log::{HostEventLog, LogLine};
 use crate::log::GroupId;
 
 /// The event log of one group.
 #[derive(Debug)]
 pub(crate) struct GroupEventLog {
     pub(super) id: GroupId,
-    pub(super) event_log: EventLog,
+    pub(super) event_log: HostEventLog,
 }
 
 impl GroupEventLog {

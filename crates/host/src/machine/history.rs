@@ -35,7 +35,7 @@ struct Preface {
 /// The last snapshot of a replica, and the entries after it. During an upgrade, they can have
 /// fields that the state in memory lacks.
 #[derive(Clone)]
-pub(crate) struct History {
+pub(crate) struct ServiceHistory {
     pub(super) log: GroupLog<AnyFiles>,
     pub(super) snapshots: Arc<Snapshots<AnyFiles>>,
     pub(super) losses: Arc<Losses>,
@@ -95,7 +95,7 @@ pub(super) fn entries_of(
     ChunkReader::new(entries)
 }
 
-impl History {
+impl ServiceHistory {
     /// Returns the last entry of the snapshot that the log continues, or `None` if there is no
     /// snapshot.
     fn snapshot_id(&self) -> io::Result<Option<LogId>> {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use almadia::{ConfState, LogId, LogIndex};
 
 use super::group_file::GroupFile;
-use super::history::History;
+use super::history::ServiceHistory;
 use super::items::Items;
 use super::recovery::{begin_with_state, replace_log, replay};
 use super::replica::Replica;
@@ -106,8 +106,8 @@ impl Opening {
 
     /// Returns the access to the stored snapshot and entries of a service. The service needs them
     /// while its state lacks fields of another program version.
-    pub(super) fn history(&self, hooks: &ServiceHooks) -> History {
-        History {
+    pub(super) fn history(&self, hooks: &ServiceHooks) -> ServiceHistory {
+        ServiceHistory {
             log: self.log.clone(),
             snapshots: Arc::clone(&self.snapshots),
             losses: Arc::clone(&hooks.losses),
@@ -122,7 +122,7 @@ impl Opening {
     pub(super) fn open<M: Machine>(
         mut self,
         mut machine: M,
-        history: Option<&History>,
+        history: Option<&ServiceHistory>,
     ) -> Result<(Replica<M>, GroupStorage<AnyFiles>), OpenError> {
         let beginning = std::mem::replace(&mut self.beginning, StateSource::Empty);
         self.check(&machine).map_err(OpenError::State)?;

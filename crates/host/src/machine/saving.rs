@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use almadia::Snapshot;
 
-use super::history::History;
+use super::history::ServiceHistory;
 use super::losses::{LossRecord, LossSummary, ReplacementReasons};
 use super::shared::StateCopy;
 use super::streaming::{SnapshotPacer, ToFile};
@@ -43,7 +43,7 @@ pub(crate) struct Saving {
 }
 
 struct ServiceSave {
-    history: History,
+    history: ServiceHistory,
     summary: LossSummary,
     reasons: ReplacementReasons,
     monitor: Arc<EncodingMonitor>,
@@ -61,7 +61,7 @@ impl Saving {
     /// may be replaced early.
     pub(super) fn new(
         (snapshot, mut content): StateCopy,
-        service: Option<(History, LossRecord)>,
+        service: Option<(ServiceHistory, LossRecord)>,
         reasons: ReplacementReasons,
         monitor: Arc<EncodingMonitor>,
     ) -> Box<Self> {
@@ -69,7 +69,9 @@ impl Saving {
         if let Some((history, record)) = service {
             let summary = record.summary;
             if summary.keeps_history(reasons) {
-                content = Box::new(Cursor::new(History::preface(&snapshot, record)).chain(content));
+                content = Box::new(
+                    Cursor::new(ServiceHistory::preface(&snapshot, record)).chain(content),
+                );
             }
             of_service = Some(ServiceSave {
                 history,

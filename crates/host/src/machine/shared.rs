@@ -17,7 +17,7 @@ use super::command::ComparisonCause;
 use super::disk::panic_message;
 use super::fence::Period;
 use super::group_list::GroupListChanges;
-use super::history::History;
+use super::history::ServiceHistory;
 use super::items::Items;
 use super::losses::{LossRecord, LossSummary};
 use super::opening::Opening;
@@ -121,7 +121,7 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn capture(
         &self,
         monitor: Arc<EncodingMonitor>,
-    ) -> io::Result<(StateCopy, Option<(History, LossRecord)>)>;
+    ) -> io::Result<(StateCopy, Option<(ServiceHistory, LossRecord)>)>;
     /// Returns the first voters of another group, if this state lists it and is not being changed.
     fn first_voters(&self, group: GroupId) -> Option<Bytes>;
     /// Returns the last split in the state.
@@ -160,7 +160,7 @@ struct ReplicaSlot<M> {
     /// The id of this replica, as soon as it is opened.
     id: ReplicaId,
     /// Only a service has one.
-    history: Option<Box<History>>,
+    history: Option<Box<ServiceHistory>>,
     /// Whether the state machine chooses its data to verify. It is asked after its first commands.
     has_chosen_data: Option<bool>,
 }
@@ -592,7 +592,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     fn capture(
         &self,
         monitor: Arc<EncodingMonitor>,
-    ) -> io::Result<(StateCopy, Option<(History, LossRecord)>)> {
+    ) -> io::Result<(StateCopy, Option<(ServiceHistory, LossRecord)>)> {
         let slot = self.slot.read();
         let copy = copy_of(self.readable(&slot), |it| it.save_inspected(monitor))?;
         let history = slot.history.as_deref();

@@ -24,7 +24,7 @@ use super::weight::Weight;
 use crate::clock::Tick;
 use crate::cluster::PlacedGroups;
 use crate::error::OpenError;
-use crate::event_log::EventLog;
+use crate::event_log::HostEventLog;
 use crate::group::{
     Groups, GroupsView, LifeCycle, OpenRequest, Opened, OwnCommand, Proposals, RunningGroup,
     WriteResult,
@@ -68,7 +68,7 @@ pub(crate) struct CatalogCopy {
     pub(crate) is_outdated: bool,
     /// The highest index of the catalog on which this host has acted.
     acted_index: u64,
-    event_log: EventLog,
+    event_log: HostEventLog,
     updates: Arc<Mutex<Updates>>,
     opening: Option<Receiver<Result<Opened, OpenError>>>,
     next_opening: Tick,

@@ -6,33 +6,20 @@ use std::any::Any;
 use bytes::Bytes;
 
 use super::Placeable;
-use super::kinds::{encode_answer, encode_question};
+use super::kinds::{FEED, encode_answer, encode_question};
 use crate::feed::{Batch, BatchRequest, Feed, Position};
 use crate::machine::Progress;
 use crate::service::reading;
 
-/// MessagePack never uses this byte. One of the next two follows it.
-const FEED: u8 = 0xc1;
-/// A `BatchRequest` follows, and the answer is a `Batch`.
+/// The second byte of a query. A `BatchRequest` follows, and the answer is a `Batch`.
 const BATCH: u8 = 1;
 /// An optional question of the user follows, and the answer is a [`Located`] one. It is
 /// `None` until the feed has begun.
 const LOCATED: u8 = 2;
 
-pub(crate) const NO_FEED: &str =
-    "the kind of the group has no feed. Call `HostBuilder::feed` with its type on all hosts";
-
 /// The term and the position of a state, and its answer if there was a question. The list has at
 /// most one element, because the format cannot tell `Some(())` from `None`.
 pub(crate) type Located<A> = (u64, Position, Vec<A>);
-
-/// Answers a query of a feed, without its first byte, on a state machine of a known type.
-pub(crate) type ReadFeed = fn(&dyn Any, Progress, &[u8]) -> Result<Bytes, String>;
-
-/// Returns the rest of a query if it belongs to a feed.
-pub(super) fn feed_query(query: &[u8]) -> Option<&[u8]> {
-    query.strip_prefix(&[FEED])
-}
 
 pub(crate) fn encode_batch_request<M: Feed>(
     request: &BatchRequest<M::Filter>,
@@ -60,7 +47,7 @@ pub(crate) fn locate<M: Placeable>(
     )
 }
 
-/// The [`ReadFeed`] for the type `M`.
+/// The `ReadFeed` for the type `M`.
 pub(crate) fn read_feed<M: Feed + Placeable + 'static>(
     machine: &dyn Any,
     progress: Progress,

@@ -10,13 +10,20 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::feeds::{NO_FEED, ReadFeed, feed_query};
 use super::transactional::Evaluate;
 use super::{GroupInfo, Placeable, PlacementError, Remove};
 use crate::error::MAX_WRITE_BYTES;
-use crate::machine::{AnyReplica, Create, Machine, Replaced, SharedReplica, guarded};
+use crate::machine::{AnyReplica, Create, Machine, Progress, Replaced, SharedReplica, guarded};
 use crate::service::{check_encoding, format, reading, sets};
 use crate::small::SortedMap;
+
+/// The first byte of the queries of a feed. MessagePack never uses it.
+pub(super) const FEED: u8 = 0xc1;
+const NO_FEED: &str =
+    "the kind of the group has no feed. Call `HostBuilder::feed` with its type on all hosts";
+
+/// Answers a query of a feed, without its first byte, on a state machine of a known type.
+type ReadFeed = fn(&dyn Any, Progress, &[u8]) -> Result<Bytes, String>;
 
 /// A replica without a state machine, and the work that opens one for it.
 type Instance = (Arc<dyn AnyReplica>, Create);
@@ -212,7 +219,7 @@ impl Kind {
         query: &[u8],
     ) -> Option<Result<Bytes, String>> {
         let mut answer = None;
-        let ask = |machine: &dyn Any, progress| match feed_query(query) {
+        let ask = |machine: &dyn Any, progress| match query.strip_prefix(&[FEED]) {
             Some(query) => self.read_feed.ok_or(NO_FEED)?(machine, progress, query),
             None => (self.answer)(machine, query),
         };

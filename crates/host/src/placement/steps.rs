@@ -6,7 +6,7 @@ use std::fmt;
 use super::MoveReason;
 use super::record::Record;
 use super::view::ClusterView;
-use crate::event_log::{EventLog, LogLine};
+use crate::event_log::{HostEventLog, LogLine};
 use crate::log::GroupId;
 use crate::membership::ReplicaId;
 
@@ -40,7 +40,7 @@ pub(super) fn log_change(
     id: GroupId,
     new: Option<&Record>,
     view: &ClusterView,
-    event_log: &EventLog,
+    event_log: &HostEventLog,
 ) {
     let log =
         |line: LogLine, details: &dyn fmt::Display| event_log.record_with(line.group(id), details);

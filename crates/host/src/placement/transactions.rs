@@ -46,7 +46,7 @@ use super::relay::{Relay, RelayOutbox, RpcId};
 use super::server::send_results;
 use super::transactional::{Evaluate, Evaluation, Keys, shorten};
 use crate::error::MAX_WRITE_BYTES;
-use crate::event_log::{EventLog, LogLine};
+use crate::event_log::{HostEventLog, LogLine};
 use crate::flow::MachineWork;
 use crate::group::{FailedEvaluation, Groups, GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
@@ -140,7 +140,7 @@ pub(crate) struct Transactions {
     /// These outlast a table, which ends with its last transaction.
     turned_away: BTreeMap<GroupId, Gaps>,
     slow: SlowRequests,
-    event_log: EventLog,
+    event_log: HostEventLog,
     pub(crate) jobs: Jobs<Evaluated>,
 }
 
@@ -169,14 +169,14 @@ fn take_if(commands: &mut Vec<Bytes>, condition: fn(&[u8]) -> bool) -> Vec<Bytes
 }
 
 /// Counts and logs a request that ends with `CallError::Evaluation`.
-fn report_failure(id: GroupId, reason: &str, event_log: &EventLog) {
+fn report_failure(id: GroupId, reason: &str, event_log: &HostEventLog) {
     counter!("almadia_failed_evaluations").increment(1);
     let line = LogLine::warn("the evaluation of a transaction has failed").group(id);
     event_log.record_with(line, &reason);
 }
 
 impl Transactions {
-    pub(crate) fn new(event_log: EventLog) -> Self {
+    pub(crate) fn new(event_log: HostEventLog) -> Self {
         Self {
             tables: BTreeMap::new(),
             turned_away: BTreeMap::new(),

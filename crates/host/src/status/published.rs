@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use super::{BusyGroup, PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
 use crate::clock::WallClock;
-use crate::event_log::EventLog;
+use crate::event_log::HostEventLog;
 use crate::log::GroupId;
 use crate::membership::{HostId, Members, ReplicaId};
 use crate::small::SortedMap;
@@ -299,7 +299,7 @@ pub(crate) struct Published {
     pub(crate) groups: Mutex<BTreeSet<GroupId>>,
     /// Wakes the callers that wait for a status, at each tick and at the end.
     pub(crate) ticked: Notify,
-    pub(crate) event_log: EventLog,
+    pub(crate) event_log: HostEventLog,
     pub(crate) key_limits: KeySettings,
     clock: WallClock,
     /// Whether placement is enabled. Then `groups` contains the catalog, which users do not see.
@@ -316,7 +316,7 @@ impl Published {
     pub(crate) fn new(
         replica: HostId,
         key_limits: KeySettings,
-        event_log: EventLog,
+        event_log: HostEventLog,
         clock: WallClock,
         now: Instant,
     ) -> Self {

@@ -14,7 +14,7 @@ use super::net::{ConnectionId, Link, NetAction, NetEvent, PeerCertificate};
 use super::wire::{
     Hello, HelloAnswer, MAX_HELLO_BYTES, read_frame, report_undecodable, write_json,
 };
-use crate::event_log::{EventLog, LogLine};
+use crate::event_log::{HostEventLog, LogLine};
 use crate::membership::HostId;
 use crate::settings::Limits;
 use crate::settings::Settings;
@@ -60,7 +60,7 @@ pub(super) struct Connections {
     /// The time of the last such failure.
     last_failure: Option<Duration>,
     pub(super) traffic: BTreeMap<HostId, ByteCounts>,
-    event_log: EventLog,
+    event_log: HostEventLog,
 }
 
 #[derive(Default)]

@@ -8,7 +8,7 @@ use almadia::{Membership, NodeId};
 use metrics::{counter, gauge};
 
 use super::Groups;
-use crate::event_log::{EventLog, LogLine};
+use crate::event_log::{HostEventLog, LogLine};
 use crate::group::running::{LeaderInTerm, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, ReplicaId};
@@ -81,7 +81,7 @@ fn log_changes(
     status: &GroupStatus,
     state: &State,
     has_new_voters: bool,
-    event_log: &EventLog,
+    event_log: &HostEventLog,
 ) {
     let id = group.id();
     let raft = &group.raft;

@@ -61,7 +61,7 @@ pub(super) enum Stop {
     Error(Option<String>),
 }
 
-enum Position {
+enum WalkPosition {
     End,
     Groups,
     Log(FileCheck),
@@ -77,7 +77,7 @@ pub(super) struct ScrubWalk {
     snapshots: Arc<Snapshots<AnyFiles>>,
     group_file: Arc<GroupFile>,
     step_bytes: u64,
-    position: Position,
+    position: WalkPosition,
     /// The number of jobs in a row that could not read at this position, although the disk works.
     failures: u8,
 }
@@ -90,7 +90,7 @@ impl ScrubWalk {
             snapshots: Arc::clone(&storage.snapshots),
             group_file,
             step_bytes,
-            position: Position::End,
+            position: WalkPosition::End,
             failures: 0,
         }
     }
@@ -105,7 +105,7 @@ impl ScrubWalk {
             report.read_bytes += read_bytes;
             // Small files and groups without a snapshot have a minimum cost. So a usual job visits
             // at most `SCRUB_FILES` or `SCRUB_GROUPS` of them.
-            report.cost_bytes += if matches!(self.position, Position::After(_)) {
+            report.cost_bytes += if matches!(self.position, WalkPosition::After(_)) {
                 self.step_bytes.div_ceil(SCRUB_GROUPS)
             } else {
                 read_bytes.max(self.step_bytes / SCRUB_FILES)
@@ -131,13 +131,13 @@ impl ScrubWalk {
     /// whether the file has ended.
     fn read(&mut self, max_bytes: u64, read_bytes: &mut u64) -> io::Result<bool> {
         match &mut self.position {
-            Position::End => self.writer.log().check_end_file().map(|()| true),
-            Position::Groups => {
+            WalkPosition::End => self.writer.log().check_end_file().map(|()| true),
+            WalkPosition::Groups => {
                 *read_bytes = self.group_file.check()?;
                 Ok(true)
             }
-            Position::Log(check) => check.step(self.snapshots.files(), max_bytes, read_bytes),
-            Position::Snapshot(group, last, reader) => {
+            WalkPosition::Log(check) => check.step(self.snapshots.files(), max_bytes, read_bytes),
+            WalkPosition::Snapshot(group, last, reader) => {
                 // The group has got another snapshot meanwhile, so this one no longer matters.
                 if snapshot_id(&self.log.other(*group)) != Some(*last) {
                     return Ok(true);
@@ -159,7 +159,7 @@ impl ScrubWalk {
                 // Only the read at the end compares the checksum.
                 Ok(length < chunk.len() && reader.read(&mut chunk)? == 0)
             }
-            Position::After(_) => Ok(true),
+            WalkPosition::After(_) => Ok(true),
         }
     }
 
@@ -192,11 +192,11 @@ impl ScrubWalk {
     fn confirm(&self, error: &io::Error) -> Option<(StoredFile, String)> {
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         let (subject, is_needed) = match self.position {
-            Position::End => {
+            WalkPosition::End => {
                 let replaced = self.writer.log().replace_end_file();
                 (StoredFile::End, stays(StoredFile::End, error, replaced))
             }
-            Position::Groups => {
+            WalkPosition::Groups => {
                 let replaced = self.group_file.replace();
                 (
                     StoredFile::Groups,
@@ -204,16 +204,16 @@ impl ScrubWalk {
                 )
             }
             // The writer notices a missing file by itself.
-            Position::Log(FileCheck { id, .. }) => {
+            WalkPosition::Log(FileCheck { id, .. }) => {
                 // The lock waits for a cleaning that is replacing the file.
                 let _log = self.writer.log();
                 (StoredFile::Log(id), !is_missing && self.log.has_file(id))
             }
-            Position::Snapshot(group, last, _) => {
+            WalkPosition::Snapshot(group, last, _) => {
                 let is_needed = snapshot_id(&self.log.other(group)) == Some(last);
                 (StoredFile::Snapshot(group, last), is_needed)
             }
-            Position::After(_) => return None,
+            WalkPosition::After(_) => return None,
         };
         is_needed.then(|| (subject, describe(subject, error)))
     }
@@ -223,21 +223,21 @@ impl ScrubWalk {
     fn advance(&mut self) -> bool {
         let log_after = |id| {
             let check = self.writer.log().check_after(id);
-            check.map_or(Position::After(GroupId(0)), Position::Log)
+            check.map_or(WalkPosition::After(GroupId(0)), WalkPosition::Log)
         };
         self.position = match self.position {
-            Position::End => Position::Groups,
-            Position::Groups => log_after(FileId::default()),
-            Position::Log(FileCheck { id, .. }) => log_after(id),
-            Position::Snapshot(group, ..) | Position::After(group) => {
+            WalkPosition::End => WalkPosition::Groups,
+            WalkPosition::Groups => log_after(FileId::default()),
+            WalkPosition::Log(FileCheck { id, .. }) => log_after(id),
+            WalkPosition::Snapshot(group, ..) | WalkPosition::After(group) => {
                 match self.log.after(group).map(|it| (it.id(), snapshot_id(&it))) {
-                    Some((group, Some(last))) => Position::Snapshot(group, last, None),
-                    Some((group, None)) => Position::After(group),
-                    None => Position::End,
+                    Some((group, Some(last))) => WalkPosition::Snapshot(group, last, None),
+                    Some((group, None)) => WalkPosition::After(group),
+                    None => WalkPosition::End,
                 }
             }
         };
-        !matches!(self.position, Position::End)
+        !matches!(self.position, WalkPosition::End)
     }
 }
 

@@ -21,14 +21,14 @@ use crate::placement::transactional::Keys;
 
 /// How far the writes have come that have the latch.
 #[derive(Clone, Copy, PartialEq)]
-enum Progress {
+enum WriteProgress {
     Appending,
     Applying(LogIndex),
     Done,
 }
 
 pub(super) struct PlainWrites {
-    progress: Progress,
+    progress: WriteProgress,
     /// The writes that wait for the entries of earlier transactions.
     waiting: WriteQueue,
     /// The transactions that have arrived after the first of these writes. They have not asked for
@@ -40,7 +40,7 @@ impl PlainWrites {
     /// Before the first transaction, any number of writes can be on their way.
     pub(super) fn new() -> Self {
         Self {
-            progress: Progress::Appending,
+            progress: WriteProgress::Appending,
             waiting: WriteQueue::default(),
             later: Vec::new(),
         }
@@ -69,12 +69,12 @@ impl PlainWrites {
     /// as a duplicate, so this follows its queue and its log, and not the ids.
     pub(super) fn have_latch(&mut self, group: &RunningGroup) -> bool {
         planted!(PlainWriteUnlatched => return false);
-        if self.progress == Progress::Appending && !group.has_forwarded_writes() {
-            self.progress = Progress::Applying(group.last_entry().index);
+        if self.progress == WriteProgress::Appending && !group.has_forwarded_writes() {
+            self.progress = WriteProgress::Applying(group.last_entry().index);
         }
-        if matches!(self.progress, Progress::Applying(last) if last <= group.applied) {
-            self.progress = Progress::Done;
+        if matches!(self.progress, WriteProgress::Applying(last) if last <= group.applied) {
+            self.progress = WriteProgress::Done;
         }
-        self.progress != Progress::Done
+        self.progress != WriteProgress::Done
     }
 }

@@ -22,15 +22,15 @@ struct Gap {
 enum Asked {
     Never,
     /// No request was dropped since.
-    Last(Pause),
+    Last(AskPause),
     /// Requests in flight are dropped too, but the retry contains them. Only a host whose callers
     /// have all left has nothing to retry, and has to be asked again for its next request.
-    BeforeDrop(Pause),
+    BeforeDrop(AskPause),
 }
 
 /// The time in which a host is not asked again.
 #[derive(Clone, Copy, PartialEq)]
-struct Pause {
+struct AskPause {
     start: Tick,
     ticks: u64,
 }
@@ -43,7 +43,7 @@ impl Gap {
             Asked::BeforeDrop(it) if now - it.start >= it.ticks => 2 * it.ticks,
             Asked::BeforeDrop(_) | Asked::Last(_) => return false,
         };
-        self.asked = Asked::Last(Pause {
+        self.asked = Asked::Last(AskPause {
             start: now,
             ticks: ticks.min(MAX_RETRY_TIMEOUT_TICKS),
         });
