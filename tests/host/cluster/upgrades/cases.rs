@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use almadia_harness::Dice;
 use almadia_host::{
-    CallError, Notice, OpenError, Placed, Policy, Problem, Served, ServiceHandle, State, Status,
+    CallError, Notice, OpenError, Placed, PlacementError, Policy, Problem, Served, ServiceHandle,
+    State, Status,
 };
 use almadia_host_tests::{TIMEOUT, wait_until};
 use pollster::block_on;
@@ -263,8 +264,12 @@ fn run(seed: u64) {
     let hosts = [0, 1, 2].map(|at| case.serve::<Old, 1>(at).unwrap());
     let placement = hosts[0].0.placement().with_timeout(TIMEOUT);
     block_on(placement.enable()).unwrap();
-    let group: Placed<Served<List<Old, 1>>> =
-        block_on(placement.create("list", "list", Policy::replicas(3))).unwrap();
+    // On a busy machine, the third host can connect later.
+    wait_until(|| {
+        let created = placement.create::<Served<List<Old, 1>>>("list", "list", Policy::replicas(3));
+        !matches!(block_on(created), Err(PlacementError::Replicas { .. }))
+    });
+    let group: Placed<Served<List<Old, 1>>> = block_on(placement.group("list")).unwrap();
     block_on(group.call(Command::Pad(String::new()))).unwrap();
     drop((group, placement));
     block_on(hosts[0].0.ready()).unwrap();
