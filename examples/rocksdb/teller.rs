@@ -26,7 +26,7 @@ pub fn builder(folder: &Path, options: &Options) -> Result<HostBuilder> {
 /// Returns the first range. Creates it unless another host has done so.
 pub async fn first_range(placement: &Placement) -> Result<Handle, PlacementError> {
     placement.enable().await?;
-    match placement.create("range", PREFIX, Policy::up_to(3)).await {
+    match placement.create("range", PREFIX, Policy::replicas(3)).await {
         Err(PlacementError::Exists(_)) => placement.group(PREFIX).await,
         created => created,
     }
