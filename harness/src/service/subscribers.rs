@@ -6,13 +6,17 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::pin;
 use std::rc::Rc;
+use std::task::Poll;
 
 use almadia_host::{Cursor, Feed, FeedError, Machine, Placeable, PlacementError, Subscription};
 
 use super::background_clients::BACKGROUND_CALL;
 use super::cluster::{Console, Signal, either, name};
-use super::code::{Change, KEPT_COMMANDS, UNRECORDED, changes_of};
+use super::code::{Change, KEPT_COMMANDS, PANIC, UNRECORDED, changes_of};
 use super::history::{Facts, History, Point};
 use super::operator::{Operator, find_placed};
 
@@ -79,7 +83,7 @@ impl Subscribers {
             ($handle:expr) => {
                 if let Some(handle) = $handle {
                     either!(handle, it => {
-                        let query = async { it.query_with_cursor(None).await.ok() };
+                        let query = answer_of(it.query_with_cursor(None));
                         if let Some(bookmark) = subscriber.bookmark(query).await {
                             subscriber.follow(it.subscribe(step, bookmark.cursor), bookmark).await;
                         }
@@ -96,6 +100,20 @@ impl Subscribers {
             Signal::Nothing
         });
     }
+}
+
+/// Returns the result of a query, unless it fails. A group that is not placed answers in the task
+/// of its caller, so an injected panic arrives here.
+async fn answer_of<T, E>(query: impl Future<Output = Result<T, E>>) -> Option<T> {
+    let mut query = pin!(query);
+    poll_fn(
+        |context| match catch_unwind(AssertUnwindSafe(|| query.as_mut().poll(context))) {
+            Ok(progress) => progress.map(Result::ok),
+            Err(panic) if panic.downcast_ref() == Some(&PANIC) => Poll::Ready(None),
+            Err(panic) => resume_unwind(panic),
+        },
+    )
+    .await
 }
 
 impl Subscriber {
